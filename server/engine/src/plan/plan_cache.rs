@@ -1,7 +1,9 @@
-//! Plans by ticket. Dashboards send the same requests again and again, and planning takes longer than reading a small answer.
+//! The cache of plans, keyed by ticket. Dashboards repeat the same requests, and planning takes longer than reading a small
+//! result.
 //!
-//! A plan depends on its ticket, its snapshot and the footers, so it is looked up with all three. Snapshot and footers are validated before that,
-//! as fresh as their sources ask. A plan on another snapshot, or on another version of an object, is not used.
+//! A plan depends on its ticket, its snapshot and the footers, so it is looked up with all three. The snapshot and the footers
+//! are first validated against their sources' freshness. A plan for another snapshot, or for another version of an object, is not
+//! used.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -12,9 +14,10 @@ use flightcache_tiers::memory::{Cache, CacheKey, Memory};
 
 use super::scan_plan::{FooterRef, ObjectPlan, Purpose, ScanPlan};
 
-/// Plans take this part of the capacity at most, unless one alone takes more. A plan is made again much sooner than a chunk is read again.
+/// Plans take at most the capacity divided by this, unless a single plan is larger. Planning again is much cheaper than reading a
+/// chunk again.
 const CAPACITY_SHARE: u64 = 16;
-/// Plans with longer filters are not kept: how much memory they take is not known well enough.
+/// Maximum size of a filter whose plan is cached. The memory use of larger filters cannot be estimated well enough.
 const MAX_FILTER_BYTES: usize = 4 << 10;
 /// Estimated bytes of a plan, and of each field of its table.
 const PLAN_BYTES: usize = 4 << 10;
@@ -22,14 +25,14 @@ const FIELD_BYTES: usize = 512;
 /// Estimated bytes of a plan for each byte of its filter. The plan has the filter as two expressions, and literals may be a few bytes long.
 const BYTES_PER_FILTER_BYTE: usize = 256;
 
-/// This says which part of its ticket's scan a plan covers.
+/// The part of a ticket's scan that a plan covers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum PlanKind {
     /// The objects and their row groups.
     Scan(Purpose),
     /// The objects alone, for a description. No footer is parsed or held for it.
     Objects,
-    /// The row groups of those objects that a statement's statistics have left.
+    /// The row groups of the objects that remain after a statement's pruning by statistics, for confirming their versions.
     Confirmation,
 }
 
@@ -39,7 +42,7 @@ impl PlanKind {
     }
 }
 
-/// A ticket's hash. If two tickets have the same, the plan of the later one replaces the other's.
+/// The hash of a ticket. If two tickets collide, the later plan replaces the earlier plan.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct TicketHash(u64);
 
@@ -74,7 +77,7 @@ impl PlanCache {
         Self { resident: Cache::of_metadata(memory, 4), hashes: RandomState::new(), total_bytes: Arc::default() }
     }
 
-    /// The plan of a ticket, if it was made on this snapshot and these footers.
+    /// Returns the cached plan of a ticket, if it was made for this snapshot and these footers.
     pub(super) fn get<'a>(
         &self,
         ticket: &Ticket,
@@ -94,7 +97,7 @@ impl PlanCache {
             .then(|| Arc::clone(&kept.plan))
     }
 
-    /// Keeps a plan, unless it depends on the time of its request.
+    /// Caches a plan, unless it is too large, has hints, or depends on the time of its request.
     pub(super) fn keep(&self, ticket: &Ticket, kind: PlanKind, request: u64, plan: &Arc<ScanPlan>) {
         // A share's ticket states the time that `now()` means; a scan's does not.
         let is_of_now = match ticket {
@@ -102,7 +105,7 @@ impl PlanCache {
             Ticket::Share(share) => share.asked_at_us == 0,
         };
         let is_of_its_time = is_of_now && plan.predicate.as_ref().is_some_and(|predicate| predicate.depends_on_time());
-        // The keys of a join never come again.
+        // Hints hold the keys of one join, which never recur.
         let has_hints = plan.predicate.as_ref().is_some_and(|predicate| predicate.has_hints());
         if is_never_kept(&plan.request) || is_of_its_time || has_hints {
             return;
@@ -131,7 +134,7 @@ impl PlanCache {
     }
 }
 
-/// Whether the plans of a request would take more memory than they are worth.
+/// Returns whether the plans of a request would take more memory than they are worth.
 fn is_never_kept(request: &ScanRequest) -> bool {
     request.rows.is_some() || filter_bytes(request) > MAX_FILTER_BYTES
 }
@@ -155,11 +158,11 @@ fn bytes_of(ticket: &Ticket, plan: &ScanPlan) -> usize {
     request.url.len() + 2 * names(request) + parts + plan_bytes(plan)
 }
 
-/// Estimated bytes of a plan, without the names in its request.
+/// Estimates the bytes of a plan, without the names in its request.
 pub(super) fn plan_bytes(plan: &ScanPlan) -> usize {
     let filter = filter_bytes(&plan.request) * BYTES_PER_FILTER_BYTE;
     let of_object = |object: &ObjectPlan| {
-        // Objects of one partition share their mapping.
+        // Objects of one partition share their column mapping.
         let columns = size_of_val(&object.columns[..]) / Arc::strong_count(&object.columns);
         let deleted = object.deleted.as_ref().map_or(0, |deleted| deleted.weight_bytes());
         object.footer.held_bytes() + size_of_val(&object.row_groups[..]) + size_of::<ObjectPlan>() + columns + deleted

@@ -1,8 +1,10 @@
 //! What happens when an object turns out overwritten or deleted under a plan.
 //!
-//! 1. The read that finds it fails. [`Catalog::invalidate_after`] drops what was cached of the object, and makes the error `Changed`.
-//! 2. [`restart_on_change`] starts the work over, unless rows have left that this would repeat or contradict.
-//! 3. [`Catalog::confirm`] makes that rare: it asks the store before the first row leaves, if a later row would have to come from there.
+//! 1. The read that detects the change fails. [`Catalog::invalidate_after`] drops the object's cached data, and turns the error
+//!    into `Changed`.
+//! 2. [`restart_on_change`] restarts the work, unless that would repeat or contradict rows that were already sent.
+//! 3. [`Catalog::confirm`] makes such failures rare: if a scan will need the store, it confirms the versions before the first row
+//!    is sent.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use super::super::Catalog;
 use super::super::packed::FooterSummary;
 use super::{ObjectPlan, ScanPlan};
 
-/// Runs `attempt`, and again while it fails with `Changed` and `may_restart`.
+/// Runs `attempt`, and repeats it a limited number of times while it fails with `Changed` and `may_restart` returns true.
 pub async fn restart_on_change<S: Send, T>(
     state: &mut S,
     attempt: impl for<'a> Fn(&'a mut S) -> BoxFuture<'a, Result<T>>,
@@ -32,9 +34,10 @@ pub async fn restart_on_change<S: Send, T>(
 impl Catalog {
     /// Invalidates what a failed read of an object's data shows to be outdated. Returns the error to report.
     ///
-    /// - The object was overwritten or deleted: its footer and the listings that name it go, here and on other servers.
-    /// - The data does not fit a footer that another server sent: the footer goes. Then the object is read again by a footer from the store,
-    ///   which shows whether the object itself is corrupt.
+    /// - If the object was overwritten or deleted, its footer and the listings that name it are invalidated, here and on other
+    ///   servers.
+    /// - If the data does not match a footer that another server sent, that footer is invalidated. The object is then read again
+    ///   with a footer from the store, which shows whether the object itself is corrupt.
     pub(crate) fn invalidate_after<E: Borrow<Error> + From<Error>>(&self, error: E, footer: &FooterSummary) -> E {
         let Error { kind, message, .. } = error.borrow();
         match kind {
@@ -43,11 +46,11 @@ impl Catalog {
                 self.footers.invalidate_everywhere(footer.object.url());
                 error
             }
-            // Encrypted columns are refused whoever sent the footer.
+            // Encrypted columns are unsupported, no matter where the footer came from.
             ErrorKind::Unsupported if footer.schema.is_encrypted => error,
             ErrorKind::Corrupt | ErrorKind::Unsupported if footer.is_of_peer => {
                 self.footers.invalidate_known(footer.id.as_deref(), true);
-                // A cached plan has the same version, and would go on blaming that footer.
+                // A cached plan would still match, since the version is the same, and would keep treating the footer as a peer's.
                 self.invalidate_plans();
                 Error::new(ErrorKind::Changed, format!("{message} (by a footer that another server sent)")).into()
             }
@@ -64,13 +67,15 @@ impl Catalog {
         )
     }
 
-    /// Invalidates objects on this server alone, and the listings that name them, when one of them has turned out outdated. The server that
-    /// found that reports the one that changed.
+    /// Invalidates objects and the listings that name them on this server only, after one of the objects has turned out outdated.
+    ///
+    /// The server that detected the change reports the changed object to the others.
     pub fn invalidate_objects<'a>(&self, urls: impl Iterator<Item = &'a str>) {
         self.footers.invalidate_urls(&urls.collect());
     }
 
-    /// Plans a scan again on the current versions: all of it, or its objects from `first` on. The answer's schema has to stay.
+    /// Plans a scan again on the current versions, either whole or from the object `first` on. Fails if the result's schema has
+    /// changed.
     pub(crate) async fn replan(
         self: &Arc<Self>,
         plan: &ScanPlan,
@@ -90,8 +95,8 @@ impl Catalog {
                 Ticket::Share(share)
             }
         };
-        // The caller's rights were checked for this URL, and they cover whatever it comes to stand for. But a newer snapshot of an Iceberg or
-        // Delta table may name files elsewhere.
+        // The caller's rights were checked for this URL, and they cover any object that it later expands to. But a newer snapshot
+        // of an Iceberg or Delta table may name files elsewhere.
         let location = plan.snapshot.summary.as_ref().filter(|_| matches!(ticket, Ticket::Scan(_))).map(|table| &table.location);
         let caller = location.map_or_else(Caller::everybody, |location| Caller::within(location));
         let again = self.plan_once(&ticket, super::Purpose::Read, &caller, meter).await.map_err(|error| match location {
@@ -107,7 +112,7 @@ impl Catalog {
         Ok(again)
     }
 
-    /// Whether the store may have changed under a plan since the request that began at `since` last heard from it.
+    /// Returns whether a plan reads an object that can change, and whose version the store has not confirmed since `since`.
     pub(crate) fn is_unconfirmed(&self, plan: &ScanPlan, since: Instant) -> bool {
         let is_unconfirmed = |object: &ObjectPlan| {
             let object = &object.footer;

@@ -1,7 +1,7 @@
 //! The statistics of a described table, by column. A column's arrays are built when a statement first uses it.
 //!
-//! Each column is cached by itself. When the table changes, its arrays take the values of the objects that stay from the earlier
-//! arrays, so only the footers of new objects are parsed.
+//! Each column is cached separately. When the table changes, the values of unchanged objects are copied from the earlier arrays,
+//! so only the footers of new objects are parsed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use super::super::describe::ObjectDescription;
 use super::TableDescription;
 use super::held_footers::DescribedId;
 
-/// While arrays are built, each value takes some hundred bytes. So columns are built in turns of about so many values.
+/// Approximate number of values (objects times columns) that are built at a time. Each takes a few hundred bytes while its array
+/// is built.
 const VALUES_AT_A_TIME: usize = 1 << 18;
 
-/// The arrays of one column, and the objects that their values are of.
+/// The statistics arrays of one column, and the ids of the objects that their values describe.
 #[derive(Clone)]
 pub(super) struct CachedColumn {
     ids: Arc<[DescribedId]>,
@@ -29,7 +30,7 @@ pub(super) struct CachedColumn {
 }
 
 impl Catalog {
-    /// The statistics of some columns of a described table, in the same order.
+    /// Returns the statistics of `columns` of a described table, in the same order.
     #[doc(hidden)]
     pub async fn column_statistics(
         self: &Arc<Self>,
@@ -84,7 +85,7 @@ impl Catalog {
         columns.iter().zip(values).map(keep).collect()
     }
 
-    /// For each object, its statistics of a column if the arrays of a related description have them.
+    /// Returns each object's statistics for a column, where the arrays of a related description have them.
     fn earlier_values(
         &self,
         table: &TableDescription,
@@ -157,8 +158,8 @@ mod tests {
             self.store.put(&path, PutPayload::from(writer.into_inner().unwrap())).await.unwrap();
         }
 
-        /// Does what a statement does that filters by a column and reads the last file. Returns the column's greatest value in
-        /// each file, and the number of footers that were parsed.
+        /// Acts like a statement that filters by a column and reads the last file. Returns the column's maximum in each file, and
+        /// the number of footers that were parsed.
         async fn statement(&self, column: usize) -> (Vec<i64>, usize) {
             PARSED.set(0);
             let catalog = self.engine.catalog();
@@ -196,7 +197,7 @@ mod tests {
     #[tokio::test]
     async fn a_wide_table_whose_footers_do_not_all_fit_parses_none_once_warm() {
         let lake = Lake::new(6, 400).await;
-        // A full share admits one footer of so many.
+        // Once their share of memory is full, only every eighth footer is admitted.
         for _ in 0..8 {
             lake.statement(399).await;
         }

@@ -1,4 +1,5 @@
-//! The rows of Parquet files, for table formats: delete files, and the key columns of data files. They come through the chunk cache.
+//! Reads rows of Parquet files through the chunk cache for table formats, which need delete files and the key columns of data
+//! files.
 
 use std::sync::Arc;
 

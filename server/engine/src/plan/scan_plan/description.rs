@@ -1,8 +1,8 @@
 //! A table as the server's own SQL sees it: its objects, and what its scans are planned from. Their statistics are in
 //! `column_statistics.rs`.
 //!
-//! A statement names the row groups that it reads in shares, as any client does. Those shares are planned from the statement's description.
-//! Its rights and versions were checked when the description was looked up, so no footer is looked up again.
+//! A statement names the row groups that it reads in shares, as any client does. Those shares are planned from the statement's
+//! description. Rights and versions were checked when the description was looked up, so no footer is looked up again.
 
 use std::collections::HashMap;
 use std::hash::Hash as _;
@@ -31,9 +31,10 @@ const OBJECT_BYTES: usize = 384;
 
 /// Some or all objects of one snapshot.
 pub struct TableDescription {
-    /// It has no row groups.
+    /// The plan of the described objects, without row groups.
     pub(super) plan: Arc<ScanPlan>,
-    /// These three have an item for each object of the plan. Later descriptions share those of the objects that stay as they are.
+    /// `objects`, `ids` and `urls` have one item for each object of the plan. Later descriptions share the items of unchanged
+    /// objects.
     objects: Vec<Arc<TableObject>>,
     pub(super) ids: Arc<[DescribedId]>,
     urls: Arc<Vec<Arc<str>>>,
@@ -44,11 +45,11 @@ pub struct TableDescription {
     snapshot: TableSnapshot,
     fingerprint: Option<u128>,
     pub(super) lineage: Lineage,
-    /// The lineages whose statistics may have values of its objects.
+    /// The lineages whose cached statistics may have values for this description's objects.
     pub(super) relatives: Vec<Lineage>,
 }
 
-/// Descriptions that replace each other have the same, and their statistics are cached under it.
+/// An id shared by descriptions that replace each other. Their column statistics are cached under this id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Lineage(u64);
 
@@ -57,7 +58,7 @@ pub(super) fn object_bytes(object: &TableObject) -> usize {
 }
 
 impl TableDescription {
-    /// `header` is the table without its objects.
+    /// Creates a description. `header` is the table without its objects.
     pub(super) fn new(
         plan: Arc<ScanPlan>,
         described: Vec<(DescribedId, Arc<TableObject>)>,
@@ -86,12 +87,12 @@ impl TableDescription {
         &self.snapshot
     }
 
-    /// With the metadata that its files have in common.
+    /// Returns the table's schema, with the metadata that its files have in common.
     pub fn table_schema(&self) -> &SchemaRef {
         &self.plan.snapshot.schema
     }
 
-    /// A hash of the snapshot, its schema and the versions of its objects. `None` if an object has no version.
+    /// Returns a hash of the snapshot, its schema and the versions of its objects, or `None` if an object has no version.
     pub fn fingerprint(&self) -> Option<u128> {
         self.fingerprint
     }
@@ -101,7 +102,7 @@ impl TableDescription {
         !self.plan.snapshot.mixed_types.is_empty()
     }
 
-    /// Warns a request of the columns that it uses and whose files disagree on their type.
+    /// Adds a warning to the request for each used column whose type differs between files.
     #[doc(hidden)]
     pub fn warn_of_mixed_types(&self, is_used: &dyn Fn(&str) -> bool, meter: &ScanMeter) {
         self.plan.warn_of_mixed_types(is_used, meter);
@@ -111,7 +112,7 @@ impl TableDescription {
         self.urls.iter()
     }
 
-    /// The same as one list, which lives as long as the description.
+    /// Returns the objects' URLs as one shared list, which lives as long as the description.
     #[doc(hidden)]
     pub fn shared_urls(&self) -> &Arc<Vec<Arc<str>>> {
         &self.urls
@@ -122,7 +123,7 @@ impl TableDescription {
         self.positions.contains_key(url)
     }
 
-    /// The URL of an object that both have, in different versions.
+    /// Returns the URL of an object that both descriptions have, but in different versions.
     pub fn disagreement<'a>(&'a self, other: &Self) -> Option<&'a str> {
         let (own_range, other_range) = self.url_range.as_ref().zip(other.url_range.as_ref())?;
         if own_range.1 < other_range.0 || other_range.1 < own_range.0 {
@@ -135,7 +136,7 @@ impl TableDescription {
         })
     }
 
-    /// Whether a share is of this snapshot, and names row groups of its objects only.
+    /// Returns whether a share belongs to this snapshot, and names only row groups of the described objects.
     pub fn covers(&self, share: &Share) -> bool {
         let is_of_snapshot = match &share.schema {
             Some(schema) => schema == self.plan.ticket_schema(),
@@ -149,17 +150,18 @@ impl TableDescription {
         (plan_bytes(&self.plan) + objects + 2 * self.plan.ticket_schema().len()) as u64
     }
 
-    /// False once one of its footers was evicted, invalidated or replaced.
+    /// Returns whether all footers are still cached, that is, none was evicted, invalidated or replaced.
     pub(super) fn has_footers(&self) -> bool {
         self.plan.objects.iter().all(|object| object.footer.is_cached())
     }
 
-    /// Whether it is of another snapshot than an earlier description, and has all objects of that one.
+    /// Returns whether this description is of a different snapshot than `earlier`, and has all objects of `earlier`.
     pub(super) fn extends(&self, earlier: &Self) -> bool {
         self.plan.snapshot.header.id != earlier.plan.snapshot.header.id && earlier.urls().all(|url| self.has_object(url))
     }
 
-    /// Returns its description of another plan's object, if it has one. That plan's table must have the same schema.
+    /// Returns the existing description of another plan's object, if it is unchanged. That plan's table must have the same
+    /// schema.
     pub(super) fn described(&self, other: &ObjectPlan) -> Option<(DescribedId, Arc<TableObject>)> {
         let is_same_source = |(a, b): (&ColumnSource, &ColumnSource)| match (a, b) {
             (ColumnSource::File(a), ColumnSource::File(b)) | (ColumnSource::Converted(a, _), ColumnSource::Converted(b, _)) => {
@@ -202,7 +204,7 @@ impl Catalog {
         self.bind_typed(table, request, None)
     }
 
-    /// The same for a request that may have a stand-in for its predicate.
+    /// Like `bind_to`, for a request whose predicate may be a placeholder for `typed`.
     #[doc(hidden)]
     pub fn bind_typed(
         &self,
@@ -238,8 +240,9 @@ impl Catalog {
         Ok(Arc::new(plan))
     }
 
-    /// Plans a scan of some objects of a described table, so that their versions can be confirmed. Listings that were requested
-    /// no earlier than `since` have done that already.
+    /// Plans a scan of some objects of a described table, so that their versions can be confirmed.
+    ///
+    /// Versions that are named by a listing requested no earlier than `since` are marked as confirmed right away.
     #[doc(hidden)]
     pub async fn plan_to_confirm(
         self: &Arc<Self>,
@@ -270,7 +273,7 @@ impl Catalog {
             self.plans.keep(&ticket, PlanKind::Confirmation, meter.number(), &plan);
             plan
         };
-        // A description that holds for a listing does not pass that on to its footers.
+        // Validating a description against a listing does not mark its footers as confirmed, so do that here.
         if let Some((_, asked_at)) = open.table().versioned_listing().filter(|(_, asked_at)| *asked_at >= since) {
             self.footers.confirm_all(plan.objects.iter().map(|object| &*object.footer), asked_at);
         }
@@ -300,7 +303,7 @@ impl Catalog {
             cached: Some(&held.facts),
         });
         let kept = bound.prune(&candidates.collect::<Vec<_>>());
-        // Files that have Bloom filters may have to read them, so they go side by side.
+        // Plan the files concurrently, because each may have to read Bloom filters.
         let mut objects = Vec::with_capacity(files.len());
         for ((planned, held, row_groups, columns), kept) in files.into_iter().zip(kept) {
             let opened = Arc::clone(&held.footer);

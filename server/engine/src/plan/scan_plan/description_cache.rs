@@ -1,14 +1,16 @@
-//! The last description of each table, and of each part of it that statements need. Statements on a table that has not changed
-//! share those, and a new file is described alone.
+//! Caches the latest description of each table, and of each part of a table that statements need.
 //!
-//! A look-up takes an open table, whose rights and freshness were checked:
+//! Statements on an unchanged table share a description. When a file is added, only that file is described.
 //!
-//! 1. A directory whose listings name what they named for its description needs nothing more.
-//! 2. Otherwise its objects are planned, which revalidates their footers. If that finds the same versions, the description holds.
+//! A lookup takes an open table, whose rights and freshness were already checked:
+//!
+//! 1. If a directory's listings are unchanged since its description was validated, the description is used as it is.
+//! 2. Otherwise its objects are planned, which revalidates their footers. If the versions are the same, the description is still
+//!    valid.
 //! 3. Otherwise only the objects that no recent description of the table has are described.
 //!
-//! Descriptions, the statistics of each column and the messages for clients are entries of their own. They compete for memory as
-//! footers do, and have no share that a large table could exceed.
+//! Descriptions, the statistics of each column and the messages for clients are separate entries. They compete for memory as
+//! footers do, and have no fixed quota that a large table could exceed.
 
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,7 +32,8 @@ use super::description::{Lineage, TableDescription, fingerprint, object_bytes};
 use super::held_footers::{DescribedId, HeldFooters};
 use super::{FileFilter, NeededFiles, OpenTable, ScanPlan};
 
-/// A new description looks for its objects in so many earlier ones of its table, besides that of all objects.
+/// Maximum number of earlier partial descriptions of a table that a new description reuses objects from, besides the full
+/// description.
 const RECENT_PARTS: usize = 8;
 
 pub(in super::super) struct DescriptionCache {
@@ -38,7 +41,7 @@ pub(in super::super) struct DescriptionCache {
     pub(super) footers: HeldFooters,
 }
 
-/// A table is the text of its definition.
+/// The key of a cache entry. A table is identified by the text of its definition.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Key {
     Description(Arc<str>, Part),
@@ -52,20 +55,21 @@ enum Key {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Part {
     All,
-    /// A hash of what a statement needs.
+    /// A hash of the files that a statement needs.
     Needed(u64),
     /// A hash of a scan's filter on the partition columns of a declared directory.
     Matching(u64),
-    /// A hash of the objects that a scan's filter has left. Filters with other constants mostly leave the same.
+    /// A hash of the objects that remain after a scan's filter. Filters that differ only in their constants often leave the same
+    /// objects.
     Objects(u64),
 }
 
 enum Entry {
     Description(Arc<CachedDescription>),
-    /// The newest comes first.
+    /// The recently described parts of a table, newest first.
     RecentParts(Vec<Part>),
     Column(CachedColumn),
-    /// With the fingerprint of the plan that it is of.
+    /// A message for clients, with the fingerprint of the plan that it describes.
     Message(u128, TableInfoPart),
 }
 
@@ -87,11 +91,12 @@ struct CachedDescription {
     validation: Mutex<Option<Validation>>,
 }
 
-/// This identifies the listing that last validated all objects of a description.
+/// Identifies the listing that last validated all objects of a description.
 #[derive(Clone, Copy)]
 struct Validation {
     listing_id: u64,
-    /// When the listing was requested, if some footer is not of the version that it names. Then no other listing vouches for it.
+    /// When the listing was requested, if some footer's version differs from the listed version. The validation then holds only
+    /// for that request.
     only_at: Option<Instant>,
     /// See `FooterCache::invalidations`.
     invalidations: u64,
@@ -102,7 +107,8 @@ impl CachedDescription {
         self.validation.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it holds for a listing. Its footers are looked at only after some footer of the server was invalidated.
+    /// Returns whether the description is valid for a listing. Its footers are checked only if the server has invalidated some
+    /// footer since the last check.
     fn is_valid_for(&self, (listing_id, asked_at): (u64, Instant), invalidations: u64) -> bool {
         let Some(last) = *self.validation() else { return false };
         let is_listed = last.listing_id == listing_id && last.only_at.is_none_or(|at| at == asked_at);
@@ -135,7 +141,7 @@ impl DescriptionCache {
         if let Some(Entry::RecentParts(parts)) = entry.as_ref().map(|entry| &***entry) { parts.clone() } else { Vec::new() }
     }
 
-    /// The descriptions that may have objects of a plan: those of its part, of all objects, and of recent parts.
+    /// Returns the descriptions that may have objects of a plan: those of the same part, of the whole table, and of recent parts.
     fn earlier(&self, table: &Arc<str>, part: Part, plan: &ScanPlan) -> Vec<(Part, Arc<TableDescription>)> {
         let others = [Part::All].into_iter().chain(self.recent_parts(table)).filter(|&other| other != part);
         let resident = [part].into_iter().chain(others).filter_map(|part| {
@@ -165,7 +171,8 @@ impl DescriptionCache {
         self.entries.put(&Key::Column(lineage, column), request, Entry::Column(cached), bytes as u64);
     }
 
-    /// The message that describes a plan's objects to a client, from the one at `start` on. `describe` makes it on a miss.
+    /// Returns the message that describes a plan's objects to a client, beginning at the object `start`. `describe` builds it on
+    /// a cache miss.
     pub(in super::super) async fn message(
         &self,
         plan: &ScanPlan,
@@ -229,13 +236,14 @@ impl Catalog {
             }
             _ => None,
         };
-        // Other parts are known only by the objects that planning finds.
+        // Other parts can be identified only after planning, by the objects that it finds.
         let part = match (needed, &matching) {
             (Some(needed), _) => Some(Part::Needed(needed.keyed_hash())),
             (None, Some(matching)) => Some(Part::Matching(matching.keyed_hash())),
             (None, None) => matches!(what, Described::Objects(None)).then_some(Part::All),
         };
-        // A description may have newer footers than its listing names, which a transaction has to notice.
+        // A description may have newer footers than its listing names. A transaction has to notice that, so it does not trust the
+        // listing.
         let trusts_listing = part.is_some() && open.footers.kept.is_none();
         let listing = || open.table().versioned_listing().filter(|_| trusts_listing);
         if trusts_listing {
@@ -248,7 +256,7 @@ impl Catalog {
             })
         };
         let count_plan = |plan: &ScanPlan| {
-            // Columns alone are no plan of a scan.
+            // A request for the schema alone does not count as a planned scan.
             if needed != Some(&NeededFiles::NONE) {
                 self.count_unpruned_plan(plan, started, meter);
             }
@@ -286,7 +294,7 @@ impl Catalog {
         }
         let earlier = self.descriptions.earlier(&table, part, &plan);
         let mut description = self.describe_anew(plan, &earlier, meter).await?;
-        // It takes the place of the same part in an earlier snapshot, so a table that grows leaves no copies behind.
+        // Replace the description of the same part in an earlier snapshot, so that a growing table leaves no old copies behind.
         let is_replaced = |(other, earlier): &&(Part, Arc<TableDescription>)| {
             *other == part || matches!((other, part), (Part::Objects(_), Part::Objects(_))) && description.extends(earlier)
         };
@@ -302,7 +310,7 @@ impl Catalog {
         Ok(description)
     }
 
-    /// Parses the footers of those objects that no `earlier` description has.
+    /// Builds a description, parsing only the footers of objects that no `earlier` description has.
     async fn describe_anew(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,

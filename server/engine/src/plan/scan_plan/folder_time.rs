@@ -1,4 +1,4 @@
-//! Scans that name `folder_time`, in the tables whose settings do not put it among their columns.
+//! Plans scans that refer to `folder_time` in tables where it is a hidden column.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::super::Catalog;
 use super::planning::Planning;
 use super::{OpenTable, ScanPlan};
 
-/// Whether a text or an encoded predicate has the column's name anywhere, in any letter case.
+/// Returns whether a text or an encoded predicate contains `folder_time` anywhere, in any letter case.
 #[doc(hidden)]
 pub fn mentions_folder_time(text: &[u8]) -> bool {
     text.windows(FOLDER_TIME.len()).any(|word| word.eq_ignore_ascii_case(FOLDER_TIME.as_bytes()))
@@ -24,7 +24,9 @@ impl OpenTable {
 }
 
 impl Catalog {
-    /// `None` unless the scan reads the table's hidden `folder_time`. A scan without columns gets the others alone.
+    /// Plans a scan that reads the table's hidden `folder_time`, and returns `None` for any other scan.
+    ///
+    /// A scan without a list of columns returns only the visible columns.
     pub(super) async fn plan_with_folder_time(
         self: &Arc<Self>,
         table: &Table,
@@ -41,7 +43,7 @@ impl Catalog {
                 Some(directory) => directory.snapshot(wanted, planning.footers).await?,
                 None => table.snapshot(wanted, planning.footers).await?,
             };
-            // The files have a column of that name.
+            // The files have their own column of that name, which takes precedence.
             if !snapshot.header().partitions.iter().any(|name| name == FOLDER_TIME) {
                 return Ok(None);
             }
@@ -59,7 +61,7 @@ impl Catalog {
         }
     }
 
-    /// Fails if a plan reads `folder_time`, and a part of it may go to a node that would take that column for NULL.
+    /// Fails if a plan reads `folder_time` while the cluster has an older node, which would read that column as NULL.
     pub(in super::super) fn check_folder_time(&self, plan: &ScanPlan) -> Result<()> {
         let has_column = plan.snapshot.schema.fields().iter().any(|field| is_folder_time(field));
         if has_column && self.peers.has_nodes_without_folder_time() && plan.reads_column(FOLDER_TIME) {

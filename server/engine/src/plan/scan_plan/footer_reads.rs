@@ -1,4 +1,5 @@
-//! The footers that one request reads. Each is looked up once, so all that the request plans is of one version of each object.
+//! The footers that one request reads. Each footer is looked up once, so the request's plans all see the same version of each
+//! object.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,20 +24,22 @@ const PARQUET_MAGIC: &[u8] = b"PAR1";
 pub(super) struct FooterReads {
     pub(super) catalog: Arc<Catalog>,
     meter: Arc<ScanMeter>,
-    /// What a share's ticket says of its objects, by URL.
+    /// The objects of a share's ticket, keyed by URL.
     shares: HashMap<String, ObjectShare>,
-    /// The ticket is another server's. That server has validated the versions, so the store is not asked whether they are current.
+    /// Whether the ticket comes from another server. That server has validated the versions, so they are not revalidated with the
+    /// store.
     is_for_peer: bool,
     /// See `PeerFooterSource::has_older_nodes`.
     pub(super) has_older_nodes: bool,
     arrived_at: Instant,
-    /// The state that a transaction keeps of the table. Other versions of its files are errors.
+    /// The state of the table that a transaction has pinned. Finding another version of one of its files is an error.
     pub(super) kept: Option<Arc<KeptTable>>,
-    /// The text that the table was opened with, and by whom. `None` for a share, and for a state that a transaction keeps.
+    /// The text that the table was opened with, and the caller who opened it. `None` for a share, and for a transaction's pinned
+    /// state.
     pub(super) asked: Option<(String, Caller)>,
     /// See [`FooterReads::are_as_listed`].
     are_as_listed: AtomicBool,
-    /// By URL. The lock guards map operations only.
+    /// The footers read so far, keyed by URL. The lock guards map operations only.
     read: Mutex<HashMap<Arc<str>, Result<FooterRef>>>,
 }
 
@@ -56,12 +59,12 @@ impl FooterReads {
         }
     }
 
-    /// The same for a request that counts as having arrived earlier.
+    /// Sets an earlier arrival time for the request, against which freshness is judged.
     pub(super) fn since(self, arrived_at: Instant) -> Self {
         Self { arrived_at, ..self }
     }
 
-    /// A reader for another table of the same request and transaction.
+    /// Returns a reader for another table of the same request and transaction.
     pub(super) fn for_same_request(&self) -> Self {
         Self { kept: self.kept.clone(), ..Self::new(&self.catalog, &self.meter).since(self.arrived_at) }
     }
@@ -71,7 +74,8 @@ impl FooterReads {
         Self { shares, is_for_peer, ..Self::new(catalog, meter) }
     }
 
-    /// The footer of a file. The plan holds it, unless it `is_of_many`.
+    /// Returns the footer of a file. The reference keeps the footer in memory, unless `is_of_many` says that the plan has many
+    /// files.
     pub(super) async fn footer(&self, file: &DataFile, is_of_many: bool) -> Result<FooterRef> {
         if let Some(known) = self.lock().get(file.object.url()) {
             return known.clone();
@@ -83,7 +87,7 @@ impl FooterReads {
         self.lock().entry(file.object.shared_url()).or_insert(footer).clone()
     }
 
-    /// Whether each footer so far could be read, and is of the version that its listing names.
+    /// Returns whether each footer so far could be read, and has the version that its listing names.
     pub(super) fn are_as_listed(&self) -> bool {
         self.are_as_listed.load(Ordering::Relaxed)
     }
@@ -104,7 +108,8 @@ impl FooterReads {
             _ => {
                 let listed = file.listed.as_ref().map(|(version, at)| (version, *at));
                 match catalog.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await {
-                    // A version that a listing or a ticket names is as fresh as that is.
+                    // Check for a refresh only if no listing or ticket names the version. A named version is as fresh as its
+                    // listing or ticket.
                     Ok(footer) if listed.is_none() && named.is_none() => {
                         catalog.since_refresh(object, footer, self.arrived_at, meter).await
                     }
@@ -113,7 +118,7 @@ impl FooterReads {
             }
         };
         let footer = match (footer, named) {
-            // The ticket may be of a version that this server has not seen yet.
+            // The ticket may name a version that this server has not seen yet.
             (Ok(known), Some(named))
                 if !self.is_for_peer && known.version().is_some_and(|version| version.to_string() != named) =>
             {
@@ -123,13 +128,14 @@ impl FooterReads {
         };
         let footer = self.found(file, footer, is_of_many)?;
         if let Some(kept) = &self.kept {
-            // The listing may still be the cached one, which a statement that starts over must not find again.
+            // On a mismatch, invalidate the cached listing, so that a restarted statement does not use it again.
             kept.check(file, footer.version()).inspect_err(|_| catalog.tables.invalidate(object.url()))?;
         }
         Ok(footer)
     }
 
-    /// Tells a file that was vacuumed or deleted from one that never existed.
+    /// Wraps a footer in a reference, or refines its `NotFound` error to distinguish a vacuumed or deleted file from a file that
+    /// never existed.
     fn found(&self, file: &DataFile, footer: Result<Arc<PackedFooter>>, is_of_many: bool) -> Result<FooterRef> {
         let object = &file.object;
         match footer {

@@ -12,7 +12,7 @@ use super::super::Catalog;
 use super::super::footer::Footer;
 use super::super::packed::{FooterSummary, PackedFooter};
 
-/// A footer, which the plan holds or finds again.
+/// A plan's reference to a footer, which either keeps the footer in memory or looks it up again on use.
 #[derive(Clone)]
 pub struct FooterRef {
     summary: Arc<FooterSummary>,
@@ -35,20 +35,21 @@ impl std::ops::Deref for FooterRef {
 }
 
 impl FooterRef {
-    /// Holds the footer if it `is_held`, or if its object has no version: such a footer cannot be looked up again.
+    /// Creates a reference. It holds the footer if `is_held` is set, or if the object has no version and so cannot be looked up
+    /// again.
     pub(super) fn new(footer: &Arc<PackedFooter>, is_held: bool) -> Self {
         let held = (is_held || footer.id.is_none()).then(|| HeldFooter::Packed(Arc::clone(footer)));
         Self { summary: Arc::clone(&footer.summary), packed: Arc::downgrade(footer), held }
     }
 
-    /// Keeps what was opened, if the footer is held at all: then it need not be opened again.
+    /// Replaces a held footer with its parsed form, so that it need not be parsed again. Does nothing if no footer is held.
     pub(super) fn keep_opened(&mut self, opened: &Arc<Footer>) {
         if self.held.is_some() {
             self.held = Some(HeldFooter::Opened(Arc::clone(opened)));
         }
     }
 
-    /// A reference that holds the opened footer, whether or not this one does.
+    /// Returns a copy of this reference that holds the parsed footer.
     pub(super) fn holding(&self, opened: &Arc<Footer>) -> Self {
         Self {
             summary: Arc::clone(&self.summary),
@@ -57,17 +58,17 @@ impl FooterRef {
         }
     }
 
-    /// The same reference, which holds the footer only if that cannot be looked up again.
+    /// Releases the held footer, unless it cannot be looked up again.
     pub(super) fn released(self) -> Self {
         Self { held: self.held.filter(|_| self.summary.id.is_none()), ..self }
     }
 
-    /// False once the footer was evicted, invalidated or replaced by that of another version, and nothing else holds it.
+    /// Returns `false` once the footer was evicted, invalidated or replaced, and nothing else holds it.
     pub(super) fn is_cached(&self) -> bool {
         self.packed.strong_count() > 0
     }
 
-    /// Bytes of memory that it holds.
+    /// Returns the bytes of memory that the reference holds.
     pub(in super::super) fn held_bytes(&self) -> usize {
         match &self.held {
             None => 0,
@@ -78,7 +79,7 @@ impl FooterRef {
 }
 
 impl Catalog {
-    /// The footer itself, of the version that the plan was made on.
+    /// Returns the parsed footer of the version that the plan was made for.
     pub async fn open(self: &Arc<Self>, footer: &FooterRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
         match &footer.held {
             Some(HeldFooter::Opened(footer)) => return Ok(Arc::clone(footer)),

@@ -1,4 +1,5 @@
-//! The parsed footers of the files that statements read. Each is kept or evicted by itself, whatever the size of its table.
+//! Caches the parsed footers of the files that statements read. Each footer is cached and evicted individually, whatever the size
+//! of its table.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,17 +13,17 @@ use super::super::candidates::FileFacts;
 use super::super::footer::Footer;
 use super::ObjectPlan;
 
-/// Parsed footers take this part of the capacity at most, unless one alone takes more.
+/// Parsed footers take at most the capacity divided by this, unless a single footer is larger.
 const CAPACITY_SHARE: u64 = 16;
-/// A footer that takes more than this part of the capacity is parsed by each statement.
+/// A footer larger than the capacity divided by this is never cached, so each statement parses it again.
 const MAX_FOOTER_SHARE: u64 = 4;
-/// While the share is full, one of so many footers is admitted. Otherwise a repeated scan of more files than fit would evict each
-/// footer before its next use.
+/// While the footers' share of memory is full, only one in this many footers is admitted. Otherwise a repeated scan of more files
+/// than fit would evict each footer before its next use.
 const ADMISSION_INTERVAL: u64 = 8;
-/// Estimated bytes of the statistics that filters read of a few columns, apart from those of each row group.
+/// Estimated fixed size of the statistics that filters cache for a few columns, excluding the bytes for each row group.
 const FACTS_BYTES: usize = 4 << 10;
 
-/// Stands for one version of an object, with its deleted rows and the sources of its table's columns.
+/// Identifies one version of an object, together with its deleted rows and the sources of its table's columns.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct DescribedId(u64);
 
@@ -46,7 +47,7 @@ pub(super) struct HeldFooter {
 
 pub(super) struct HeldFooters {
     resident: Arc<Cache<DescribedId, HeldFooter, Error>>,
-    /// The footers that have found the share full.
+    /// Number of footers that were offered while the share was full.
     crowded_out: AtomicU64,
 }
 
@@ -59,7 +60,7 @@ impl HeldFooters {
         self.resident.remove_if(|_| true);
     }
 
-    /// Makes room for a footer, unless it is not to be kept.
+    /// Returns whether a footer of `bytes` bytes should be cached, and if so makes room for it.
     fn admits(&self, bytes: u64) -> bool {
         let capacity_bytes = self.resident.memory().capacity_bytes();
         let share_bytes = capacity_bytes / CAPACITY_SHARE;
@@ -76,7 +77,8 @@ impl HeldFooters {
 }
 
 impl Catalog {
-    /// The parsed footer of a described object. It is kept only if it `is_reused` soon, as that of a scanned file is.
+    /// Returns the parsed footer of a described object. It is cached only if `is_reused` says that it will be needed again soon,
+    /// as for a scanned file.
     pub(super) async fn held_footer(
         self: &Arc<Self>,
         id: DescribedId,
@@ -88,7 +90,7 @@ impl Catalog {
         if let Some(held) = footers.resident.get(&id, meter.number()) {
             return Ok(held);
         }
-        // Where all footers are resident, nothing else here waits: others get this thread after some hundred objects.
+        // If all footers are resident, nothing else here yields. Let other tasks run every hundred or so objects.
         tokio::task::coop::consume_budget().await;
         let footer = self.open(&object.footer, meter).await.map_err(|error| self.invalidate_after(error, &object.footer))?;
         let is_wanted = is_reused && footer.id.is_some();

@@ -1,4 +1,5 @@
-//! What a scan reads, decided before anything is read: which row groups of which object versions, and the schema it answers with.
+//! Scan plans, which decide before any data is read which row groups of which object versions a scan reads, and the schema of its
+//! result.
 //!
 //! ```text
 //!  Ticket --table/--> Snapshot --objects.rs--> files and their footers --planning.rs--> ScanPlan --shares.rs--> tickets of its shares
@@ -61,47 +62,48 @@ use super::predicate::Predicate;
 /// Everything that is decided about a scan before its data is read.
 pub struct ScanPlan {
     pub request: ScanRequest,
-    /// The request's predicate, if the server's own SQL made it. `request` then has a stand-in: tickets take `encoded_request`.
+    /// The request's predicate, if the server's own SQL built it. `request` then holds a placeholder, so tickets must use
+    /// `encoded_request`.
     typed: Option<Arc<TypedPredicate>>,
-    /// The schema of its rows.
+    /// The schema of the scan's rows.
     pub schema: SchemaRef,
     /// All columns of the table, followed by the fields that the scan reads as columns.
     pub(crate) table: SchemaRef,
-    /// The paths of these fields, each with its calls.
+    /// The paths of the fields at the end of `table`, each with the calls that are applied to it.
     fields: Arc<[(FieldPath, Option<BoundCalls>)]>,
-    /// The columns of the answer, in order, as indexes into `table`.
+    /// The output columns, in order, as indexes into `table`.
     pub(crate) output: Vec<usize>,
     pub(crate) predicate: Option<Arc<Predicate>>,
-    /// Where this is set, the answer has its states instead of rows.
+    /// If set, the scan returns this aggregate's states instead of rows.
     pub(crate) aggregate: Option<Arc<Aggregate>>,
     pub(crate) objects: Vec<ObjectPlan>,
     /// A hash of the objects' URLs and versions; zero if an object has no version.
     pub(crate) versions: u64,
-    /// The time that `now()` means in its filter, in microseconds since 1970.
+    /// The value of `now()` in the filter, in microseconds since 1970.
     asked_at_us: i64,
     pub(crate) snapshot: Arc<PlannedSnapshot>,
-    /// A request has checked whether its versions need confirming (`engine/confirm.rs`).
+    /// Whether a request has already checked if the plan's versions need confirming (`engine/confirm.rs`).
     pub(crate) was_confirmed: AtomicBool,
     /// See [`ScanPlan::answer_format`].
     answer_format: OnceLock<Arc<dyn Any + Send + Sync>>,
-    /// Set by the first request that may reuse results (`scan/reuse_keys.rs`).
+    /// The digests for the keys of reusable results, set by the first request that may reuse results (`scan/reuse_keys.rs`).
     pub(crate) digests: OnceLock<crate::reuse::PlanDigests>,
 }
 
-/// The snapshot that a plan is of.
+/// The snapshot that a plan was made for.
 pub(crate) struct PlannedSnapshot {
     pub(crate) header: SnapshotHeader,
     /// The columns of the table.
     pub(crate) schema: SchemaRef,
     /// The table, with its canonical URL; `None` if a ticket named the objects.
     pub(crate) definition: Option<TableDefinition>,
-    /// One object determines the schema, so tickets need not carry it.
+    /// Whether a single object determines the schema, so that tickets need not carry it.
     pub(crate) is_one_object: bool,
     pub(crate) left_out: LeftOut,
     mixed_types: MixedTypes,
-    /// Of an Iceberg or Delta table.
+    /// The summary of an Iceberg or Delta table. `None` for other tables.
     pub(crate) summary: Option<TableSummary>,
-    /// Its types are those that nodes of an older release read.
+    /// Whether the schema uses the types that nodes of an older release read.
     is_for_older_nodes: bool,
     /// See [`ScanPlan::ticket_schema`].
     ticket_schema: OnceLock<Vec<u8>>,
@@ -114,45 +116,45 @@ pub(crate) struct ObjectPlan {
     pub(crate) columns: Arc<Vec<ColumnSource>>,
     pub(crate) deleted: Option<Arc<DeletedRows>>,
     pub(crate) row_groups: Vec<RowGroupPlan>,
-    /// Row groups that statistics and Bloom filters ruled out.
+    /// Number of row groups that statistics and Bloom filters ruled out.
     pub(crate) pruned: u64,
-    /// The scan is of the whole object, not of row groups that a ticket names. So if the object is overwritten, its new version can be
-    /// read instead.
+    /// Whether the scan reads the whole object, rather than row groups that a ticket names. If so, and the object is overwritten,
+    /// its new version can be read instead.
     pub(crate) whole: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct RowGroupPlan {
     pub number: u32,
-    /// Without the deleted ones.
+    /// Number of rows, excluding deleted rows.
     pub rows: u64,
-    /// The number of its first row in the file.
+    /// The index of the row group's first row in the file.
     pub(crate) first_row: u64,
-    /// With the deleted ones.
+    /// Number of rows, including deleted rows.
     pub(crate) file_rows: u64,
     /// See [`RowGroupPlan::bytes`].
     span: (u64, u64),
     /// Bit `i` is set if statistics prove conjunct `i` of the filter true for all of its rows.
     pub(crate) proven: u64,
-    /// Estimated bytes of the answer's columns as Arrow.
+    /// Estimated bytes of the output columns as Arrow.
     pub(crate) decoded_bytes: u64,
     /// Bytes in the object of all columns that are read, the filter's included.
     pub(crate) compressed_bytes: u64,
 }
 
 impl RowGroupPlan {
-    /// The same row group, in which the conjuncts in these bits are not evaluated either.
+    /// Returns a copy in which the conjuncts in the bit set `conjuncts` are also skipped, as if they were proven.
     pub(crate) fn without(self, conjuncts: u64) -> Self {
         Self { proven: self.proven | conjuncts, ..self }
     }
 
-    /// Its range in the object, with all columns.
+    /// Returns the row group's byte range in the object, covering all columns.
     pub(crate) fn bytes(&self) -> std::ops::Range<u64> {
         self.span.0..self.span.1
     }
 }
 
-/// One row group of one object of a plan: what is placed at an owner, and scanned.
+/// One row group of one object of a plan. It is the unit that is assigned to an owner and scanned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Unit {
     /// An index into the plan's objects.
@@ -163,7 +165,7 @@ pub struct Unit {
 }
 
 impl ObjectPlan {
-    /// The columns of the file that these columns of the table are read from, ascending and distinct.
+    /// Returns the file columns that the table's `columns` are read from, ascending and distinct.
     pub(crate) fn file_columns(&self, columns: &[usize]) -> Vec<usize> {
         let mut files: Vec<usize> = columns.iter().filter_map(|&column| self.columns[column].file_column()).collect();
         files.sort_unstable();
@@ -171,12 +173,12 @@ impl ObjectPlan {
         files
     }
 
-    /// The rows of the object, without the deleted ones.
+    /// Returns the number of rows in the object, excluding deleted rows.
     pub(crate) fn rows(&self) -> u64 {
         self.deleted.as_ref().map_or(self.footer.rows, |deleted| deleted.live_rows())
     }
 
-    /// The rows of a row group, without the deleted ones.
+    /// Returns the number of rows in a row group, excluding deleted rows.
     pub(crate) fn row_group_rows(&self, footer: &Footer, row_group: u32) -> u64 {
         let live = self.deleted.as_ref().map(|deleted| deleted.live(footer.row_range(row_group)).count_set_bits());
         live.unwrap_or_else(|| footer.row_group_rows(row_group)) as u64
@@ -184,12 +186,12 @@ impl ObjectPlan {
 }
 
 impl ScanPlan {
-    /// Whether the index of each row in its file follows the columns of `output`.
+    /// Returns whether the output ends with an extra column that has the index of each row in its file.
     pub(crate) fn has_row_index(&self) -> bool {
         self.schema.fields().len() > self.output.len()
     }
 
-    /// Has the request's usage count for the plan's table.
+    /// Attributes the request's usage to the plan's table.
     pub(crate) fn note_table(&self, meter: &ScanMeter) {
         let snapshot = &self.snapshot;
         let location = snapshot.summary.as_ref().map(|summary| summary.location.as_str());
@@ -199,7 +201,7 @@ impl ScanPlan {
         }
     }
 
-    /// Warns a request of the columns that it uses and whose files disagree on their type.
+    /// Adds a warning to the request for each used column whose type differs between files.
     pub(crate) fn warn_of_mixed_types(&self, is_used: &dyn Fn(&str) -> bool, meter: &ScanMeter) {
         self.snapshot.mixed_types.warn(self.table_url(), is_used, meter);
     }
@@ -208,14 +210,14 @@ impl ScanPlan {
         self.snapshot.definition.as_ref().map_or(self.request.url.as_str(), TableDefinition::url)
     }
 
-    /// Whether it reads the table's column of this name, or a field of it.
+    /// Returns whether the plan reads the table's column `name`, or a field of that column.
     pub(crate) fn reads_column(&self, name: &str) -> bool {
         let columns = self.snapshot.schema.fields();
         let root = |column: usize| column.checked_sub(columns.len()).map_or(column, |field| self.fields[field].0.column);
         self.read_columns().into_iter().any(|column| columns[root(column)].name() == name)
     }
 
-    /// Its units, in the order of their rows.
+    /// Returns the plan's units, in the order of their rows.
     pub(crate) fn units(&self) -> impl Iterator<Item = Unit> {
         let of_object = |(object, plan): (usize, &ObjectPlan)| {
             plan.row_groups
@@ -231,12 +233,12 @@ impl ScanPlan {
         &self.objects[unit.object].row_groups[unit.at]
     }
 
-    /// A unit's row group, and the later ones of its object.
+    /// Returns a unit's row group, and the later planned row groups of its object.
     pub(crate) fn row_groups_from(&self, unit: Unit) -> &[RowGroupPlan] {
         &self.objects[unit.object].row_groups[unit.at..]
     }
 
-    /// The same plan for some of its units, which are in the plan's order.
+    /// Returns a copy of the plan that is restricted to `units`, which must be in the plan's order.
     pub(crate) fn of_units(&self, units: &[Unit]) -> Self {
         let of_object = |units: &[Unit]| {
             let ObjectPlan { footer, columns, deleted, row_groups, .. } = &self.objects[units[0].object];
@@ -252,17 +254,18 @@ impl ScanPlan {
         self.of_objects(units.chunk_by(|a, b| a.object == b.object).map(of_object).collect())
     }
 
-    /// The plan of one unit for another aggregate over `columns`, without the conjuncts in the bits of `left_out`.
+    /// Returns a plan of one unit for another aggregate over `columns`, without the conjuncts in the bit set `left_out`.
     pub(crate) fn regrouped(&self, unit: Unit, aggregate: Arc<Aggregate>, columns: Vec<usize>, left_out: u64) -> Result<Self> {
         let mut plan = Self { aggregate: Some(aggregate), ..self.of_units(&[unit]).of_columns(columns)? };
         plan.objects[0].row_groups = vec![self.row_group(unit).without(left_out)];
         Ok(plan)
     }
 
-    /// The plan of single rows that lie in these units of one object, with all columns that this plan reads, and without its filter.
+    /// Returns a plan that looks up single `rows`, which lie in these units of one object. It has no filter, and outputs all
+    /// columns that this plan reads.
     pub fn of_rows(&self, units: &[Unit], rows: Vec<u64>) -> Result<Self> {
         let part = self.of_units(units).of_columns(self.read_columns())?;
-        // Where all columns are read, two of them may have the same name.
+        // If all columns are read, omit the list of names, because two columns may have the same name.
         let columns =
             part.request.columns.clone().filter(|names| names.len() < self.table.fields().len() || !self.fields.is_empty());
         let request =
@@ -270,18 +273,19 @@ impl ScanPlan {
         Ok(Self { request, typed: None, predicate: None, ..part })
     }
 
-    /// The table's schema with its snapshot, as tickets and planners get it.
+    /// Returns the serialized schema of the table with its snapshot header, as it is sent in tickets and to planners.
     pub(crate) fn ticket_schema(&self) -> &[u8] {
         self.snapshot.ticket_schema.get_or_init(|| schema::write_with_header(&self.snapshot.header, &self.snapshot.schema))
     }
 
-    /// What answers derive from the plan's schema: `make` derives it once, and later answers by the same plan share it.
+    /// Returns a value that responses derive from the plan's schema. `make` computes it on first use, and later responses of the
+    /// plan share it.
     pub fn answer_format<T: Any + Send + Sync>(&self, make: impl FnOnce() -> Result<T>) -> Result<Arc<T>> {
         if let Some(Ok(made)) = self.answer_format.get().map(|made| Arc::clone(made).downcast()) {
             return Ok(made);
         }
         let made = Arc::new(make()?);
-        // Another answer may have been first.
+        // A concurrent response may have set the value first.
         let _ = self.answer_format.set(Arc::clone(&made) as Arc<dyn Any + Send + Sync>);
         Ok(made)
     }
@@ -290,7 +294,7 @@ impl ScanPlan {
         self.aggregate.as_ref().map_or(&self.schema, |aggregate| &aggregate.schema)
     }
 
-    /// The number of rows of the answer; `None` if a filter or an aggregate decides that.
+    /// Returns the number of result rows, or `None` if a filter or an aggregate determines it.
     pub fn exact_rows(&self) -> Option<u64> {
         if self.aggregate.is_some() {
             return None;
@@ -306,7 +310,7 @@ impl ScanPlan {
         }
     }
 
-    /// Estimated bytes of the answer's columns as Arrow, without filter and limit.
+    /// Estimates the bytes of the output columns as Arrow, ignoring the filter and the limit.
     pub fn estimated_bytes(&self) -> u64 {
         self.row_groups().map(|group| group.decoded_bytes).sum()
     }
@@ -315,13 +319,13 @@ impl ScanPlan {
         self.objects.iter().flat_map(|object| &object.row_groups)
     }
 
-    /// Estimated bytes of the answer's columns as Arrow, in one row group of an object whose columns map to the table like `columns`.
+    /// Estimates the bytes of the output columns as Arrow in one row group. `columns` maps the table's columns to the object's.
     pub(super) fn decoded_bytes(&self, columns: &[ColumnSource], footer: &Footer, group: u32) -> u64 {
         let files = self.output.iter().filter_map(|&column| columns[column].file_column());
         files.map(|column| footer.decoded_bytes_estimate(group, column)).sum()
     }
 
-    /// The columns that have to be read, the answer's and the filter's, in ascending order as indexes into `table`.
+    /// Returns the columns that the output and the filter read, in ascending order as indexes into `table`.
     pub(crate) fn read_columns(&self) -> Vec<usize> {
         let mut columns = self.output.clone();
         columns.extend(self.predicate.iter().flat_map(|predicate| predicate.columns()));
@@ -330,7 +334,7 @@ impl ScanPlan {
         columns
     }
 
-    /// The same plan for other columns of the answer, given as indexes into `table`.
+    /// Returns a copy of the plan with other output columns, given as indexes into `table`.
     pub(crate) fn of_columns(&self, output: Vec<usize>) -> Result<Self> {
         let schema = self.table.project(&output).map_err(|e| Error::internal(e.to_string()))?;
         let names = schema.fields().iter().map(|field| field.name().clone()).collect();
@@ -338,7 +342,7 @@ impl ScanPlan {
         Ok(Self { request, schema: Arc::new(schema), output, ..self.of_objects(self.objects.clone()) })
     }
 
-    /// The same plan for a part of its objects.
+    /// Returns a copy of the plan with `objects` in place of its own.
     pub(super) fn of_objects(&self, objects: Vec<ObjectPlan>) -> Self {
         Self {
             request: self.request.clone(),
@@ -359,13 +363,13 @@ impl ScanPlan {
     }
 }
 
-/// A hash of objects' URLs and versions; zero if an object has no version.
+/// Returns a hash of the objects' URLs and versions, or zero if an object has no version.
 pub(crate) fn versions<'a>(objects: impl IntoIterator<Item = &'a ObjectPlan>) -> u64 {
     let mut hasher = Xxh3Default::new();
     for object in objects {
         let Some(version) = object.footer.version() else { return 0 };
         hasher.update(format!("{} {version};", object.footer.object.url()).as_bytes());
     }
-    // Zero means that there is none.
+    // Zero is reserved for objects without a version.
     hasher.digest().max(1)
 }

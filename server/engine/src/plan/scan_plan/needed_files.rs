@@ -21,9 +21,9 @@ use super::{OpenTable, ScanPlan};
 /// Some files of a [`PartialDirectory`](flightcache_table::PartialDirectory).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NeededFiles {
-    /// The first ones, which have so many rows.
+    /// The first files that together have this number of rows.
     Rows(u64),
-    /// Those whose directories may match one of the filters.
+    /// The files whose partition directories may match one of the filters.
     Matching(BTreeSet<FileFilter>),
     All,
 }
@@ -37,10 +37,10 @@ pub enum FileFilter {
 }
 
 impl NeededFiles {
-    /// The table has no files then, and the columns of its first and last one.
+    /// No files. The table then has the columns of its first and last file.
     pub const NONE: Self = Self::Rows(0);
 
-    /// The files that two scans need together.
+    /// Returns the files that two scans need together.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         match (self, other) {
@@ -59,7 +59,7 @@ impl NeededFiles {
         if let Self::Matching(filters) = self { filters.iter().map(bytes).sum() } else { 0 }
     }
 
-    /// Its key is secret, so no user can make a filter that is taken for another's.
+    /// Returns a hash with a secret key, so that no user can craft a filter that collides with another user's.
     pub(super) fn keyed_hash(&self) -> u64 {
         static HASHES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         HASHES.hash_one(self)
@@ -93,7 +93,7 @@ impl PartitionFilter for AnyFilter<'_> {
         any
     }
 
-    /// Only Iceberg and Delta tables ask for that.
+    /// Returns `None`. Only Iceberg and Delta tables use a bound filter.
     fn bind(&self, _: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
         None
     }
@@ -138,7 +138,7 @@ impl Catalog {
         directory.fit_key_types(filter.as_ref().map(|filter| filter as _), &open.footers).await
     }
 
-    /// Lists the folders of a large directory that hold the needed files, or else all.
+    /// Lists the folders of a large directory that hold the needed files, or all folders if there is no filter.
     pub(super) async fn list_needed(&self, open: &OpenTable, needed: Option<&NeededFiles>) -> Result<()> {
         if needed.and_then(NeededFiles::rows).is_some() {
             return Ok(());
@@ -176,7 +176,7 @@ impl Catalog {
         let filter = self.filter_of(needed, asked_at_us);
         let wanted = Wanted { names_columns: true, rows: needed.rows(), filter: filter.as_ref().map(|filter| filter as _) };
         let definition = Some(table.definition());
-        // The ticket is that of all descriptions of the table. Its place in the cache is for the one of all files.
+        // All descriptions of the table have the same ticket. Its entry in the plan cache is reserved for the plan of all files.
         let planning = Planning { ticket, kind: PlanKind::Objects, definition, footers, asked_at_us, is_cached: false };
         let snapshot = directory.snapshot(wanted, footers).await.inspect_err(|error| footers.note_failure(error))?;
         self.plan_snapshot(snapshot, planning).await

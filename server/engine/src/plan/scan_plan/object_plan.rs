@@ -27,7 +27,7 @@ impl Catalog {
         meter: &Arc<ScanMeter>,
     ) -> Result<ObjectPlan> {
         let ScannedObject { file, mut footer, share } = object;
-        // Where all footers are resident, nothing else here waits: others get this thread after some hundred objects.
+        // If all footers are resident, nothing else here yields. Let other tasks run every hundred or so objects.
         tokio::task::coop::consume_budget().await;
         if kind == PlanKind::Objects {
             let columns = mapper.map(&file, &footer.head);
@@ -60,7 +60,8 @@ impl Catalog {
         Ok(object)
     }
 
-    /// Lets Bloom filters rule out some of the row groups that statistics `kept` of so many `candidates`. The object counts all that are out.
+    /// Prunes the row groups that statistics have `kept` by their Bloom filters, and records in `object` how many of the
+    /// `candidates` were pruned in all.
     pub(super) async fn finish_pruning(
         &self,
         plan: &ScanPlan,
@@ -80,7 +81,7 @@ impl Catalog {
 }
 
 impl ScanPlan {
-    /// The sources of the table's columns in a file, followed by those of the plan's fields.
+    /// Returns the sources of the table's columns in a file, followed by the sources of the plan's fields.
     pub(super) fn with_fields(&self, sources: Arc<Vec<ColumnSource>>, footer: &Footer) -> Arc<Vec<ColumnSource>> {
         let table = self.snapshot.schema.fields();
         if self.fields.is_empty() && sources.len() == table.len() {
@@ -102,12 +103,12 @@ impl ScanPlan {
         Arc::new(sources[..table.len()].iter().cloned().chain(fields).collect())
     }
 
-    /// Row numbers name their rows, whatever the filter.
+    /// Returns the predicate to prune by. A lookup by row numbers is never pruned.
     fn pruning_predicate(&self) -> Option<&Predicate> {
         self.predicate.as_deref().filter(|_| self.request.rows.is_none())
     }
 
-    /// For each file, the row groups that its statistics leave, each with the conjuncts that they prove.
+    /// Returns for each file the row groups that its statistics do not rule out, each with the bits of its proven conjuncts.
     pub(super) fn prune(&self, files: &[FileCandidates<'_>]) -> Vec<Vec<(u32, u64)>> {
         match self.pruning_predicate() {
             Some(predicate) => prune_by_statistics(files, predicate),
@@ -134,21 +135,22 @@ impl ObjectPlan {
     }
 }
 
-/// `None` if none of a file's `rows` is deleted.
+/// Loads a file's deleted rows. Returns `None` if none of its `rows` is deleted.
 async fn deleted_rows(file: &DataFile, rows: u64) -> Result<Option<Arc<DeletedRows>>> {
     let Some(deleted) = &file.deleted else { return Ok(None) };
     Ok(Some(deleted.load(rows).await?).filter(|deleted| deleted.live_rows() < rows))
 }
 
-/// The first byte of a row group and the one behind its last, if its chunks are in the order of the columns.
+/// Returns the start and the exclusive end of a row group's bytes, assuming that its chunks are in column order.
 fn span(group: &RowGroupMetaData) -> (u64, u64) {
     let start = group.columns().first().map_or(0, |chunk| chunk.byte_range().0);
     let (last, length) = group.columns().last().map_or((0, 0), ColumnChunkMetaData::byte_range);
     (start, start.max(last + length))
 }
 
-/// The row groups that a share names of an object; `None` if all are to be read. Numbers mean something in one version only, so the share
-/// has to be of the version that the footer is of.
+/// Returns the row groups that a share names for an object, or `None` if all are to be read.
+///
+/// Row group numbers are valid for one version only, so this fails unless the share and the footer have the same version.
 fn requested_row_groups(footer: &Footer, share: Option<&ObjectShare>) -> Result<Option<Vec<u32>>> {
     let Some((share, row_groups)) = share.and_then(|share| Some((share, share.row_groups.clone()?))) else { return Ok(None) };
     if share.version != footer.version().map(ToString::to_string) {

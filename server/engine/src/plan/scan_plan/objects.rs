@@ -17,7 +17,7 @@ use super::footer_reads::FooterReads;
 use super::footer_ref::FooterRef;
 use super::problems::OPENING;
 
-/// A table as one request sees it. All plans on it are of one listing, and of one version of each object.
+/// A table as one request sees it. All plans made from it use the same listing, and the same version of each object.
 pub struct OpenTable {
     pub(super) table: Table,
     pub(super) footers: FooterReads,
@@ -26,18 +26,18 @@ pub struct OpenTable {
 pub(super) struct ScannedObject {
     pub(super) file: DataFile,
     pub(super) footer: FooterRef,
-    /// What a share's ticket says of it: which version, and which row groups. `None` if all of it is scanned.
+    /// The version and the row groups that a share's ticket names. `None` if the whole object is scanned.
     pub(super) share: Option<ObjectShare>,
 }
 
 /// What a plan is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// Its rows are read.
+    /// The plan's rows are read.
     Read,
-    /// Its chunks are loaded, or its objects described to a planner. Columns without a common type are no error.
+    /// The plan's chunks are loaded, or its objects are described to a planner. Columns without a common type are not an error.
     Describe,
-    /// Its objects are shown to a user. Neither are files that cannot be read: they are counted as left out.
+    /// The plan's objects are shown to a user. Like `Describe`, but unreadable files are counted as left out instead of failing.
     Show,
 }
 
@@ -46,25 +46,27 @@ impl OpenTable {
         &self.table
     }
 
-    /// Its schema, and what tickets say with it. Files that cannot be read are no error.
+    /// Returns the snapshot header that tickets carry, and the table's schema. Unreadable files are not an error.
     pub async fn schema(&self) -> Result<(SnapshotHeader, SchemaRef)> {
         self.table.schema(&self.footers).await.inspect_err(|error| self.footers.note_failure(error))
     }
 
-    /// Its state, for [`Catalog::reopen_table`].
+    /// Returns the table's current state, for [`Catalog::reopen_table`].
     #[doc(hidden)]
     pub async fn keep(&self) -> Result<KeptTable> {
         self.table.keep(&self.footers).await
     }
 }
 
-/// The limit of a request that any so many rows answer: it has no filter, row numbers or aggregate.
+/// Returns the limit of a request that any rows can satisfy, because it has no filter, row numbers or aggregate.
 pub(super) fn bare_limit(request: &ScanRequest) -> Option<u64> {
     let picks_rows = request.filter.is_some() || request.predicate.is_some() || request.rows.is_some();
     request.limit.filter(|_| !picks_rows && request.aggregation.is_none())
 }
 
-/// The files with their footers. One that cannot be read is an error, unless the files before it have all the rows that are wanted.
+/// Returns the files with their footers.
+///
+/// An unreadable file is an error, unless it is counted in `left_out`, or the files before it already have `wanted_rows` rows.
 pub(super) async fn with_footers(
     files: Vec<DataFile>,
     shares: &[ObjectShare],
@@ -95,12 +97,12 @@ pub(super) async fn with_footers(
 }
 
 impl Catalog {
-    /// Opens a table, as fresh as its source asks.
+    /// Opens a table, within its source's freshness bound.
     pub async fn open_table(self: &Arc<Self>, table: &str, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<OpenTable> {
         self.open_table_since(table, Instant::now(), caller, meter).await
     }
 
-    /// Opens a table, as fresh as its source asks of a request that arrived at an earlier time.
+    /// Opens a table, within its source's freshness bound for a request that arrived at `arrived_at`.
     #[doc(hidden)]
     pub async fn open_table_since(
         self: &Arc<Self>,
@@ -132,7 +134,7 @@ impl Catalog {
         Ok(OpenTable { table, footers })
     }
 
-    /// The location of an Iceberg or Delta table, and the files of its snapshot that lie elsewhere.
+    /// Returns the location of an Iceberg or Delta table, and the files of its snapshot that lie elsewhere.
     pub(in super::super) async fn extent(self: &Arc<Self>, table: &str, caller: &Caller) -> Result<Vec<UrlTarget>> {
         let OpenTable { table, footers } = self.open_table(table, caller, &Arc::default()).await?;
         if !table.is_versioned() {

@@ -1,4 +1,4 @@
-//! Warns a request that turns a partition key with leading zeros into text.
+//! Warns when a request converts a partition key with leading zeros to text.
 //!
 //! The folder `month=05` gives the integer 5, whose text is `5`. So `year || month || day = '20260502'` finds no rows.
 
@@ -16,10 +16,10 @@ use super::{OpenTable, ScanPlan};
 
 /// The code of the warning.
 const LEADING_ZEROS: &str = "leading_zeros";
-/// Functions that return the value of an argument.
+/// Functions that return the value of one of their arguments.
 const CHOOSING: [&str; 12] =
     ["min", "max", "any_value", "first_value", "last_value", "lag", "lead", "coalesce", "nvl", "nullif", "greatest", "least"];
-/// Functions that take any type, and join the texts of their arguments.
+/// Functions that accept any type, and concatenate their arguments as text.
 const JOINING: [&str; 3] = ["concat", "concat_ws", "string_agg"];
 
 /// Adds the names of the columns whose values an expression may return unchanged.
@@ -87,7 +87,7 @@ fn text_operands<'a>(expr: &'a Expr, schema: &DFSchema) -> Vec<&'a Expr> {
 }
 
 impl OpenTable {
-    /// Warns the request of each of these columns that is a partition key with leading zeros.
+    /// Adds a warning to the request if any of the `printed` columns is a partition key with leading zeros.
     #[doc(hidden)]
     pub fn warn_of_leading_zeros(&self, printed: &BTreeSet<String>) {
         let mut keys = self.table.padded_keys();
@@ -103,7 +103,7 @@ impl OpenTable {
         self.footers.meter().warn(LEADING_ZEROS, url, &message);
     }
 
-    /// Warns a scan of the partition keys with leading zeros that its filter turns into text.
+    /// Adds a warning to the request if the scan's filter converts partition keys with leading zeros to text.
     pub(super) fn warn_of_filter(&self, plan: &ScanPlan) {
         if let Some(predicate) = plan.predicate.as_ref().filter(|_| !self.table.padded_keys().is_empty()) {
             self.warn_of_leading_zeros(&predicate.columns_found_by(add_printed_columns));

@@ -1,6 +1,7 @@
 //! Planning: a ticket becomes a plan.
 //!
-//! 1. `table/` finds the ticket's snapshot, and `objects.rs` the footers of its files, as fresh as their sources ask.
+//! 1. `table/` finds the ticket's snapshot, and `objects.rs` finds the footers of its files, within their sources' freshness
+//!    bounds.
 //! 2. A plan that was made for the same ticket on the same snapshot and footers is used again (`plan_cache.rs`).
 //! 3. Otherwise filter and aggregate are bound to the snapshot's schema.
 //! 4. In each object, statistics and Bloom filters rule out row groups (`object_plan.rs`).
@@ -37,27 +38,29 @@ use super::shares::answer_hash;
 use super::{ObjectPlan, PlannedSnapshot, ScanPlan, versions};
 
 const MAX_ROW_NUMBERS: usize = 1_000_000;
-/// An error about an unknown column lists no more columns than this.
+/// Maximum number of columns that an error about an unknown column lists.
 const MAX_LISTED_COLUMNS: usize = 20;
-/// More columns of a scan are looked up in an index.
+/// Maximum number of a scan's columns that are found by linear search. With more columns, a hash map is built.
 const MAX_SEARCHED_COLUMNS: usize = 32;
 
-/// What a plan is made of, beside its snapshot.
+/// The inputs of planning, other than the snapshot.
 #[derive(Clone, Copy)]
 pub(super) struct Planning<'a> {
     pub(super) ticket: &'a Ticket,
     pub(super) kind: PlanKind,
-    /// `None` if the ticket names the objects.
+    /// The table's definition, or `None` if the ticket names the objects.
     pub(super) definition: Option<&'a TableDefinition>,
     pub(super) footers: &'a FooterReads,
     pub(super) asked_at_us: i64,
-    /// Another server's share is of one row group mostly, so its plan is not cached.
+    /// Whether the plan cache is used. Another server's share usually has a single row group, so its plan is not cached.
     pub(super) is_cached: bool,
 }
 
 impl Catalog {
-    /// Plans a scan, or one share of it. A plan that was made for the same ticket holds while snapshot and footers are the same.
-    /// Tickets confer no rights: the caller needs the right to every object that the ticket names.
+    /// Plans a scan, or one share of a scan.
+    ///
+    /// A cached plan for the same ticket is reused while the snapshot and the footers are unchanged. Tickets confer no rights:
+    /// the caller needs the right to read every object that the ticket names.
     pub async fn plan(self: &Arc<Self>, ticket: &Ticket, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
         self.plan_for(Purpose::Read, ticket, caller, meter).await
     }
@@ -71,7 +74,7 @@ impl Catalog {
     ) -> Result<Arc<ScanPlan>> {
         let started = std::time::Instant::now();
         let mut planning = (self, ticket, caller, meter);
-        // A share names its objects and versions, so planning it again finds the same.
+        // A share that names all its row groups is tied to its versions, so planning it again would fail the same way.
         let plan = restart_on_change(
             &mut planning,
             |(catalog, ticket, caller, meter)| catalog.plan_once(ticket, purpose, caller, meter).boxed(),
@@ -109,7 +112,7 @@ impl Catalog {
         }
     }
 
-    /// Plans a share that another server asks for.
+    /// Plans a share that another server requests.
     pub(crate) async fn plan_for_peer(
         self: &Arc<Self>,
         ticket: &Ticket,
@@ -166,7 +169,8 @@ impl Catalog {
             open.list_all_keys(true).await?;
         }
         let mut plan = self.try_plan_table(open, ticket, kind, false).await;
-        // The sample of a large table may lack a key that the scan names, or give a key a type that its filter does not fit.
+        // The sample of a large table may lack a partition key that the scan names, or give a key a type that does not match the
+        // filter.
         for (failure, with_types) in [(ErrorKind::NotFound, false), (ErrorKind::InvalidRequest, true)] {
             if plan.as_ref().is_err_and(|error| error.kind == failure) && open.list_all_keys(with_types).await? {
                 plan = Box::pin(self.try_plan_table(open, ticket, kind, true)).await;
@@ -204,7 +208,8 @@ impl Catalog {
         let snapshot = table.snapshot(wanted, footers).await.inspect_err(|error| footers.note_failure(error))?;
         let is_partial = snapshot.is_partial;
         match self.plan_snapshot(snapshot, planning).await {
-            // A file that was not opened may have the column. A key is looked for first, as that opens no file.
+            // A file that was not opened may have the missing column. Partition keys are checked first, because that opens no
+            // file.
             Err(error)
                 if error.kind == ErrorKind::NotFound && is_partial && (has_all_keys || !open.list_all_keys(false).await?) =>
             {
@@ -231,7 +236,8 @@ impl Catalog {
         let left_out = (purpose == Purpose::Show).then_some(&mut snapshot.left_out);
         let objects = with_footers(files, shares, bare_limit(request), left_out, footers).await;
         let objects = objects.inspect_err(|error| footers.note_failure(error))?;
-        // What is left out may change while snapshot and footers do not.
+        // Plans for `Show` are not cached, because the files that are left out may change while the snapshot and the footers do
+        // not.
         let is_cached = is_cached && purpose != Purpose::Show;
         let number = footers.meter().number();
         if is_cached
@@ -240,8 +246,9 @@ impl Catalog {
         {
             return Ok(plan);
         }
-        // A request begins in its connection's task, and moves to one of its own when it first waits (`flight/port.rs`). Planning may take
-        // long without ever waiting, if all footers are resident. So it waits here, or it would hold up the connection's other requests.
+        // A request begins in its connection's task, and moves to its own task when it first yields (`flight/port.rs`). If all
+        // footers are resident, planning may run long without yielding. Yield here, so as not to delay the connection's other
+        // requests.
         tokio::task::yield_now().await;
         let plan = Arc::new(self.plan_objects(snapshot, objects, planning).await?);
         if is_cached {
@@ -294,7 +301,7 @@ impl Catalog {
         asked_at_us: i64,
     ) -> Result<ScanPlan> {
         let request = ticket.request().clone();
-        // Nodes of earlier releases know no fields, and any of them may get a part of a scan.
+        // Nodes of earlier releases cannot read nested fields as columns, and any node may get a share of a scan.
         let takes_fields = matches!(ticket, Ticket::Share(_)) || self.predicate_version() >= FIELDS_VERSION;
         let mut columns = if takes_fields { FieldColumns::new(&snapshot.schema) } else { FieldColumns::closed(&snapshot.schema) };
         let is_real = snapshot.schema.fields().find(ROW_INDEX_COLUMN).is_some();
@@ -320,7 +327,7 @@ impl Catalog {
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
             return Err(Error::invalid(format!("{}: neither limits nor row numbers go with aggregates", request.url)));
         }
-        // Single rows are read without a guard.
+        // Lookups by row number run without a guard, which computed columns need.
         if request.rows.is_some() && columns.paths().any(|path| !path.calls.is_empty()) {
             return Err(Error::invalid(format!("{}: row numbers do not go with computed columns", request.url)));
         }
@@ -346,7 +353,7 @@ impl Catalog {
         })
     }
 
-    /// The footer of an object, as fresh as its source asks.
+    /// Returns the footer of an object, within its source's freshness bound.
     pub(crate) async fn footer(&self, object: &ObjectRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
         let arrived_at = tokio::time::Instant::now();
         let footer = self.footers.get(object, None, self.footer_of_peers(object, None, meter), meter).await?;
@@ -355,7 +362,7 @@ impl Catalog {
 }
 
 impl ScanPlan {
-    /// Fails if an object whose rows are read has a column that cannot be read as the table's.
+    /// Fails if an object whose rows are read has a needed column that cannot be converted to the table's type.
     pub(super) fn check_columns(&self) -> Result<()> {
         let read = self.read_columns();
         for object in self.objects.iter().filter(|object| !object.row_groups.is_empty()) {
@@ -383,7 +390,7 @@ impl ScanPlan {
         }
     }
 
-    /// Without a filter, row groups beyond the limit need not be opened.
+    /// Drops the row groups beyond the limit, if the scan has no filter and no row numbers.
     pub(super) fn stop_at_limit(&mut self) {
         let (Some(mut left), None, None) = (self.request.limit, &self.predicate, &self.request.rows) else { return };
         for object in &mut self.objects {
@@ -396,8 +403,8 @@ impl ScanPlan {
     }
 }
 
-/// The columns that a request names, as indexes into `columns`; all of the table if it names none. A path adds its field to
-/// `columns`.
+/// Returns the columns that a request names as indexes into `columns`, or all of the table's columns if it names none. A path to
+/// a nested field adds that field to `columns`.
 fn output_columns(
     request: &ScanRequest,
     names: Option<&[String]>,
@@ -405,7 +412,8 @@ fn output_columns(
     columns: &mut FieldColumns,
 ) -> Result<Vec<usize>> {
     let Some(names) = names else { return Ok((0..table.fields().len()).collect()) };
-    // A search for each of thousands of names would take longer than the scan. Of equal names, the first is inserted last.
+    // A linear search for each of thousands of names would take longer than the scan. Inserting in reverse makes the first of
+    // equal names win.
     let indexed = if names.len() > MAX_SEARCHED_COLUMNS { &table.fields()[..] } else { &[] };
     let exact: HashMap<&String, usize> = indexed.iter().enumerate().rev().map(|(at, field)| (field.name(), at)).collect();
     let find = |name: &String| {
@@ -426,7 +434,7 @@ fn output_columns(
     names.iter().map(find).collect()
 }
 
-/// The schema of a scan's rows, with the files' metadata as far as it is true of them.
+/// Returns the schema of a scan's rows, with the part of the files' metadata that still applies to those rows.
 fn answer_schema(request: &ScanRequest, table: &Schema, output: &[usize], has_row_index: bool) -> SchemaRef {
     let fields = output.iter().map(|&column| Arc::clone(&table.fields()[column]));
     let fields: Fields = fields.chain(has_row_index.then(|| Arc::new(row_index_field()))).collect();

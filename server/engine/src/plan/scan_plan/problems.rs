@@ -1,4 +1,4 @@
-//! Notes the tables that cannot be read, for the status page. A later success removes only what it disproves:
+//! Records the tables that cannot be read, for the status page. A later success removes only the problems that it disproves:
 //!
 //! - Opening a table disproves a failure to open it.
 //! - Planning all of its files disproves a failure of its footers, and each warning that the plan does not repeat.
@@ -15,13 +15,13 @@ use flightcache_table::{FooterReader as _, MixedTypes, TableDefinition};
 use super::ScanPlan;
 use super::footer_reads::FooterReads;
 
-/// These are the subjects of an unreadable table: the step that has failed.
+/// The subjects of an unreadable table's problem, each of which names the step that failed.
 pub(super) const OPENING: &str = "opening";
 const FOOTERS: &str = "footers";
 const ROWS: &str = "rows";
 
 impl FooterReads {
-    /// Notes an error of the table's listing or footers.
+    /// Records an error from the table's listing or footers.
     pub(super) fn note_failure(&self, error: &Error) {
         self.note_failure_of(FOOTERS, error);
     }
@@ -34,26 +34,29 @@ impl FooterReads {
         }
     }
 
-    /// Removes those problems of a table that are disproved, unless they were met during this request.
+    /// Removes the table's problems that are disproved, unless they occurred during this request.
     pub(super) fn note_success(&self, table: &TableDefinition, is_disproved: impl Fn(&TableProblem) -> bool) {
         if let Some(((text, caller), problems)) = self.asked.as_ref().zip(self.meter().table_problems())
             && let Some(asked) = self.catalog.tables.url_of_latest(text, caller)
         {
-            // The two differ if a name leads to the folder of a run, or to a catalog's location.
+            // The two URLs differ if a name resolves to the folder of a run, or to a catalog's location.
             for url in [&asked, table.url()] {
                 problems.remove(url, |problem| problem.met_at < self.arrived_at() && is_disproved(problem));
             }
         }
     }
 
-    /// Notes that the footers of all files were read. Only a request that uses a column is warned of its mixed types.
+    /// Records that the footers of all files were read, which clears earlier problems.
+    ///
+    /// A problem about mixed types stays while `mixed` is not empty, because only a request that uses such a column repeats the
+    /// warning.
     pub(super) fn note_all_footers(&self, table: &TableDefinition, mixed: &MixedTypes) {
         self.note_success(table, |problem| problem.subject != ROWS && (problem.code != MixedTypes::CODE || mixed.is_empty()));
     }
 }
 
 impl ScanPlan {
-    /// Notes an error of the plan's execution, if a file is at fault. An error with a cause is that of an expression.
+    /// Records an error of the plan's execution, if a file is at fault. An error with a `cause` comes from an expression instead.
     pub(crate) fn note_failure(&self, error: &CausedError, meter: &ScanMeter) {
         if error.cause.is_none() && matches!(error.kind, ErrorKind::Corrupt | ErrorKind::Unsupported) {
             meter.table_problems().inspect(|problems| problems.add(self.table_url(), UNREADABLE, ROWS, &error.message));

@@ -1,4 +1,4 @@
-//! The numbers of a table's rows that its metadata states, for which nothing is planned.
+//! Row counts that come from a table's metadata, without planning a scan.
 
 use arrow::array::RecordBatch;
 use flightcache_proto::{Result, ScanRequest};

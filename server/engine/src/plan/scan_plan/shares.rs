@@ -8,19 +8,21 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{ObjectPlan, RowGroupPlan, ScanPlan, Unit};
 
-/// Objects one share may name: tickets stay small.
+/// Maximum number of objects in one share, which keeps tickets small.
 pub(crate) const MAX_SHARE_OBJECTS: usize = 4_096;
-/// Bytes that all shares of a scan may take if it is cut by owner. They travel in one message, of which clients take 4 MiB.
+/// Maximum total size of a scan's shares if it is cut by owner. The shares are sent in one message, and clients accept at most 4
+/// MiB.
 const MAX_SHARES_BYTES: usize = 2 << 20;
-/// Bytes of a share, apart from the request, the schema, the object's URL and the owners' locations.
+/// Estimated bytes of a share, apart from the request, the schema, the object's URL and the owners' locations.
 const SHARE_BYTES: usize = 400;
 
 impl ScanPlan {
-    /// Cuts the scan into shares, in order. Each comes with the slot whose owners should be asked for it.
+    /// Cuts the scan into shares, in order. Each share comes with the slot whose owners should serve it.
     ///
     /// 1. A share ends once its row groups take about `target_bytes` as Arrow, or more if there would be more than `max_shares`.
-    /// 2. It ends as well where the next row group has other owners, unless there would be too many shares for one message.
-    /// 3. Scans with a limit or with row numbers stay whole: only a single reader knows when to stop, or keeps the order.
+    /// 2. A share also ends where the next row group has other owners, unless there would be too many shares for one message.
+    /// 3. A scan with a limit or with row numbers is not cut, because only a single reader can stop at the limit or keep the
+    ///    order.
     pub fn shares(&self, map: &SlotMap, target_bytes: u64, max_shares: u64) -> Vec<(Ticket, Slot)> {
         let target = target_bytes.max(self.estimated_bytes() / max_shares.max(1) + 1);
         let is_whole = self.request.limit.is_some() || self.request.rows.is_some();
@@ -32,7 +34,7 @@ impl ScanPlan {
         let mut filled_bytes = 0;
         for object in &self.objects {
             let url = object.footer.object.url();
-            // The last share does not name this object yet.
+            // Whether the last share does not name this object yet.
             let mut is_new = true;
             for group in &object.row_groups {
                 let slot = Slot::of(url, Part::RowGroup(group.number));
@@ -53,7 +55,8 @@ impl ScanPlan {
                 }
                 is_new = false;
             }
-            // A share that has all row groups of an object names none. Then it can be read even if the object is overwritten.
+            // A share that has all row groups of an object omits their numbers, so that it can be read even if the object is
+            // overwritten.
             let last = shares.last_mut().and_then(|(share, _)| share.objects.last_mut());
             let is_all = |numbers: &Vec<u32>| numbers.iter().copied().eq(object.row_groups.iter().map(|group| group.number));
             if let Some(part) = last.filter(|part| part.row_groups.as_ref().is_some_and(is_all) && part.url == url)
@@ -62,7 +65,7 @@ impl ScanPlan {
                 part.row_groups = None;
             }
         }
-        // A scan without row groups has one share all the same, whose answer tells the schema.
+        // A scan without row groups still has one share, whose response carries the schema.
         if let (true, Some(object)) = (shares.is_empty(), self.objects.first()) {
             let (mut share, slot) = new_share(Slot::of(object.footer.object.url(), Part::Footer));
             let row_groups = (!object.whole || !object.row_groups.is_empty()).then(Vec::new);
@@ -79,11 +82,12 @@ impl ScanPlan {
         shares.into_iter().map(|(share, slot)| (ticket(share), slot)).collect()
     }
 
-    /// The row groups of the scan, for a client that makes its own shares. `schema` is the plan's, as a flight has it.
+    /// Returns the row groups of the scan, for a client that cuts its own shares. `schema` is the plan's schema as Flight
+    /// serializes it.
     #[doc(hidden)]
     pub fn layout(&self, schema: Vec<u8>) -> (LayoutHeader, Vec<LayoutObject>) {
         let mut share = Share { schema_hash: answer_hash(&self.request, &self.schema), ..self.share_of(Vec::new()) };
-        // Without a filter the time means nothing, so layouts of one snapshot are equal.
+        // Without a filter the time is unused. Clear it, so that layouts of the same snapshot are equal.
         if self.predicate.is_none() {
             share.asked_at_us = 0;
         }
@@ -97,7 +101,9 @@ impl ScanPlan {
         (header, self.objects.iter().filter(|object| !object.row_groups.is_empty()).map(object).collect())
     }
 
-    /// The ticket of all its units, for another server that reads them for this one's users. The reader checks the answer's schema itself.
+    /// Returns a ticket for all units of the plan, with which another server reads them on behalf of this server's users.
+    ///
+    /// The ticket has no schema hash, because the reader checks the response's schema itself.
     pub(crate) fn relayed_ticket(&self) -> Ticket {
         let objects =
             self.objects.iter().map(|object| object.share(object.row_groups.iter().map(|group| group.number).collect()));
@@ -119,7 +125,7 @@ impl ScanPlan {
         self.units().map(with_position).collect()
     }
 
-    /// A share of some objects. It names the table by its canonical URL, and carries the snapshot's schema and id.
+    /// Returns a share of `objects`. It names the table by its canonical URL, and carries the snapshot's schema and id.
     pub(crate) fn share_of(&self, objects: Vec<ObjectShare>) -> Share {
         let url = self.snapshot.definition.as_ref().map_or(self.request.url.as_str(), |table| table.url()).to_owned();
         Share {
@@ -137,12 +143,12 @@ impl ScanPlan {
         self.typed.as_deref()
     }
 
-    /// Its request as a ticket has it.
+    /// Returns the plan's request as it is sent in a ticket, with a typed predicate serialized.
     pub(super) fn encoded_request(&self) -> ScanRequest {
         TypedPredicate::encode_into(self.typed_predicate(), self.request.clone())
     }
 
-    /// Whether a message has room for a share of each row group. That is the most there can be if they are cut by owner.
+    /// Returns whether one message has room for one share per row group, which is the worst case of cutting by owner.
     fn may_cut_by_owner(&self, map: &SlotMap, schema_bytes: usize) -> bool {
         let location_bytes = map.nodes().iter().map(|node| node.uri.as_ref().map_or(0, String::len)).max().unwrap_or(0);
         let owners = map.ranges().iter().map(|range| range.owners.len()).max().unwrap_or(0);
@@ -153,7 +159,7 @@ impl ScanPlan {
 }
 
 impl ObjectPlan {
-    /// Some of its row groups, as a ticket names them.
+    /// Returns the entry by which a ticket names these row groups of the object.
     pub(super) fn share(&self, row_groups: Vec<u32>) -> ObjectShare {
         ObjectShare {
             url: self.footer.object.url().to_owned(),
@@ -163,12 +169,12 @@ impl ObjectPlan {
     }
 }
 
-/// A hash of what is answered: for rows, of their schema; for an aggregate's states, of the aggregate.
+/// Returns a hash that identifies the response's format: of the schema for rows, or of the aggregation for states.
 pub(super) fn answer_hash(request: &ScanRequest, schema: &Schema) -> u64 {
     request.aggregation.as_deref().map_or_else(|| schema_hash(schema), aggregation::schema_hash)
 }
 
-/// A hash of names, types and nullability.
+/// Returns a hash of the fields' names, types and nullability.
 pub(crate) fn schema_hash(schema: &Schema) -> u64 {
     let mut hasher = Xxh3Default::new();
     for field in schema.fields() {

@@ -28,7 +28,7 @@ const URL: &str = "s3://lake/t.parquet";
 const GROUP_ROWS: i64 = 40_000;
 const ROWS: i64 = 3 * GROUP_ROWS;
 
-/// The first two rows, each seventh, and all of the second row group.
+/// Returns whether a row is deleted. The first two rows, every seventh row, and the whole second row group are.
 fn is_deleted(row: i64) -> bool {
     row < 2 || row % 7 == 0 || (GROUP_ROWS..2 * GROUP_ROWS).contains(&row)
 }
@@ -66,7 +66,7 @@ async fn plan(engine: &Engine, snapshot: Snapshot, request: ScanRequest) -> Arc<
     engine.catalog().plan_snapshot(snapshot, planning).await.unwrap()
 }
 
-/// The ids of a plan's rows, for a client that would take chunks.
+/// Returns the ids of a plan's rows, read as a client that accepts chunks.
 async fn ids(engine: &Engine, plan: Arc<ScanPlan>) -> Vec<i64> {
     let parts: Vec<_> = engine.scanner().answer(plan, Arc::default(), u64::MAX, ReadAt::Here).try_collect().await.unwrap();
     let of_part = |part| match part {
