@@ -1,4 +1,4 @@
-//! Partial aggregates that a scan answers instead of its rows.
+//! Partial aggregates, which a scan returns instead of its rows.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -23,12 +23,12 @@ use super::open_ended::is_open_ended;
 use super::{StepBound, on_deep_stack};
 use crate::guard;
 
-/// Longer aggregations may nest too deep for a thread's own stack.
+/// Maximum serialized size of an aggregation that is known to fit a thread's regular stack. Larger ones may nest too deeply.
 const SHALLOW_BYTES: usize = 4 << 10;
 
 const MAX_CACHED: usize = 256;
 
-/// Wider states have no layout, so the remembered layouts stay small.
+/// Maximum number of columns of an aggregate that has a layout. The limit keeps the cached layouts small.
 const MAX_LAYOUT_COLUMNS: usize = 64;
 
 /// The layout of an aggregate's states, and the formula of each key.
@@ -43,13 +43,13 @@ pub(crate) struct Aggregate {
     layout: OnceLock<Option<LaidOut>>,
     pub(crate) plan: Arc<Plan>,
     pub(crate) schema: SchemaRef,
-    /// It may nest too deep for a thread's own stack.
+    /// Whether the aggregation may nest too deeply for a thread's regular stack.
     pub(crate) is_deep: bool,
-    /// One of its expressions is, so it runs under a guard.
+    /// Whether one of the expressions is open-ended, so that the aggregate must run under a guard.
     pub(crate) is_open_ended: bool,
 }
 
-/// The short aggregations that were read last. The lock guards map operations only.
+/// An LRU cache of small parsed aggregations. The lock guards map operations only.
 pub(crate) struct AggregateCache(Mutex<LruCache<AggregateKey, Arc<Aggregate>>>);
 
 type AggregateKey = (Vec<u8>, Fields);
@@ -59,7 +59,7 @@ impl AggregateCache {
         Self(Mutex::new(LruCache::unbounded()))
     }
 
-    /// Reads a `flightcache.v1.Aggregation` over columns, unless that was done lately.
+    /// Parses a `flightcache.v1.Aggregation` over `columns`, or returns the cached aggregate.
     pub(crate) fn read(&self, bytes: &[u8], columns: &Schema) -> Result<Arc<Aggregate>> {
         let entries = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let fields = columns.fields();
@@ -68,7 +68,7 @@ impl AggregateCache {
             return Ok(known);
         }
         let aggregate = Arc::new(Aggregate::read(bytes, &Arc::new(Schema::new(fields.clone())))?);
-        // An open-ended expression may have computed a constant of any size.
+        // An open-ended expression may have been folded into a constant of any size, so its aggregate is not cached.
         if let Some(key) = key.filter(|_| !aggregate.is_open_ended && aggregate.plan.is_immutable()) {
             let mut entries = entries();
             if entries.put(key, Arc::clone(&aggregate)).is_none() && entries.len() > MAX_CACHED {
@@ -107,13 +107,15 @@ impl Aggregate {
         })
     }
 
-    /// Bytes that are equal only for aggregates that make the same states of the same values. They have no aliases, and each column is its
-    /// position among the scan's columns. `None` if the states may differ from one time to the next.
+    /// Returns a canonical encoding, which is equal only for aggregates that compute the same states from the same values.
+    ///
+    /// The encoding has no aliases, and identifies each column by its position in the scan. Returns `None` if the states are not
+    /// deterministic.
     pub(crate) fn canonical(&self) -> Option<&[u8]> {
         self.canonical.get_or_init(|| self.plan.is_immutable().then(|| canonical(&self.aggregation, &self.columns))?).as_deref()
     }
 
-    /// `None` if its states are not compared with those of other aggregates.
+    /// Returns the layout of the states, or `None` if they cannot be compared with the states of other aggregates.
     pub(crate) fn layout(&self) -> Option<&LaidOut> {
         let lay_out = || {
             let fields = self.columns.fields();
@@ -126,7 +128,7 @@ impl Aggregate {
         self.layout.get_or_init(|| self.canonical().filter(|_| is_small).and_then(|_| on_deep_stack(lay_out))).as_ref()
     }
 
-    /// The same aggregates, grouped by some of `columns` as well. These begin with its own columns.
+    /// Returns the same aggregates, also grouped by the columns `names`. `columns` must begin with this aggregate's own columns.
     pub(crate) fn with_keys<'a>(
         &self,
         names: impl Iterator<Item = &'a String>,
@@ -150,12 +152,13 @@ impl Aggregate {
 }
 
 fn canonical(aggregation: &Aggregation, columns: &Schema) -> Option<Vec<u8>> {
-    // The types of the states follow from the rest. So their place is free for the types of the columns.
+    // The types of the states follow from the rest of the aggregation, so the `state` field is reused for the types of the
+    // columns.
     let types = columns.fields().iter().map(|field| Field::new("", field.data_type().clone(), true));
     let state = flightcache_datafusion::schema::write(&Schema::new(types.collect::<Vec<_>>()));
     let mut aggregation = Aggregation { state, ..aggregation.clone() };
     let mut left: Vec<&mut Expression> = aggregation.inputs.iter_mut().collect();
-    // Without inputs, the other expressions are over the columns themselves.
+    // Without `inputs`, the keys and arguments refer to the scan's columns directly.
     if left.is_empty() {
         left.extend(&mut aggregation.groups);
         for aggregate in &mut aggregation.aggregates {
@@ -190,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    /// `count(counted)` over columns of one type.
+    /// Returns the canonical bytes of `count(counted)` over two columns of `data_type`.
     fn count(names: [&str; 2], data_type: &DataType, counted: &str, alias: &str) -> Vec<u8> {
         let column = |name: &str| Expression::new(Kind::Column(name.into()));
         let function = aggregation::Aggregate { function: "count".into(), arguments: vec![column("0")], ..Default::default() };

@@ -18,19 +18,21 @@ use super::footer::Footer;
 use super::indexes::IndexCache;
 use super::predicate::Predicate;
 
-/// The filters of so many row groups are read at a time.
+/// Maximum number of row groups whose Bloom filters are read concurrently.
 const ROW_GROUPS_AT_A_TIME: usize = 16;
-/// A header is Thrift's compact form of the filter's length, and of the only algorithm, hash and compression that Parquet has.
+/// The bytes of a filter's header before and after its length, in Thrift's compact encoding. They are constant, because Parquet
+/// defines only one algorithm, hash and compression.
 const BEFORE_LENGTH: &[u8] = b"\x15";
 const AFTER_LENGTH: &[u8] = b"\x1c\x1c\0\0\x1c\x1c\0\0\x1c\x1c\0\0\0";
 
-/// A matching row has one of these values in a leaf.
+/// The values to look up in a leaf column's Bloom filter. A matching row must have one of them in that leaf.
 struct Probe {
     leaf: usize,
     values: Vec<Vec<u8>>,
 }
 
-/// Those of a file's row groups that its Bloom filters do not rule out. `sources` says where the table's columns are in the file.
+/// Returns the row groups of `kept` that the file's Bloom filters do not rule out. `sources` maps the table's columns to the
+/// file's.
 pub(super) async fn prune_by_bloom_filters(
     footer: &Arc<Footer>,
     kept: Vec<(u32, u64)>,
@@ -43,7 +45,7 @@ pub(super) async fn prune_by_bloom_filters(
     let is_open = kept.iter().any(|&(_, proven)| predicate.unproven(proven).next().is_some());
     let Some(pruning) = is_open.then(|| predicate.pruning()).flatten().map(|pruning| &pruning.predicate) else { return Ok(kept) };
     let probe = |required: &LiteralGuarantee| {
-        // A filter has hashes of the file's own values.
+        // A Bloom filter holds hashes of the values as the file stores them, so it is of no use for a converted column.
         let ColumnSource::File(column) = sources[pruning.schema().index_of(&required.column.name).ok()?] else { return None };
         let leaf = footer.flat_leaf(column).filter(|_| required.guarantee == Guarantee::In)?;
         let chunk = kept.iter().map(|&(number, _)| &chunks(number)[leaf]).find(|chunk| chunk.bloom_filter_offset().is_some())?;
@@ -81,7 +83,7 @@ async fn may_match(
     }
 }
 
-/// The bytes that a writer hashes for a value. Floats have none, as they may be equal and differ in their bits.
+/// Returns the bytes that a writer hashes for `value`. Returns `None` for floats, because equal floats may differ in their bits.
 fn stored(value: &ScalarValue, physical: Type, length: i32) -> Option<Vec<u8>> {
     use ScalarValue::{Binary, BinaryView, Decimal128, FixedSizeBinary, LargeBinary};
     Some(match (value, physical) {
@@ -100,11 +102,11 @@ fn stored(value: &ScalarValue, physical: Type, length: i32) -> Option<Vec<u8>> {
     })
 }
 
-/// Whether a filter may have one of the values. One that cannot be parsed rules nothing out.
+/// Returns whether a Bloom filter may contain one of `values`. A filter that cannot be parsed rules nothing out.
 fn may_contain(filter: &[u8], values: &[Vec<u8>]) -> bool {
     let Some(blocks) = blocks_of(filter) else { return true };
     values.iter().any(|value| {
-        // The upper half of a hash chooses a block, which is a filter by itself.
+        // The upper 32 bits of the hash select a block, which is a valid Bloom filter by itself.
         let block = ((XxHash64::oneshot(0, value) >> 32) * blocks.len() as u64) >> 32;
         Sbbf::new(&blocks[block as usize]).check(value)
     })

@@ -1,4 +1,4 @@
-//! Columns that costly calls compute from a text column. `scan/values.rs` computes and caches their values.
+//! Virtual columns that expensive function calls compute from a text column. `scan/values.rs` computes and caches their values.
 
 use std::sync::Arc;
 
@@ -18,12 +18,12 @@ use crate::guard;
 pub(super) struct BoundCalls {
     /// The column or field that the first call takes.
     pub(super) text: Field,
-    /// Over `text` alone.
+    /// The nested calls, as an expression over a schema that has only `text`.
     expr: Arc<dyn PhysicalExpr>,
 }
 
 impl BoundCalls {
-    /// `None` if the path has no calls.
+    /// Binds the calls of `path`. Returns `None` if the path has no calls.
     pub(super) fn of(path: &FieldPath, table: &Fields, functions: &SessionState) -> Result<Option<Self>> {
         if path.calls.is_empty() {
             return Ok(None);
@@ -44,11 +44,11 @@ impl BoundCalls {
         Ok(Some(Self { text, expr: expr.map_err(|error| of_expression(&error).error)? }))
     }
 
-    /// The source of the results in a file, given that of the text.
+    /// Returns the source of the computed column in a file, given the source of the text column.
     pub(super) fn source(&self, path: &FieldPath, text: &ColumnSource, result: &Field) -> ColumnSource {
         let identity = format!("{:?}", path.calls.iter().map(Call::written).collect::<Vec<_>>());
         let computed = || Ok(text.computed(self.text.data_type(), &self.expr, &identity, result.data_type()));
-        // A constant is computed at once.
+        // For a constant, the calls are evaluated right here, so they need a guard.
         let is_constant = matches!(text, ColumnSource::Constant(_));
         let source = if is_constant { guard::confine("the expression", 0, computed) } else { computed() };
         source.unwrap_or_else(|error| ColumnSource::Unreadable(None, error))

@@ -1,6 +1,7 @@
 //! The row groups that a filter is tested against, of one file or of many, with their statistics as one array for each column.
 //!
-//! Testing an array costs about the same for one row group as for a hundred. So the small files of one request are tested together.
+//! Evaluating a filter on an array costs about the same for one row group as for a hundred. The small files of one request are
+//! therefore tested together.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +15,7 @@ use parquet::file::metadata::RowGroupMetaData;
 use super::footer::Footer;
 use super::statistics::{self, ColumnBounds};
 
-/// One column's statistics, with a value for each row group. NULL where one is unknown.
+/// One column's statistics, with a value for each row group. Unknown values are NULL.
 #[derive(Clone)]
 pub(super) struct ColumnFacts {
     /// The least and the greatest values.
@@ -22,8 +23,8 @@ pub(super) struct ColumnFacts {
     pub(super) null_counts: Option<UInt64Array>,
 }
 
-/// The statistics of all row groups of one file, for each root column of the table. Each is read from the footer when it is first
-/// needed.
+/// The statistics of all row groups of one file, for each root column of the table. A column's statistics are read from the
+/// footer on first use.
 pub(super) struct FileFacts(Box<[OnceLock<Box<ColumnFacts>>]>);
 
 impl FileFacts {
@@ -38,7 +39,7 @@ pub(super) struct FileCandidates<'a> {
     pub(super) row_groups: &'a [u32],
     /// Where the table's columns are in the file.
     pub(super) sources: &'a [ColumnSource],
-    /// Of this footer and these sources, if they are kept.
+    /// The cached statistics for this footer and these sources, if there are any.
     pub(super) cached: Option<&'a FileFacts>,
 }
 
@@ -64,7 +65,7 @@ impl FileCandidates<'_> {
     }
 }
 
-/// The row groups of all files, one file after the other.
+/// The candidate row groups of all files, concatenated in file order.
 pub(super) struct Candidates<'a> {
     pub(super) files: &'a [FileCandidates<'a>],
     /// The number of row groups.
@@ -83,7 +84,7 @@ impl<'a> Candidates<'a> {
         )
     }
 
-    /// For each row group, whether a column of the table may have a NaN that its bounds leave out.
+    /// Returns for each row group whether a column of the table may have a NaN that its bounds leave out.
     pub(super) fn may_hide_nan(&self, column: usize) -> BooleanArray {
         let hides = self.files.iter().flat_map(|FileCandidates { footer, row_groups, sources, .. }| {
             // A variant may have shredded floats, whose NaN counts are not looked up.
@@ -96,7 +97,7 @@ impl<'a> Candidates<'a> {
         hides.map(Some).collect()
     }
 
-    /// Whether any file has a column of the table as floats.
+    /// Returns whether any file stores a column of the table as floats.
     pub(super) fn is_stored_as_floats(&self, column: usize) -> bool {
         self.files
             .iter()
@@ -135,7 +136,9 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// For row groups of files, a value of a column that none of their rows comes before in SQL's order. NULL where none is known.
+/// Returns a bound on `column` for each row group of `files`: no row of the row group sorts before its bound in `order`.
+///
+/// A bound is NULL if it is unknown.
 pub(crate) fn first_values(
     files: &[(Arc<Footer>, &[ColumnSource], Vec<u32>)],
     column: usize,

@@ -1,5 +1,7 @@
-//! Tables for query planners: objects and row groups, and statistics from the footers (NULLs, minimum, maximum, distinct values). Statistics are
-//! marked as exact only if the footers leave no doubt, and distinct values never are.
+//! Describes tables for query planners: objects, row groups, and the footers' statistics (NULLs, minimum, maximum, distinct
+//! values).
+//!
+//! Statistics are marked as exact only if the footers guarantee it. Distinct counts are never exact.
 
 mod dictionary;
 
@@ -27,23 +29,23 @@ use super::plan_cache::PlanKind;
 use super::scan_plan::{ObjectPlan, OpenTable, ScanPlan, fingerprint};
 use super::{Catalog, statistics};
 
-/// Estimated bytes of a part's objects, and a bound on its statistics. Together they stay well below 4 MiB, which is the longest message that
-/// plain clients take.
+/// Limit in bytes on the estimated size of a part's objects, and separately on its statistics. Together they stay well below 4
+/// MiB, the largest message that clients accept by default.
 const PART_BYTES: usize = 1 << 20;
 
 /// How much of a table is described.
 #[derive(Clone, Debug)]
 pub enum Described {
-    /// Its schema, and no objects.
+    /// Only the schema, without objects.
     Schema,
-    /// Its objects: all, or as many as so many rows take.
+    /// All objects or, with a limit, only enough objects to hold that number of rows.
     Objects(Option<u64>),
-    /// Its objects, except for some that a `flightcache.v1.Predicate` over its partition columns rules out.
+    /// The objects, except for some that this `flightcache.v1.Predicate` over the partition columns rules out.
     Matching(Vec<u8>),
 }
 
 impl Described {
-    /// What a planner's request asks for. If any so many rows answer its statement, that is its `limit`.
+    /// Returns what to describe for a planner's request. `limit` is set if any `limit` rows of the table satisfy the statement.
     pub fn of(part: Option<TablePart>, limit: Option<u64>, open: &OpenTable) -> Self {
         match part {
             Some(TablePart::Open) if open.table().is_versioned() => Self::Schema,
@@ -53,7 +55,7 @@ impl Described {
         }
     }
 
-    /// The same without a limit. A directory whose objects are too many to describe is opened by its schema.
+    /// Like `of`, without a limit. A directory with too many objects to describe is opened with its schema only.
     #[doc(hidden)]
     pub async fn of_part(part: Option<TablePart>, open: &OpenTable) -> Result<Self> {
         let is_by_schema = part == Some(TablePart::Open) && open.has_sampled_schema().await?;
@@ -64,7 +66,7 @@ impl Described {
 pub(crate) type TableParts = BoxStream<'static, Result<TableInfoPart>>;
 
 impl Catalog {
-    /// The sources that the caller may read, and the versions of predicates and aggregations that the server takes.
+    /// Returns the sources that the caller may read, and the versions of predicates and aggregations that the server accepts.
     pub fn sources_info(&self, caller: &Caller) -> SourcesInfo {
         SourcesInfo {
             sources: self.sources().iter().flat_map(|source| caller.readable_within(source.root())).collect(),
@@ -74,9 +76,10 @@ impl Catalog {
         }
     }
 
-    /// Describes an object, a prefix or a glob as a table. With `now`, the store is asked for the current versions; otherwise they are as fresh
-    /// as the source asks. The description comes in parts, each of which fits a message. With a `limit`, the table has only as many objects as
-    /// that many rows take.
+    /// Describes an object, a prefix or a glob as a table. The description is split into parts that each fit in a message.
+    ///
+    /// With `now`, the current versions are requested from the store; otherwise the source's freshness bound applies. With a
+    /// `limit`, only enough objects to hold that number of rows are described.
     pub async fn table(
         self: &Arc<Self>,
         url: &str,
@@ -91,7 +94,7 @@ impl Catalog {
         self.describe(&self.open_table(url, caller, meter).await?, Described::Objects(limit), meter).await
     }
 
-    /// Has the next request for a table ask the store.
+    /// Invalidates a table's metadata, so that the next request for the table goes to the store.
     pub(crate) async fn invalidate_url(&self, table: &str, caller: &Caller) -> Result<()> {
         let (url, target) = self.tables.locate(table, caller).await?;
         self.tables.invalidate(&url);
@@ -115,7 +118,7 @@ impl Catalog {
         self.describe_for(None, open, what, meter).await
     }
 
-    /// Describes a table, and warns of the columns that a client's `scan` of it reads.
+    /// Describes a table, and warns of mixed types in the columns that a client's `scan` reads.
     pub(crate) async fn describe_for(
         self: &Arc<Self>,
         scan: Option<&ScanPlan>,
@@ -137,7 +140,7 @@ impl Catalog {
         self.describe_plan(&plan, meter).await
     }
 
-    /// A plan of the objects that are to be described; of all, if only the schema is.
+    /// Plans the objects that are to be described. If only the schema is requested, the plan has all objects.
     pub(super) async fn plan_to_describe(self: &Arc<Self>, open: &OpenTable, what: Described) -> Result<Arc<ScanPlan>> {
         let all = ScanRequest::new(open.table().definition().to_string());
         let request = match what {
@@ -147,7 +150,8 @@ impl Catalog {
                 return self.plan_sampled(open, ScanRequest { predicate: Some(predicate), ..all }).await;
             }
             Described::Matching(predicate) => {
-                // All objects are described once for all filters, unless that would open files in vain, or fail.
+                // Prefer one description of all objects, which serves every filter, unless that would open files needlessly or
+                // fail.
                 if !open.table().definition().is_declared()
                     && !open.table().is_versioned()
                     && let Ok(plan) = self.plan_table_as(open, &Ticket::Scan(all.clone()), PlanKind::Objects).await
@@ -167,7 +171,7 @@ impl Catalog {
         Ok((TableInfo { objects: first.objects, statistics: first.statistics, ..self.header_of(plan) }, parts))
     }
 
-    /// The description of a plan's table, without objects and statistics.
+    /// Returns the description of a plan's table, without objects and statistics.
     pub(super) fn header_of(&self, plan: &ScanPlan) -> TableInfo {
         TableInfo {
             schema: plan.ticket_schema().to_vec(),
@@ -187,7 +191,7 @@ impl Catalog {
         }
     }
 
-    /// Describes the objects of a plan, some at a time. There is at least one part, even if there are no objects.
+    /// Describes the objects of a plan as a stream of parts. There is at least one part, even if there are no objects.
     fn described(
         self: Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -212,7 +216,7 @@ impl Catalog {
             let described = ObjectDescription { plan, object, footer: &footer };
             objects.push(described.object());
             statistics.push(described.statistics());
-            // Estimated: a URL, each row group's rows, bytes and offset, and each column's bounds and counts.
+            // Estimate the bytes of the URL, of each row group's rows, size and offset, and of each column's bounds and counts.
             bytes += 256
                 + object.footer.object.url().len()
                 + 32 * footer.metadata.num_row_groups()
@@ -231,7 +235,7 @@ impl Catalog {
         Ok(TableInfoPart { objects, statistics: written })
     }
 
-    /// Least and greatest values of a column of one object, by row group, as far as its statistics tell.
+    /// Returns the minimum and maximum of a column in each row group of one object, where its statistics have them.
     pub async fn bounds(self: &Arc<Self>, url: &str, column: &str, caller: &Caller) -> Result<Bounds> {
         let request = ScanRequest { columns: Some(vec![column.to_owned()]), ..ScanRequest::new(url) };
         let plan = self.plan(&Ticket::Scan(request), caller, &Arc::default()).await?;
@@ -260,7 +264,7 @@ fn write_statistics(url: &str, schema: &arrow::datatypes::Schema, statistics: &[
         .map_err(|e| Error::internal(format!("{url}: {}", e.strip_backtrace())))
 }
 
-/// Where a row group begins.
+/// Returns the byte offset at which a row group begins.
 fn offset(group: &RowGroupMetaData) -> u64 {
     let first = group.columns().first();
     let offset = first.map(|column| column.dictionary_page_offset().unwrap_or_else(|| column.data_page_offset()));
@@ -302,8 +306,10 @@ impl<'a> ObjectDescription<'a> {
         self.footer.metadata.row_groups().iter().filter(|group| group.num_rows() > 0)
     }
 
-    /// The columns that an object's rows are sorted by. The footer states that for each row group by itself. Statistics have to show that the
-    /// row groups follow each other in the same order.
+    /// Returns the columns that an object's rows are sorted by.
+    ///
+    /// The footer declares the order only within each row group, so the statistics must also show that the row groups are in that
+    /// order.
     fn sorted_by(self) -> Option<Vec<SortedBy>> {
         let Self { plan, object, footer } = self;
         let groups: Vec<_> = self.groups().collect();
@@ -333,7 +339,7 @@ impl<'a> ObjectDescription<'a> {
             {
                 return None;
             }
-            // Truncated statistics will do: they are still bounds.
+            // Truncated statistics are sufficient, because they are still bounds.
             let value = |values: &ArrayRef, group: usize| ScalarValue::try_from_array(values, group).ok();
             for group in 1..groups.len() {
                 let (before, after) = if first.descending {
@@ -376,7 +382,7 @@ impl<'a> ObjectDescription<'a> {
         }
     }
 
-    /// The uncompressed Parquet size of a column that is a single leaf. `DataFusion`'s own Parquet scans state the same.
+    /// Returns the uncompressed Parquet size of a column that is a single leaf, as `DataFusion`'s own Parquet scans report it.
     fn uncompressed(self, column: usize) -> Precision<usize> {
         let leaves = self.footer.leaves(column);
         if leaves.len() != 1 || self.footer.schema.field(column).data_type().is_nested() {
@@ -399,7 +405,7 @@ impl<'a> ObjectDescription<'a> {
             return ColumnStatistics { null_count, distinct_count, ..ColumnStatistics::new_unknown() };
         };
         let fold = |values: &ArrayRef, is_exact: bool, better: Ordering| {
-            // Row groups of nothing but NULLs have no least value, and need none.
+            // Skip row groups that hold only NULLs: they have no bounds, and do not affect the result.
             let with_values = groups
                 .iter()
                 .zip(&nulls)
@@ -420,7 +426,8 @@ impl<'a> ObjectDescription<'a> {
         ColumnStatistics { null_count, max_value, min_value, distinct_count, ..ColumnStatistics::new_unknown() }
     }
 
-    /// Adds up the chunks of a file's column. `nulls` and `bounds` have a value for each of [`Self::groups`].
+    /// Combines the distinct counts of a column's chunks in one file. `nulls` and `bounds` have a value for each of
+    /// [`Self::groups`].
     fn distinct_count(self, column: usize, nulls: &UInt64Array, bounds: Option<&statistics::ColumnBounds>) -> DistinctCount {
         let leaves = self.footer.leaves(column);
         let is_plain = leaves.len() == 1 && !self.footer.schema.field(column).data_type().is_nested();
@@ -437,7 +444,8 @@ impl<'a> ObjectDescription<'a> {
     }
 }
 
-/// About how many values a table's column has in one row group, with NULL. `None` if the footer does not tell.
+/// Estimates the number of distinct values of a table's column in one row group, counting NULL as a value. Returns `None` if the
+/// footer allows no estimate.
 pub(crate) fn distinct_values(footer: &Footer, source: &ColumnSource, row_group: u32) -> Option<u64> {
     let Some(column) = source.file_column() else { return Some(1) };
     let group = footer.metadata.row_group(row_group as usize);

@@ -24,15 +24,15 @@ const TYPED_VALUE: &str = "typed_value";
 #[derive(Clone, Debug)]
 pub(crate) struct FieldChunk {
     pub(crate) root: usize,
-    /// See [`FieldPath::steps`].
+    /// The path from the root column to the field. See [`FieldPath::steps`].
     pub(crate) steps: Vec<usize>,
     /// The keys within the variant that the steps lead to.
     keys: Vec<String>,
-    /// The smallest column that has all of its leaves.
+    /// The number of the smallest other column that contains all of this field's leaves.
     pub(crate) enclosing: usize,
-    /// Its leaves, ascending. Only a variant's key has two ranges.
+    /// The field's leaf columns, in ascending order. Only a variant's key uses the second range.
     pub(crate) leaves: [Range<usize>; 2],
-    /// For a variant's key, the steps to the struct that has its `value` and its `typed_value`.
+    /// For a variant's key, the steps to the struct that holds the key's `value` and `typed_value`.
     shredded: Vec<usize>,
 }
 
@@ -41,12 +41,12 @@ pub(crate) struct FieldChunk {
 pub(crate) struct FileColumns {
     /// The root columns, and then the fields.
     pub(crate) schema: SchemaRef,
-    /// Sorted by root and steps.
+    /// The fields, sorted by root column and steps.
     fields: Vec<FieldChunk>,
 }
 
 impl FileColumns {
-    /// `leaves` has the leaves of each root column.
+    /// Numbers the columns of a file. `leaves` has the leaves of each root column.
     pub(super) fn new(roots: &SchemaRef, leaves: &[Range<usize>]) -> Self {
         let mut walk = Walk { roots: roots.fields(), columns: roots.fields().to_vec(), fields: Vec::new() };
         for (root, (field, leaves)) in roots.fields().iter().zip(leaves).enumerate() {
@@ -62,12 +62,12 @@ impl FileColumns {
         self.schema.fields().len() - self.fields.len()
     }
 
-    /// `None` for a root column.
+    /// Returns the field with the number `column`, or `None` for a root column.
     pub(crate) fn get(&self, column: usize) -> Option<&FieldChunk> {
         self.fields.get(column.checked_sub(self.roots())?)
     }
 
-    /// The smallest column that has a field, and that has these keys if the field is a variant.
+    /// Returns the smallest column that contains the field at `steps` of `root`, including `keys` if the field is a variant.
     pub(super) fn find(&self, root: usize, steps: &[usize], keys: &[&str]) -> Option<usize> {
         let first = self.fields.partition_point(|field| (field.root, &field.steps[..]) < (root, steps));
         let alike =
@@ -80,14 +80,16 @@ impl FileColumns {
         std::iter::successors(Some(column), |&column| Some(self.get(column)?.enclosing)).skip(1)
     }
 
-    /// The columns that a column encloses, each before those that it encloses itself.
+    /// Returns the columns nested within `column`, outer columns before inner ones.
     pub(crate) fn enclosed(&self, column: usize) -> impl Iterator<Item = usize> {
         let root = self.get(column).map_or(column, |field| field.root);
         let end_of = |root: usize| self.roots() + self.fields.partition_point(|field| field.root < root);
         (end_of(root)..end_of(root + 1)).filter(move |&other| self.enclosing(other).any(|outer| outer == column))
     }
 
-    /// The columns of a variant's key: its `typed_value` if it has one, and its `value` if it has one. `None` for other columns.
+    /// Returns the columns of the `typed_value` and the `value` of a variant's key, where they exist.
+    ///
+    /// Returns `None` unless `column` is a variant's key at a depth of `keys`.
     pub(super) fn shredded(&self, column: usize, keys: usize) -> Option<[Option<usize>; 2]> {
         let FieldChunk { root, shredded, .. } = self.get(column).filter(|field| keys > 0 && field.keys.len() == keys)?;
         let parts = stored_fields(self.schema.field(self.find(*root, shredded, &[])?))?;
@@ -99,7 +101,7 @@ fn leaf_count(field: &Field) -> usize {
     leaf_types(field.data_type()).len()
 }
 
-/// Each field with its position and its leaves, given the first leaf of all.
+/// Returns each field with its position and its leaves. `first_leaf` is the first leaf of the first field.
 fn with_leaves(fields: &Fields, first_leaf: usize) -> impl Iterator<Item = (usize, &FieldRef, Range<usize>)> {
     fields.iter().enumerate().scan(first_leaf, |end, (at, field)| {
         let start = std::mem::replace(end, *end + leaf_count(field));
@@ -107,13 +109,13 @@ fn with_leaves(fields: &Fields, first_leaf: usize) -> impl Iterator<Item = (usiz
     })
 }
 
-/// The field of a struct that has this name, with its position and its leaves.
+/// Returns the field `name` of a struct, with its position and its leaves.
 fn part<'a>(of: &'a Field, name: &str, first_leaf: usize) -> Option<(usize, &'a FieldRef, Range<usize>)> {
     let DataType::Struct(fields) = of.data_type() else { return None };
     with_leaves(fields, first_leaf).find(|(_, field, _)| field.name() == name)
 }
 
-/// A variant's type with only its metadata and the shredded field of some keys.
+/// Returns a variant's field, reduced to the path `names` and, if `keeps_metadata` is set, its metadata.
 fn with_keys_only(field: &Field, names: &[&str], keeps_metadata: bool) -> Field {
     let (DataType::Struct(fields), [name, rest @ ..]) = (field.data_type(), names) else { return field.clone() };
     let kept = fields.iter().filter_map(|inner| match inner.name() {
@@ -123,7 +125,7 @@ fn with_keys_only(field: &Field, names: &[&str], keeps_metadata: bool) -> Field 
     field.clone().with_data_type(DataType::Struct(kept.collect()))
 }
 
-/// Numbers the fields.
+/// A depth-first walk of a schema that numbers its fields.
 struct Walk<'a> {
     roots: &'a Fields,
     columns: Vec<FieldRef>,
@@ -157,8 +159,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Adds the shredded keys of an object within the variant that is the column `number`. `outer` has the object's own keys and
-    /// column, and the leaves of the metadata.
+    /// Adds the shredded keys of an object within the variant that is the column `number`. `outer` holds the key path to the
+    /// object, the object's column, and the leaves of the variant's metadata.
     fn keys_within(&mut self, object: &Field, first_leaf: usize, outer: &FieldChunk, number: usize) {
         let Some((typed_at, typed, typed_leaves)) = part(object, TYPED_VALUE, first_leaf) else { return };
         let DataType::Struct(keys) = typed.data_type() else { return };
@@ -229,15 +231,16 @@ mod tests {
         assert_eq!((parts, columns.shredded(9, 3)), ([8, 7], None));
     }
 
-    /// The names of all fields of a file with one column, in the order of their numbers.
+    /// Returns the names of all fields of a file with one column, in the order of their numbers.
     fn numbered(column: Field) -> String {
         let leaves = 0..leaf_count(&column);
         let columns = FileColumns::new(&Arc::new(Schema::new(vec![column])), &[leaves]);
         columns.schema.fields().iter().skip(1).map(|field| field.name().as_str()).collect::<Vec<_>>().join(" ")
     }
 
-    /// If paths come to enter a further type, all fields behind it get other numbers, and a disk that a release wrote serves one
-    /// field's chunk for another. Number such new fields behind all of today's, or give the segments a new version.
+    /// If field paths are extended to another type, all later fields get different numbers. A disk written by an earlier release
+    /// would then serve one field's chunk for another. Number such new fields after all existing fields, or give the segments a
+    /// new version.
     #[test]
     fn only_structs_lists_and_variants_have_numbered_fields() {
         let item = || Arc::new(of("item", vec![leaf("x")]));

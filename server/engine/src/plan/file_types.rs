@@ -1,4 +1,4 @@
-//! The Arrow types of a file's columns, where the Parquet library's own would lose something.
+//! Overrides the Arrow types of a file's columns where the Parquet library's default types would lose information.
 //!
 //! | Parquet | the library | here |
 //! |---|---|---|
@@ -20,21 +20,24 @@ use parquet::basic::{ConvertedType, LogicalType, Type as PhysicalType};
 use parquet::file::metadata::FileMetaData;
 use parquet::schema::types::ColumnDescriptor;
 
-/// How a column is decoded. It is part of a chunk's key, in memory and on disk: a chunk of one reading is never taken for another.
+/// How a column is decoded.
 ///
-/// Only a `Plain` column travels to clients as a chunk, since older clients decode all chunks by the library's types.
+/// The reading is part of a chunk's key in memory and on disk, so chunks that were decoded differently are never confused.
+///
+/// Only a `Plain` column is sent to clients as a chunk, since older clients decode all chunks with the library's default types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Reading {
-    /// As the library's type.
+    /// Decoded as the Parquet library's default type.
     #[default]
     Plain = 0,
-    /// As another type.
+    /// Decoded as a type other than the library's default.
     Retyped = 1,
-    /// With INT96 as nanoseconds, and values out of range as errors.
+    /// INT96 is decoded as nanoseconds, and a value out of range is an error.
     CheckedNanoseconds = 2,
 }
 
-/// A file's schema with the types of this module, and the reading of each root column. `leaves` are those of each root column.
+/// Returns a file's schema with this module's types, and the reading of each root column. `leaves` has the leaves of each root
+/// column.
 pub(super) fn retyped(schema: &Schema, file: &FileMetaData, leaves: &[Range<usize>], int96: Int96Unit) -> (Schema, Vec<Reading>) {
     // Arrow's writers store an interval of months or of days, and say in their own schema which one it is.
     let has_arrow_schema = file.key_value_metadata().into_iter().flatten().any(|entry| entry.key == ARROW_SCHEMA_META_KEY);

@@ -1,4 +1,4 @@
-//! A file's metadata: the footer, and the schema it is announced with.
+//! A file's metadata: its Parquet footer, and the Arrow schema that clients see.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,36 +25,36 @@ use super::unsupported_columns::arrow_schema;
 
 /// Metadata larger than this is refused.
 pub(super) const MAX_METADATA_BYTES: u64 = 256 << 20;
-/// Longer values of fixed length are refused: each row of a batch takes as much, even if it is NULL.
+/// Maximum size of a fixed-length value, in bytes. Each row of a batch takes this much memory, even if it is NULL.
 const MAX_TYPE_LENGTH: i32 = 2 << 20;
 
 /// The field of Parquet's `FileMetaData` that names an encryption algorithm.
 const ENCRYPTION_FIELD: u64 = 8;
 const ENCRYPTED: &str = "the file is encrypted (Parquet modular encryption), which is not supported";
 
-/// One version of one object: what its footer says.
+/// The parsed footer of one version of one object.
 pub struct Footer {
     pub object: ObjectRef,
-    /// The object and its version; `None` when the store gives none, and nothing of it may be cached.
+    /// The object and its version. `None` if the store reports no version, in which case nothing of the object may be cached.
     pub id: Option<Arc<ObjectId>>,
     /// Size of the object, in bytes.
     pub size: u64,
     pub metadata: ParquetMetaData,
-    /// The schema it is announced with, one field a root column.
+    /// The schema that clients see, with one field for each root column.
     pub schema: SchemaRef,
     /// The schema in a form that all files of a table share.
     pub(crate) file_schema: Arc<FileSchema>,
-    /// The first row of each row group, and behind the last one the number of rows.
+    /// The first row of each row group, followed by the total number of rows.
     pub(super) starts: Vec<u64>,
     pub(super) nan_free: NanFreeChunks,
-    /// Another server told it, not the store.
+    /// Whether the footer came from another server instead of the store.
     pub is_of_peer: bool,
 }
 
-/// The bytes that the suffix read of an object has brought beside its footer.
+/// Extra bytes that the suffix read for an object's footer returned.
 pub(crate) enum ReadAlong {
     Object(Bytes),
-    /// The page index, and where it begins.
+    /// The offset of the page index, and its bytes.
     PageIndex(u64, Bytes),
 }
 
@@ -62,7 +62,7 @@ pub(super) enum FooterRead {
     NotModified,
     Read {
         footer: Box<Footer>,
-        /// The bytes that it was parsed from.
+        /// The bytes that the footer was parsed from.
         own: Bytes,
         along: Option<ReadAlong>,
     },
@@ -73,27 +73,29 @@ impl Footer {
         self.id.as_ref().map(|id| &id.version)
     }
 
-    /// The leaf columns of root column `column`.
+    /// Returns the leaf columns of root column `column`.
     pub fn leaves(&self, column: usize) -> Range<usize> {
         self.file_schema.leaves[column].clone()
     }
 
-    /// The leaves of a column, which may be a field.
+    /// Returns the leaves of a root column or of a nested field.
     pub(crate) fn leaves_of(&self, column: usize) -> impl Iterator<Item = usize> + use<> {
         self.field_chunk(column).map_or_else(|| [self.leaves(column), 0..0], |field| field.leaves.clone()).into_iter().flatten()
     }
 
-    /// The leaf of a column that has one value in each row. Only such a column has statistics, page bounds and a Bloom filter.
+    /// Returns the leaf of a column with one value in each row, or `None` for a nested type.
+    ///
+    /// Only such a flat column has statistics, page bounds and a Bloom filter.
     pub(crate) fn flat_leaf(&self, column: usize) -> Option<usize> {
         self.leaves_of(column).next().filter(|_| !self.field(column).data_type().is_nested())
     }
 
-    /// A root column, or one of the fields that are numbered behind those.
+    /// Returns a root column, or one of the nested fields that are numbered after the root columns.
     pub(crate) fn field(&self, column: usize) -> &Field {
         self.file_schema.field(column).unwrap_or_else(|| self.schema.field(column))
     }
 
-    /// `None` for a root column.
+    /// Returns the nested field with the number `column`, or `None` for a root column.
     pub(crate) fn field_chunk(&self, column: usize) -> Option<&FieldChunk> {
         self.file_schema.field_chunk(column)
     }
@@ -103,28 +105,29 @@ impl Footer {
         self.file_schema.with_enclosing(column)
     }
 
-    /// The fields within a column, at any depth.
+    /// Returns the fields within a column, at any depth.
     pub(crate) fn enclosed(&self, column: usize) -> impl Iterator<Item = usize> {
         self.field(column).data_type().is_nested().then(|| self.file_schema.columns().enclosed(column)).into_iter().flatten()
     }
 
-    /// The chunk of a column in a row group, of the pages that were read for it.
+    /// Builds the chunk of a column in a row group from the pages that were read for it.
     pub(crate) fn parquet_chunk(&self, row_group: u32, column: usize, pages: ByteSegments) -> Result<ParquetChunk> {
         let leaves: Vec<usize> = self.leaves_of(column).collect();
         ParquetChunk::of_leaves(&self.metadata, row_group as usize, self.file_schema.root_of(column), &leaves, pages)
     }
 
-    /// How column `column` is decoded.
+    /// Returns how column `column` is decoded.
     pub fn reading(&self, column: usize) -> Reading {
         self.file_schema.readings[self.file_schema.root_of(column)]
     }
 
-    /// Whether a client of any release decodes the chunks of a column as this server does, errors included.
+    /// Returns whether clients of all releases decode the chunks of a column as this server does, errors included.
     pub(crate) fn may_send_chunks(&self, column: usize) -> bool {
         self.field_chunk(column).is_none() && self.reading(column) == Reading::Plain && !self.file_schema.is_encrypted
     }
 
-    /// The error of data that cannot be decoded. Encrypted pages only look corrupt.
+    /// Returns the error to report for data that cannot be decoded. Encrypted pages look corrupt, but are reported as
+    /// unsupported.
     pub(crate) fn decode_error(&self, error: &Error) -> Error {
         if error.kind == ErrorKind::Corrupt && self.file_schema.is_encrypted {
             Error::new(ErrorKind::Unsupported, ENCRYPTED)
@@ -133,7 +136,7 @@ impl Footer {
         }
     }
 
-    /// Rows of row group `index`.
+    /// Returns the number of rows in row group `index`.
     pub fn row_group_rows(&self, index: u32) -> usize {
         self.metadata.row_group(index as usize).num_rows() as usize
     }
@@ -142,17 +145,19 @@ impl Footer {
         self.starts.last().copied().unwrap_or(0)
     }
 
-    /// The rows of row group `index`, among the object's.
+    /// Returns the range of the object's rows that row group `index` holds.
     pub fn row_range(&self, index: u32) -> Range<u64> {
         self.starts[index as usize]..self.starts[index as usize + 1]
     }
 
-    /// Groups rows of the object by row group, each as its offset in there. `rows` are ascending, and the object has all of them.
+    /// Groups row numbers of the object by row group, and converts each to an offset within its row group.
+    ///
+    /// `rows` must be ascending, and must all exist in the object.
     pub fn locate(&self, rows: &[u64]) -> Vec<(u32, Vec<u32>)> {
         let mut located: Vec<(u32, Vec<u32>)> = Vec::new();
         let mut left = rows;
         while let Some(first) = left.first() {
-            // Empty row groups begin at the same row as the next one. So of several that begin there, the last one has the row.
+            // An empty row group begins at the same row as the next row group, so take the last row group that begins there.
             let group = self.starts.partition_point(|start| start <= first) - 1;
             let range = self.row_range(group as u32);
             let (here, rest) = left.split_at(left.partition_point(|row| *row < range.end));
@@ -162,7 +167,7 @@ impl Footer {
         located
     }
 
-    /// The byte ranges of column `column` in row group `row_group`.
+    /// Returns the byte ranges of column `column` in row group `row_group`.
     pub fn chunk_ranges(&self, row_group: u32, column: usize) -> impl Iterator<Item = Range<u64>> + '_ {
         let group = self.metadata.row_group(row_group as usize);
         self.leaves_of(column).map(move |leaf| {
@@ -171,12 +176,12 @@ impl Footer {
         })
     }
 
-    /// Compressed bytes of column `column` in row group `row_group`.
+    /// Returns the compressed size of column `column` in row group `row_group`, in bytes.
     pub fn compressed_bytes(&self, row_group: u32, column: usize) -> u64 {
         self.chunk_ranges(row_group, column).map(|range| range.end - range.start).fold(0, u64::saturating_add)
     }
 
-    /// An estimate of the decoded size of a chunk, in bytes, on the high side for what the metadata can tell.
+    /// Estimates the decoded size of a chunk from the metadata, in bytes. The estimate errs on the high side.
     pub fn decoded_bytes_estimate(&self, row_group: u32, column: usize) -> u64 {
         let group = self.metadata.row_group(row_group as usize);
         self.leaves_of(column)
@@ -186,7 +191,7 @@ impl Footer {
                 let width = match chunk.column_descr().physical_type() {
                     parquet::basic::Type::BOOLEAN => 1,
                     parquet::basic::Type::INT32 | parquet::basic::Type::FLOAT => 4,
-                    // For bytes: their offset, or half a view.
+                    // For a byte array, this counts its offset, or half of its view.
                     parquet::basic::Type::INT64
                     | parquet::basic::Type::DOUBLE
                     | parquet::basic::Type::INT96
@@ -198,11 +203,11 @@ impl Footer {
                 let stated = chunk.unencoded_byte_array_data_bytes().and_then(|bytes| u64::try_from(bytes).ok());
                 let encoded = chunk.uncompressed_size().unsigned_abs();
                 let text = match chunk.column_descr().physical_type() {
-                    // Decoding may repeat the values of a dictionary. How often, can only be guessed.
+                    // Decoding repeats the values of a dictionary. Without a stated size, the factor is a guess.
                     parquet::basic::Type::BYTE_ARRAY => stated.unwrap_or(encoded.saturating_mul(4)),
                     _ => 0,
                 };
-                // Values, their offsets for nested columns, validity.
+                // Add up the values, the offsets of nested columns, and the validity bitmap.
                 values
                     .saturating_mul(width + u64::from(chunk.column_descr().max_rep_level() > 0) * 4)
                     .saturating_add(text)
@@ -211,8 +216,9 @@ impl Footer {
             .fold(64, u64::saturating_add)
     }
 
-    /// Reads the footer of the current version, unless that is the `known` one. The first read takes the last `hint_bytes` of the object. If
-    /// the footer is longer, its rest is read as well.
+    /// Reads the footer of the object's current version, unless that is the `known` version.
+    ///
+    /// The first request reads the last `hint_bytes` of the object. If the footer is longer, another request reads the rest.
     pub(super) async fn read(
         object: &ObjectRef,
         known: Option<&Version>,
@@ -229,7 +235,7 @@ impl Footer {
         }
         let whole = (bytes.len() as u64 == size).then(|| ReadAlong::Object(bytes.clone()));
         let mut pieces = vec![(size.saturating_sub(bytes.len() as u64), bytes)];
-        // The decoder asks for bytes twice at most: for the footer's length, then for the footer.
+        // The decoder requests bytes at most twice: the footer's length, and then the footer.
         for _ in 0..3 {
             let (parse_pieces, of) = (pieces.clone(), object.clone());
             let parse = tokio::task::spawn_blocking(move || {
@@ -268,7 +274,7 @@ impl Footer {
         Err(Error::new(ErrorKind::Corrupt, format!("{}: the footer cannot be assembled", object.url())))
     }
 
-    /// The footer of a version from the object's last bytes, which another server sent; and the footer's own bytes.
+    /// Parses a footer from an object's last bytes, which another server sent. Also returns the footer's serialized bytes.
     pub(super) async fn of_tail(object: &ObjectRef, version: Version, size: u64, tail: ByteSegments) -> Result<(Self, Bytes)> {
         let object = object.clone();
         let url = object.shared_url();
@@ -283,11 +289,11 @@ impl Footer {
             let (footer, own) = Self::new(&object, Some(version), size, metadata, tail.pieces())?;
             Ok((Self { is_of_peer: true, ..footer }, own))
         };
-        // The decoder may panic on bytes from outside, and another server's are no exception.
+        // The decoder may panic on untrusted bytes, which include those from another server.
         tokio::task::spawn_blocking(read).await.unwrap_or_else(|panic| Err(panicked(&url, "footer", panic)))
     }
 
-    /// Checks parsed metadata. Returns the footer, and its own bytes among `pieces`.
+    /// Validates parsed metadata. Returns the footer, and its serialized bytes from `pieces`.
     fn new(
         object: &ObjectRef,
         version: Option<Version>,
@@ -324,7 +330,8 @@ impl Footer {
     }
 }
 
-/// Metadata without dictionary offsets that cannot be any: some writers state 0 for none. The library takes a chunk to begin there.
+/// Removes dictionary offsets of 0, which some writers use for "no dictionary". The Parquet library would read the chunk from
+/// offset 0.
 pub(super) fn repaired(metadata: ParquetMetaData) -> ParquetMetaData {
     let is_wrong = |chunk: &ColumnChunkMetaData| chunk.dictionary_page_offset() == Some(0);
     if !metadata.row_groups().iter().any(|group| group.columns().iter().any(is_wrong)) {
@@ -340,7 +347,7 @@ pub(super) fn repaired(metadata: ParquetMetaData) -> ParquetMetaData {
     builder.set_row_groups(groups).build()
 }
 
-/// The first row of each row group, and behind the last one the number of rows.
+/// Returns the first row of each row group, followed by the total number of rows.
 pub(super) fn row_group_starts(metadata: &ParquetMetaData) -> Vec<u64> {
     let rows = metadata.row_groups().iter().map(|group| group.num_rows().unsigned_abs());
     let ends = rows.scan(0_u64, |end, rows| {
@@ -361,7 +368,7 @@ fn parse(size: u64, pieces: &[(u64, Bytes)]) -> Result<DecodeResult<ParquetMetaD
     decoder.try_decode()
 }
 
-/// The footer's own bytes, if a piece holds them: the decoder needs them in one, too.
+/// Returns the footer's serialized bytes, if a single piece holds them all. The decoder needs them in a single piece too.
 fn footer_bytes(size: u64, pieces: &[(u64, Bytes)]) -> Option<Bytes> {
     let stated: [u8; 4] = slice(pieces, size.checked_sub(8)?, 4)?.as_ref().try_into().ok()?;
     let len = u64::from(u32::from_le_bytes(stated));
@@ -417,13 +424,13 @@ pub(super) fn parquet_error(url: &str, what: &str, error: &ParquetError) -> Erro
     Error::new(kind, format!("{url} {what}: {error}"))
 }
 
-/// The typed error of a decoder that panicked on a file.
+/// Converts a decoder's panic on a file into a `Corrupt` error.
 pub(crate) fn panicked(url: &str, what: &str, error: tokio::task::JoinError) -> Error {
     let error = task_panicked(url, what, error);
     if error.kind == ErrorKind::Internal { Error { kind: ErrorKind::Corrupt, ..error } } else { error }
 }
 
-/// The typed error of a task that panicked, or was cancelled.
+/// Converts the panic or cancellation of a task into an error.
 pub(crate) fn task_panicked(url: &str, what: &str, error: tokio::task::JoinError) -> Error {
     if error.is_cancelled() {
         return Error::new(ErrorKind::Cancelled, format!("{url} {what}: cancelled"));

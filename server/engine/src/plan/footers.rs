@@ -1,8 +1,11 @@
-//! Footers by URL: at rest in the memory that all share, revalidated as the source's freshness asks, read once whoever asks.
+//! The cache of footers, keyed by URL.
 //!
-//! Where nothing is known of an object, its footer is looked for on disk, then asked of other servers, before the store is asked. An answer
-//! counts only if the store confirmed its version recently enough for what is asked here. Of the one on disk, nobody knows when that was:
-//! unless the source is immutable, or a listing names its version, the store is asked whether it changed.
+//! Footers count towards the shared memory budget, and are revalidated as their source's freshness requires. Concurrent requests
+//! share one read.
+//!
+//! A footer that is not in memory is looked up on disk, then on other servers, and last in the store. A footer from disk or from
+//! a peer is used only if the store confirmed its version recently enough for the request. For a footer on disk that time is
+//! unknown, so it is revalidated with the store, unless the source is immutable or a listing names its version.
 //!
 //! Tests: `server/tests/it/footers.rs`.
 
@@ -42,24 +45,25 @@ use super::schema::SchemaInterner;
 
 /// Maximum number of invalidated objects whose last version is remembered, and of paused URLs.
 const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
-/// Objects whose last confirmation is remembered beside their footers on disk.
+/// Maximum number of footers on disk whose last confirmation time is remembered.
 const MAX_CONFIRMED: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
-/// Overwritten objects that wait to be told of: all of a prefix may be written anew at a time.
+/// Maximum number of overwritten objects that wait to be reported. All objects of a prefix may be overwritten at once.
 const MAX_OVERWRITTEN: usize = MAX_OBJECTS;
 
 const PARTITIONS: usize = 8;
-/// The partitions are made for footers that take the capacity divided by this.
+/// The number of partitions is chosen on the assumption that footers take the capacity divided by this.
 const SHARE_DIVISOR: u64 = 8;
 
 type FooterPermit = Permit<Arc<str>, ResidentFooter, Error>;
 
-/// Takes what came with a footer, for the request of this number.
+/// A callback that receives the extra bytes that were read with a footer, and the number of the request.
 type ReadAlongSink = Box<dyn Fn(&Arc<ObjectId>, &PackedFooter, ReadAlong, u64) + Send + Sync>;
 
-/// The footers that are known.
+/// The cache of footers.
 ///
-/// Reads share the single flight of `memory/`: when the last caller leaves, the read stops. `state` guards map operations only, never I/O. It
-/// is held while footers are invalidated or written to disk, so that an invalidated footer is not written. It is taken before a partition's lock.
+/// Concurrent reads share the single flight of `memory/`, and a read stops when its last caller leaves. `state` guards map
+/// operations only, never I/O. It is held while footers are invalidated or queued for the disk, so that an invalidated footer is
+/// not written. It is taken before a partition's lock.
 pub struct FooterCache {
     resident: Arc<Cache<Arc<str>, ResidentFooter, Error>>,
     changes: Arc<ChangeLog>,
@@ -71,27 +75,29 @@ pub struct FooterCache {
     schemas: Arc<SchemaInterner>,
     disk: Arc<DiskCache>,
     limits: FetchLimits,
-    /// Told of objects that turned out overwritten; what it has no room for is not told.
+    /// Reports objects that were found overwritten. Reports are dropped while the channel is full.
     renewed: mpsc::Sender<OverwrittenObject>,
 }
 
 struct State {
-    /// What the objects of a directory were like.
+    /// Recent footer and object sizes, by directory.
     hints: LruCache<String, SizeHint>,
     /// The last versions of invalidated objects. If the next read finds another version, the other nodes are notified.
     dropped_versions: LruCache<String, Version>,
-    /// The versions that were last confirmed, and when. Only with a disk, and of sources with a stale-if-error window.
+    /// The last confirmed version of each object, and when it was confirmed. Used only with a disk, for sources with a
+    /// stale-if-error window.
     confirmed: LruCache<Arc<str>, (Version, Instant)>,
-    /// When a peer's footer of a URL turned out wrong, or an owner failed to read the source with this root.
+    /// When peer requests were paused: by URL if a peer's footer turned out wrong, and by source root if an owner failed to read
+    /// the source.
     paused: LruCache<String, Instant>,
 }
 
-/// What rests in memory.
+/// A footer that is cached in memory.
 struct ResidentFooter {
     footer: Arc<PackedFooter>,
     /// When the request that last confirmed this version was sent.
     confirmed_at: Mutex<Instant>,
-    /// A later listing has named another version. Only the store's own confirmation clears it.
+    /// Whether a later listing has named another version. Only a confirmation by the store clears this flag.
     is_overwritten: AtomicBool,
 }
 
@@ -100,16 +106,16 @@ impl ResidentFooter {
         *self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a request that arrived at this time may be served from it under this bound.
+    /// Returns whether this footer satisfies `freshness` for a request that arrived at `arrived_at`.
     fn is_fresh(&self, freshness: Freshness, arrived_at: Instant, listed: Option<(&Version, Instant)>) -> bool {
-        // A version confirmed after this request arrived is as fresh as can be asked for. So is the one that its listing names.
+        // A version is always fresh if it was confirmed after the request arrived, or if the request's listing names it.
         let is_listed = self.confirm_by(listed);
         let confirmed_at = self.confirmed_at();
         let is_outdated = listed.is_some_and(|(_, asked_at)| asked_at > confirmed_at);
         is_listed || confirmed_at >= arrived_at || !is_outdated && freshness.covers(arrived_at.duration_since(confirmed_at))
     }
 
-    /// Whether a listing names its version, which confirms it as of that listing.
+    /// Returns whether a listing names this footer's version, and if so marks it as confirmed at the time of the listing.
     fn confirm_by(&self, listed: Option<(&Version, Instant)>) -> bool {
         let listed = listed.filter(|(version, _)| self.footer.version() == Some(version));
         listed.inspect(|(_, asked_at)| self.confirm(*asked_at)).is_some()
@@ -142,7 +148,7 @@ struct ConfirmedFooter {
 }
 
 impl FooterCache {
-    /// Nothing is known yet. Returned with it: who tells of objects that turned out overwritten.
+    /// Creates an empty cache. Also returns a receiver of the objects that are found overwritten.
     pub fn new(
         memory: &Arc<Memory>,
         disk: Arc<DiskCache>,
@@ -178,16 +184,17 @@ impl FooterCache {
         (Arc::new(footers), receiver)
     }
 
-    /// Has footers loaded by their `owners`, and what arrives with footers handed to `sink`. Only the first call counts.
+    /// Sets the callbacks that request a footer from its owner, and that receive the extra bytes read with a footer. Only the
+    /// first call has an effect.
     pub(crate) fn connect(&self, owners: AskOwner, sink: ReadAlongSink) {
         let _ = self.owners.set(owners);
         let _ = self.read_along.set(sink);
     }
 
-    /// The footer of a version that the source's freshness lets us serve.
+    /// Returns the footer of a version that satisfies the source's freshness bound.
     ///
-    /// `listed` is what a listing said, and when it was asked: it saves asking the store again. So does `of_peers`, where nothing is
-    /// known here.
+    /// `listed` is the version that a listing reported, and when the listing was requested. It saves a request to the store.
+    /// `of_peers` fetches the footer from other servers if it is not cached here.
     pub async fn get(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -198,7 +205,8 @@ impl FooterCache {
         self.get_at(object, listed, None, Instant::now(), of_peers, meter).await
     }
 
-    /// [`FooterCache::get`] for a request that arrived earlier. A listing may have stated the object's `size`.
+    /// Like [`FooterCache::get`], for a request that arrived at `arrived_at`. `size` is the object's size, if a listing reported
+    /// it.
     pub(super) async fn get_at(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -221,7 +229,8 @@ impl FooterCache {
             known.is_fresh(extended, arrived_at, listed)
         };
         let peer_read = |dropped_at| PeerFooterRead::new(extended, arrived_at, dropped_at, listed, &of_peers);
-        // Of a listing's many objects, none would be kept until its data is asked for.
+        // Small objects of a listing are not read whole: there may be so many that they would be evicted before their data is
+        // read.
         let size = size.map_or(if listed.is_none() { ObjectSize::MayBeSmall } else { ObjectSize::Unknown }, ObjectSize::Listed);
         let known = self.usable(object, is_usable, peer_read, size, meter).await?;
         if extended == freshness || known.is_fresh(freshness, arrived_at, listed) {
@@ -230,8 +239,10 @@ impl FooterCache {
         Box::pin(self.revalidate(object, arrived_at, meter)).await
     }
 
-    /// The footer of a table's file, which is never overwritten, whatever its source's freshness. The store is asked again if the footer
-    /// is not of the `size` that the file has, or may be of an earlier table. A ticket's `named` version is known to be this table's.
+    /// Returns the footer of an Iceberg or Delta table's file, which is never overwritten, regardless of its source's freshness.
+    ///
+    /// The footer is revalidated if it does not match the file's `size`, or if it may belong to an earlier table at the same
+    /// location. The version `named` by a ticket is known to belong to this table.
     pub(crate) async fn of_table_file(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -259,7 +270,7 @@ impl FooterCache {
         if !is_confirmed {
             footer = self.confirmed_since(object, None, if has_size { table.known_since } else { arrived_at }, meter).await?;
         }
-        // Tables may share a file. Their turns are not worth a write each.
+        // Tables may share a file. A mere switch from one table to another is not worth a write to disk.
         if footer.table.swap(id, Ordering::Relaxed) == 0 || !is_confirmed {
             let _state = self.lock();
             if self.resident_of(object.url()).is_some_and(|(resident, _)| Arc::ptr_eq(&resident, &footer)) {
@@ -269,7 +280,8 @@ impl FooterCache {
         Ok(footer)
     }
 
-    /// The footer of a version that the store has confirmed no earlier than `since`, whatever the source's freshness.
+    /// Returns the footer of a version that the store has confirmed no earlier than `since`, regardless of the source's
+    /// freshness.
     pub(crate) async fn confirmed_since(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -284,8 +296,9 @@ impl FooterCache {
         Ok(Arc::clone(&self.usable(object, is_confirmed, |_| None, ObjectSize::Unknown, meter).await?.footer))
     }
 
-    /// The footer of a version, told by its display form, for who knows that it is fresh enough. If it is not known here, or `of_peers`,
-    /// the current version's.
+    /// Returns the footer of `version`, given in its display form, for a caller that knows the version to be fresh enough.
+    ///
+    /// If neither this server nor its peers have that version, returns the footer of the current version.
     pub async fn of_version(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -304,7 +317,7 @@ impl FooterCache {
         Ok(Arc::clone(&self.usable(object, is_it, peer_read, ObjectSize::Unknown, meter).await?.footer))
     }
 
-    /// The resident footer if it `is_usable`, or else the result of a read.
+    /// Returns the resident footer if it `is_usable`, and otherwise loads the footer.
     async fn usable(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -327,7 +340,8 @@ impl FooterCache {
                         object: object.clone(),
                         peer_read: stale.is_none().then(|| peer_read(dropped_at)).flatten(),
                         size: if stale.is_some() && matches!(size, ObjectSize::MayBeSmall) { ObjectSize::Unknown } else { size },
-                        // What was invalidated, or seen overwritten, is asked of the store, whatever is on disk.
+                        // A footer that was invalidated or found overwritten must be checked with the store, even if it is on
+                        // disk.
                         trusts_disk: dropped_at.is_none(),
                         began_at: Instant::now(),
                         stale,
@@ -339,7 +353,8 @@ impl FooterCache {
                 }
             };
             drop(group);
-            // A read that is joined may have begun before this request arrived. Under `always`, not even its failure counts then.
+            // A shared read may have begun before this request arrived. With the freshness `always`, even its failure is then
+            // retried.
             let may_be_too_old = !is_own && !has_waited && object.source().freshness() == Freshness::Always;
             match load.wait().await {
                 Ok(read) if is_own || is_usable(&read) => return Ok(read),
@@ -349,7 +364,7 @@ impl FooterCache {
         }
     }
 
-    /// The task of one read.
+    /// Runs one load of a footer, and caches the result.
     async fn load(self: Arc<Self>, mut load: FooterLoad, permit: FooterPermit) {
         let table = load.peer_read.as_ref().and_then(|read| read.table);
         let (ConfirmedFooter { footer, confirmed_at }, along) = match self.find(&mut load).await {
@@ -370,11 +385,12 @@ impl FooterCache {
         let resident =
             ResidentFooter { footer: Arc::clone(&footer), confirmed_at: Mutex::new(confirmed_at), is_overwritten: false.into() };
         let Some(id) = &footer.id else { return permit.answer_with(self.resident.detached(resident, weight_bytes)) };
-        // Before the waiters wake: they ask for the data next.
+        // Hand over the extra bytes before the waiters wake, because they request the data next.
         if let (Some(along), Some(sink)) = (along, self.read_along.get()) {
             sink(id, &footer, along, load.meter.number());
         }
-        // Also before they wake: a waiter for a node that saw the table later would ask the store again.
+        // Also set the table before the waiters wake. Otherwise a waiter that serves a node which saw the table later would
+        // revalidate again.
         let table = table.filter(|table| confirmed_at >= table.known_since).map(|table| table.id & !1);
         let is_improved = table.is_some_and(|id| footer.table.swap(id, Ordering::Relaxed) != id);
         let _state = self.lock();
@@ -386,7 +402,7 @@ impl FooterCache {
         }
     }
 
-    /// A footer from the disk, from other servers or from the store; and what came with it.
+    /// Gets a footer from the disk, from other servers or from the store. Also returns any extra bytes that were read with it.
     async fn find(&self, load: &mut FooterLoad) -> Result<(ConfirmedFooter, Option<ReadAlong>)> {
         let FooterLoad { object, stale, written, peer_read, size, trusts_disk, meter, .. } = load;
         let known = stale.as_ref().map(|stale| Arc::clone(&stale.footer)).or(written.take());
@@ -407,12 +423,13 @@ impl FooterCache {
                 return Ok((told, along));
             }
         }
-        // One that another server told may have been forgotten because it is wrong: then the store has to tell it anew.
+        // A peer's footer may have been invalidated because it is wrong. It must then be read from the store again, not just
+        // revalidated.
         let on_disk = on_disk.filter(|footer| *trusts_disk || !footer.is_of_peer);
         self.read(object, known.or(on_disk), hint_bytes, meter).await
     }
 
-    /// The footer that is on disk, of whichever version.
+    /// Reads an object's footer from disk, whatever its version.
     async fn on_disk(&self, object: &ObjectRef) -> Option<Arc<PackedFooter>> {
         let id = self.disk.version_of(object.url())?;
         let version = id.version.clone();
@@ -425,7 +442,8 @@ impl FooterCache {
         Some(Arc::new(packed))
     }
 
-    /// The footer on disk, as confirmed long ago. After an invalidation it serves only a peer that names the version.
+    /// Returns the footer on disk, marked as confirmed long ago. After an invalidation, it is returned only if the peer names the
+    /// version.
     pub(crate) async fn on_disk_for_peer(&self, object: &ObjectRef, is_named: bool) -> Option<(Arc<PackedFooter>, Instant)> {
         let footer = self.on_disk(object).await.filter(|_| is_named || self.dropped_at(object.url()).is_none());
         footer.zip(Instant::now().checked_sub(LONG_AGO))
@@ -439,9 +457,9 @@ impl FooterCache {
         }
     }
 
-    /// Has an object's resident footer written to disk, unless it is there.
+    /// Writes an object's resident footer to disk, unless it is already there.
     pub(crate) fn write_reused(&self, url: &str) {
-        // It is not evicted meanwhile.
+        // The lock keeps the footer from being invalidated in the meantime.
         let _state = self.lock();
         if let Some((footer, _)) = self.resident_of(url) {
             self.write_to_disk(&footer, WriteReason::Reused);
@@ -478,23 +496,24 @@ impl FooterCache {
     fn update_hint(&self, footer: &PackedFooter) {
         let directory = SizeHint::directory_of(footer.object.url());
         let mut state = self.lock();
-        // Other reads may have ended meanwhile, and each of them counts.
+        // Read the hint again, so that updates by concurrent reads are not lost.
         let hint = state.hints.peek(directory).copied().unwrap_or_default().after(footer.tail_bytes(), footer.size);
         state.hints.put(directory.to_owned(), hint);
     }
 
-    /// A resident footer, for others, and when the request was sent that last confirmed its version.
+    /// Returns the resident footer of `url`, and the time at which the request that last confirmed its version was sent.
     pub fn resident_of(&self, url: &str) -> Option<(Arc<PackedFooter>, Instant)> {
         self.resident.peek(&url.into()).map(|known| (Arc::clone(&known.footer), known.confirmed_at()))
     }
 
-    /// Forgets one object, so that its next use asks the store: what others know of it already is not taken. Returns how many were
-    /// resident.
+    /// Invalidates an object's footer, and returns the number of resident footers removed.
+    ///
+    /// The next use goes to the store, and ignores what peers had cached before the invalidation.
     pub fn invalidate(&self, url: &str) -> u64 {
         self.invalidate_urls(&HashSet::from([url]))
     }
 
-    /// Invalidates an object if it is this very footer that is known of it. Returns whether it was.
+    /// Invalidates an object only if `footer` is its cached footer. Returns whether it was.
     pub fn invalidate_footer(&self, footer: &Footer) -> bool {
         self.invalidate_known(footer.id.as_deref(), footer.is_of_peer)
     }
@@ -514,13 +533,13 @@ impl FooterCache {
         is_this
     }
 
-    /// The same for one that a read found overwritten, or gone.
+    /// Invalidates an object that a read found overwritten or deleted, and reports it to the other servers.
     pub fn invalidate_everywhere(&self, url: &str) {
         self.invalidate(url);
         self.report_overwritten(url, None);
     }
 
-    /// Forgets objects of which somebody saw another version than is known here. Returns how many there were.
+    /// Invalidates the objects whose reported version differs from the cached version. Returns their number.
     pub fn invalidate_overwritten(&self, objects: &[OverwrittenObject]) -> u64 {
         let is_other = |object: &&OverwrittenObject| {
             let known = self.resident.peek(&object.url.as_str().into());
@@ -532,7 +551,7 @@ impl FooterCache {
     }
 
     fn report_overwritten(&self, url: &str, version: Option<&Version>) {
-        // Others find out by themselves, if later.
+        // If the channel is full, the other servers find out later by revalidating.
         let _ = self.renewed.try_send(OverwrittenObject { url: url.to_owned(), version: version.map(ToString::to_string) });
     }
 
@@ -549,7 +568,8 @@ impl FooterCache {
         removed
     }
 
-    /// Forgets every object whose URL matches, and whatever reads under way bring. Returns how many were resident.
+    /// Invalidates every object whose URL matches, and the results of all reads in flight. Returns the number of resident footers
+    /// removed.
     pub fn invalidate_if(&self, matches: impl Fn(&str) -> bool) -> u64 {
         self.changes.record("", Demand::Drop);
         self.remove_if(matches)
@@ -563,12 +583,12 @@ impl FooterCache {
         removed
     }
 
-    /// A number that grows whenever a footer has been invalidated, or replaced by that of another version.
+    /// Returns a counter that grows whenever a footer is invalidated, or replaced by the footer of another version.
     pub(super) fn invalidations(&self) -> u64 {
         self.invalidations.load(Ordering::Acquire)
     }
 
-    /// Notes that the store had these footers' versions when a request was sent.
+    /// Marks these footers' versions as confirmed by a request to the store that was sent at `asked_at`.
     pub(super) fn confirm_all<'a>(&self, footers: impl Iterator<Item = &'a FooterSummary>, asked_at: Instant) {
         for footer in footers {
             if let Some(resident) = self.resident.peek(&footer.object.shared_url()) {
@@ -577,26 +597,26 @@ impl FooterCache {
         }
     }
 
-    /// All resident footers.
+    /// Returns all resident footers.
     pub fn resident(&self) -> Vec<Arc<PackedFooter>> {
         let mut resident = Vec::new();
         self.resident.for_each_resident(|_, known| resident.push(Arc::clone(&known.footer)));
         resident
     }
 
-    /// Always false.
+    /// Always returns `false`.
     #[deprecated(note = "the store keeps the objects that arrive whole")]
     pub fn has_whole(&self, _: &Footer) -> bool {
         false
     }
 
-    /// Always `None`.
+    /// Always returns `None`.
     #[deprecated(note = "the store keeps the objects that arrive whole")]
     pub fn take_whole(&self, _: &Footer) -> Option<Bytes> {
         None
     }
 
-    /// Number and bytes of resident footers.
+    /// Returns the number of resident footers, and their size in bytes.
     pub fn usage(&self) -> (u64, u64) {
         self.usage.get(&self.resident, || {
             let (mut count, mut bytes) = (0, 0);
@@ -608,7 +628,7 @@ impl FooterCache {
         })
     }
 
-    /// Returns when an object was last invalidated. What a disk or a peer knew of it before then is of no use.
+    /// Returns when an object was last invalidated. A footer that a disk or a peer cached before then must not be trusted.
     fn dropped_at(&self, url: &str) -> Option<Instant> {
         Observed::Version.dropped_at(&self.changes, url)
     }

@@ -14,10 +14,10 @@ use flightcache_tiers::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Perm
 use super::footer::Footer;
 use crate::disk_ranges::DiskRanges;
 
-/// A larger index is not worth reading.
+/// Maximum size of an index that is worth reading.
 const MAX_BYTES: u64 = 16 << 20;
 const OVERHEAD_BYTES: u64 = 128;
-/// Indexes that nobody has asked for are kept only while all indexes take less than this part of the capacity.
+/// Indexes that were not requested are cached only while all indexes take less than the capacity divided by this.
 const UNASKED_SHARE: u64 = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -34,7 +34,7 @@ impl CacheKey for IndexKey {
 
 type IndexPermit = Permit<IndexKey, Bytes, Error>;
 
-/// Ranges of objects, by their versions. Clones share them.
+/// A cache of index bytes, keyed by object version and range. Clones share the cache.
 #[derive(Clone)]
 pub(crate) struct IndexCache {
     resident: Arc<Cache<IndexKey, Bytes, Error>>,
@@ -43,7 +43,8 @@ pub(crate) struct IndexCache {
 }
 
 impl Footer {
-    /// The range of an index that the footer states; `None` if it is outside the object, or too large.
+    /// Returns the byte range of an index from its offset and length in the footer, or `None` if it is outside the object or too
+    /// large.
     pub(super) fn index_range(&self, start: Option<i64>, length: Option<i32>) -> Option<Range<u64>> {
         let start = u64::try_from(start?).ok()?;
         let length = u64::try_from(length?).ok().filter(|length| (1..=MAX_BYTES).contains(length))?;
@@ -69,7 +70,7 @@ impl IndexCache {
         self.resident.peek(&IndexKey { object: Arc::clone(object), range }).map(|entry| Bytes::clone(&entry))
     }
 
-    /// Keeps bytes that came with a footer.
+    /// Caches index bytes that were read with a footer, if there is room.
     pub(crate) fn offer(&self, object: &Arc<ObjectId>, start: u64, bytes: Bytes, request: u64) {
         if self.resident.resident_bytes() < self.resident.memory().capacity_bytes() / UNASKED_SHARE {
             let length = bytes.len() as u64;
@@ -78,7 +79,7 @@ impl IndexCache {
         }
     }
 
-    /// The bytes of each range. Those that are not resident are read together.
+    /// Returns the bytes of each range. The ranges that are not resident are read together.
     pub(super) async fn get(&self, footer: &Arc<Footer>, ranges: Vec<Range<u64>>, meter: &Arc<ScanMeter>) -> Result<Vec<Bytes>> {
         let lost = || Error::internal(format!("{}: reading an index ended without a result", footer.object.url()));
         // Objects without a version are read and never cached.
@@ -116,7 +117,7 @@ impl IndexCache {
         Ok(all)
     }
 
-    /// The task of one load. It goes on as long as a request waits for it.
+    /// Runs one load of indexes. The load continues as long as a request waits for it.
     async fn read(self, footer: Arc<Footer>, permits: Vec<IndexPermit>, meter: Arc<ScanMeter>) {
         let range = |permit: &IndexPermit| permit.key().range.clone();
         let bytes = permits.iter().map(range).map(|range| range.end - range.start).sum();

@@ -1,6 +1,7 @@
 //! A layout describes each column of an aggregate's states, so that aggregates of the same table can be compared.
 //!
-//! Columns of the table go by name and type here. Whether a name means the same values is for the key of the states to tell.
+//! A layout identifies the table's columns by name and type. The cache key of the states ensures that a name refers to the same
+//! values.
 
 use std::sync::Arc;
 
@@ -18,25 +19,26 @@ use crate::reuse::{Digest, KeyWriter};
 
 type Expr = Arc<dyn PhysicalExpr>;
 
-/// The sum of a decimal with more digits may wrap around for one client, and fail for another.
+/// Maximum precision of a decimal whose sum is shared between aggregates. A wider sum may wrap around for one client, and fail
+/// for another.
 const MAX_SHARED_DIGITS: u8 = 25;
 
-/// The columns of some states: the keys, then the states of each aggregate.
+/// The columns of an aggregate's states: first the keys, then the states of each aggregate function.
 pub(crate) struct Layout {
     /// Each key's digest, and the column whose values the key can stand for.
     pub(crate) keys: Vec<(Digest, Option<ColumnUse>)>,
     /// The digest and the type of each column of states. An average has the digests of a count and a sum.
     pub(crate) states: Vec<(Digest, DataType)>,
-    /// The aggregate reads columns as they are, or in buckets of time. So no chosen value of a row can make it fail or take long.
+    /// Whether the aggregate reads only unmodified columns or time buckets. If so, no crafted value can make it fail or run long.
     pub(crate) is_plain: bool,
 }
 
-/// A column of the table, as exactly as a key holds it or needs it.
+/// A column of the table, with the granularity at which a key holds it or needs it.
 #[derive(Clone)]
 pub(crate) struct ColumnUse {
     pub(crate) name: String,
     data_type: DataType,
-    /// Only its buckets of time are told apart. `None` if all its values are.
+    /// The size of the time buckets that are distinguished. `None` if all values are distinguished.
     pub(crate) grain: Option<Grain>,
 }
 
@@ -48,7 +50,8 @@ pub(crate) struct KeyFormula {
 }
 
 impl ColumnUse {
-    /// `None` for a type whose equal keys may be different values, as the zeros of floats are.
+    /// Returns a use of the column's exact values, or `None` for a type in which different values may be equal keys, such as 0.0
+    /// and -0.0.
     pub(crate) fn exact(schema: &Schema, column: usize) -> Option<Self> {
         let field = schema.fields().get(column)?;
         let values = if let DataType::Dictionary(_, values) = field.data_type() { values } else { field.data_type() };
@@ -112,7 +115,7 @@ impl Layout {
             if !shared.is_empty() {
                 operands[0] = term;
             }
-            // `DataFusion` has other states of `corr` for groups than for a whole table.
+            // The states of `corr` in `DataFusion` differ between grouped and ungrouped aggregation.
             let is_other = said.function == "corr" && layout.keys.is_empty();
             for (at, field) in aggregate.state_fields().ok()?.iter().enumerate() {
                 let own = || format!("{} {} {arguments} {is_other} {at}", said.function, said.distinct);
@@ -123,7 +126,7 @@ impl Layout {
         Some((layout, formulas))
     }
 
-    /// The position of a key that tells a column's values apart as finely as its `uses` need.
+    /// Returns the position of a key that distinguishes the values of the column `name` as finely as `uses` need.
     pub(crate) fn key_for(&self, name: &str, uses: &[ColumnUse]) -> Option<usize> {
         self.keys.iter().position(|(_, holds)| {
             holds
@@ -151,7 +154,7 @@ impl KeyFormula {
     }
 }
 
-/// The integers below a cast to a wider type. Their count is the same, and their sum is at least as exact.
+/// Strips widening casts from an integer expression. The count stays the same, and the sum is at least as exact.
 fn unwidened(expr: &Expr, columns: &Schema) -> Expr {
     let widens = |cast: &&CastExpr| {
         let from = cast.expr().data_type(columns).unwrap_or(DataType::Null);

@@ -1,4 +1,4 @@
-//! The catalog knows objects, their footers and their schemas. It makes a plan of a ticket: which row groups a scan reads.
+//! The catalog of objects, footers and schemas. It turns a ticket into a plan, which lists the row groups that a scan reads.
 //!
 //! ```text
 //!  URL --table/--> Snapshot --footers.rs--> Footer --statistics.rs, prune.rs, bloom.rs--> row groups
@@ -84,14 +84,15 @@ pub struct CatalogConfig {
     pub sources: SourceRegistry,
     /// Other servers that may have footers.
     pub peers: Arc<dyn PeerFooterSource>,
-    /// Where footers are after a restart.
+    /// The disk cache, which keeps footers across a restart.
     pub disk: Arc<DiskCache>,
 }
 
-/// Other servers that may have a footer, to be asked before the store.
+/// Other servers that may have a footer. They are tried before the store.
 pub trait PeerFooterSource: Send + Sync {
-    /// Asks them for the footer of an object, as a part of `span`. The owners of `row_group` are asked, the first one that is to be read. Does
-    /// nothing until it is polled.
+    /// Requests an object's footer from the owners of `row_group`, the first row group that is to be read.
+    ///
+    /// The request is traced as part of `span`. Nothing is sent until the future is polled.
     fn footer(
         self: Arc<Self>,
         url: Arc<str>,
@@ -100,18 +101,19 @@ pub trait PeerFooterSource: Send + Sync {
         span: Option<SpanContext>,
     ) -> PeerFooterFuture;
 
-    /// Whether some of them read INT96 as nanoseconds only. Tables keep that unit then, so that all nodes can read each other's tickets.
+    /// Returns whether some peers read INT96 as nanoseconds only. Tables then keep that unit, so that all nodes can read each
+    /// other's tickets.
     fn has_older_nodes(&self) -> bool {
         false
     }
 
-    /// Whether some of them are of a release before 0.1.4.
+    /// Returns whether some peers run a release before 0.1.4.
     #[doc(hidden)]
     fn has_nodes_without_folder_time(&self) -> bool {
         false
     }
 
-    /// Whether some of them have another version than this server.
+    /// Returns whether some peers run a different release than this server.
     fn has_other_versions(&self) -> bool {
         false
     }
@@ -168,7 +170,7 @@ impl Catalog {
         &self.tables
     }
 
-    /// The limits that all reads of the stores share.
+    /// Returns the limits that all reads from object stores share.
     #[doc(hidden)]
     pub fn fetch_limits(&self) -> &FetchLimits {
         &self.limits
@@ -178,27 +180,29 @@ impl Catalog {
         &self.footers
     }
 
-    /// Has table formats read the rows of files by this decoder. Only the first call counts.
+    /// Sets the decoder with which table formats read the rows of Parquet files. Only the first call has an effect.
     pub(crate) fn decode_columns_by(&self, decoder: ColumnDecoder) {
         let _ = self.decoder.set(decoder);
     }
 
-    /// A receiver of objects that turn out overwritten. There is only one: later calls return `None`.
+    /// Takes the receiver of objects that are found overwritten. Later calls return `None`.
     pub(crate) fn take_renewed(&self) -> Option<mpsc::Receiver<OverwrittenObject>> {
         self.renewed.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// The objects that a table may have. It need not exist. Unless `always_opens`, only a table that is known to have
-    /// metadata is opened for its files in other places.
+    /// Returns URL patterns that cover all objects that a table may have. The table need not exist.
+    ///
+    /// Finding files outside the table's location requires opening the table. Unless `always_opens` is set, that is done only for
+    /// a known Iceberg or Delta table.
     pub(crate) async fn targets_of(self: &Arc<Self>, table: &str, always_opens: bool, caller: &Caller) -> Result<Vec<UrlTarget>> {
         let (url, target) = self.tables.locate(table, caller).await?;
         let mut targets = match target {
-            // It may be a directory without its closing slash, of which only a disk knows.
+            // The URL may be a directory without its closing slash, whose objects are cached only on disk.
             UrlTarget::Object(object) => vec![UrlTarget::Many(object.as_directory()), UrlTarget::Object(object)],
             many @ UrlTarget::Many(_) => vec![many],
         };
         if always_opens || self.tables.is_versioned(&url) {
-            // A table that cannot be opened is evicted as far as its URL tells.
+            // If the table cannot be opened, only the objects under its URL are evicted.
             let elsewhere = self.extent(table, caller).await.unwrap_or_default();
             targets.extend(
                 elsewhere.into_iter().filter(|other| !matches!(other, UrlTarget::Many(location) if location.url() == url)),
@@ -207,7 +211,8 @@ impl Catalog {
         Ok(targets)
     }
 
-    /// Records that `urls` are dropped, and frees what is cached of the objects among them that match. Returns the number of footers.
+    /// Logs `urls` as dropped, and frees the cached metadata of the objects under them that match. Returns the number of footers
+    /// removed.
     pub(crate) fn drop_urls(&self, urls: &[&str], matches: impl Fn(&str) -> bool) -> u64 {
         for url in urls {
             self.tables.changes().record(url, flightcache_object::Demand::Drop);
@@ -218,7 +223,7 @@ impl Catalog {
         self.footers.remove_if(matches)
     }
 
-    /// Evicts the footers of objects of which another server saw another version.
+    /// Evicts the footers of objects for which another server has seen a different version.
     pub fn invalidate_overwritten(&self, objects: &[OverwrittenObject]) {
         self.footers.invalidate_overwritten(objects);
     }
@@ -229,7 +234,7 @@ impl Catalog {
         self.descriptions.clear();
     }
 
-    /// Whether a refresh has outdated a version that its source never revalidates. The store is asked only after a refresh.
+    /// Returns whether a refresh has outdated a version in an immutable source. The store is queried only if there was a refresh.
     pub(crate) async fn is_outdated_by_refresh(&self, id: &ObjectId) -> Result<bool> {
         let object = self.sources().object(&id.url, &Caller::everybody())?;
         let is_immutable = object.source().freshness() == flightcache_object::Freshness::Immutable;
@@ -238,7 +243,7 @@ impl Catalog {
         Ok(current.id.as_deref() != Some(id))
     }
 
-    /// An object's footer, or else the current one if the store has not confirmed it since the object was refreshed.
+    /// Returns `footer`, or the current footer if the object was refreshed after the store last confirmed it.
     async fn since_refresh(
         &self,
         object: &ObjectRef,
@@ -252,7 +257,8 @@ impl Catalog {
         }
     }
 
-    /// Asks other servers for an object's footer. Of a share, it is asked for the version and the owners that the share names.
+    /// Returns a function that requests an object's footer from other servers. For a share, it requests the share's version from
+    /// the owners of the share's first row group.
     fn footer_of_peers<'a>(
         &'a self,
         object: &'a ObjectRef,

@@ -10,12 +10,12 @@ const NAN_COUNT: [u64; 5] = [4, 1, 3, 12, 9];
 /// The ids of `column_orders` and `IEEE_754_TOTAL_ORDER`.
 const TOTAL_ORDER: [u64; 2] = [7, 2];
 
-/// The chunks whose statistics count no NaN, by row group and leaf, ascending. By default, any chunk may have one.
+/// The chunks whose statistics report a NaN count of 0, as ascending pairs of row group and leaf. Any other chunk may have a NaN.
 #[derive(Default)]
 pub(super) struct NanFreeChunks(Vec<(u32, u32)>);
 
 impl NanFreeChunks {
-    /// Reads the bytes that `metadata` was parsed from.
+    /// Reads the NaN counts from `bytes`, the serialized footer that `metadata` was parsed from.
     pub(super) fn read(metadata: &ParquetMetaData, bytes: &[u8]) -> Self {
         let mut chunks = Vec::new();
         if metadata.file_metadata().schema_descr().columns().iter().any(|leaf| is_float(leaf)) {
@@ -28,7 +28,7 @@ impl NanFreeChunks {
         Self(chunks)
     }
 
-    /// The first leaf has no NaN in so many row groups.
+    /// Returns a set in which the first leaf has no NaN in any of `row_groups` row groups.
     pub(super) fn first(row_groups: u32) -> Self {
         Self((0..row_groups).map(|group| (group, 0)).collect())
     }
@@ -38,7 +38,8 @@ impl NanFreeChunks {
     }
 }
 
-/// Metadata in which floats of the total order have the order of their type. Their bounds mean the same, unless they are NaN.
+/// Replaces the total order of float columns with the type-defined order. Bounds mean the same in both orders, unless they are
+/// NaN.
 pub(super) fn with_float_orders(metadata: ParquetMetaData, bytes: &[u8]) -> ParquetMetaData {
     let file = metadata.file_metadata();
     let Some(mut orders) = file.column_orders().filter(|orders| orders.contains(&ColumnOrder::UNKNOWN)).cloned() else {

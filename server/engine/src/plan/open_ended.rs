@@ -1,14 +1,15 @@
-//! Which expressions of a scan need a guard (`guard.rs`).
+//! Decides which expressions of a scan need a guard (`guard.rs`).
 //!
-//! An expression is *open-ended* unless it is known to take time and memory in proportion to its input. The others are evaluated where
-//! their row group is read, without a change of threads.
+//! An expression is *open-ended* unless it is known to take time and memory in proportion to its input. All other expressions are
+//! evaluated on the thread that reads their row group.
 
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, Operator};
 use flightcache_datafusion::checked;
 use flightcache_frontend::markers::Marker;
 
-/// More nodes than this, literals aside, make an expression open-ended. So does a larger literal, which may be repeated for each row.
+/// An expression with more nodes than this, not counting literals, is open-ended. So is an expression with a literal larger than
+/// `MAX_LITERAL_BYTES`, since the literal may be repeated for each row.
 const MAX_NODES: usize = 64;
 const MAX_LITERAL_BYTES: usize = 512;
 
@@ -28,7 +29,7 @@ fn is_proportional(expr: &Expr) -> bool {
     let is_flat = |data_type: &arrow::datatypes::DataType| data_type.is_primitive() || data_type.is_string();
     match expr {
         Expr::Column(_) | Expr::Not(_) | Expr::Negative(_) | Expr::IsNull(_) | Expr::IsNotNull(_) | Expr::InList(_) => true,
-        // Simplifying them repeats an operand, so nested ones grow exponentially.
+        // Simplifying `BETWEEN` or `CASE` repeats an operand, so nesting them makes the expression grow exponentially.
         Expr::Between(between) => matches!(*between.expr, Expr::Column(_)),
         Expr::Case(case) => !case.when_then_expr.iter().any(|(when, _)| has_case(when)),
         Expr::Literal(value, _) => value.size() <= MAX_LITERAL_BYTES,

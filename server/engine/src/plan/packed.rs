@@ -1,5 +1,6 @@
-//! Footers as they are cached: not parsed but compressed, with a schema that all files of a table share. A footer of a hundred columns takes a
-//! few KB so, and a hundred times as much when it is parsed.
+//! The cached form of footers: compressed instead of parsed, with a schema that all files of a table share.
+//!
+//! A footer of a hundred columns takes a few KB in this form, and a hundred times as much when it is parsed.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,30 +19,30 @@ use super::nan_counts::{NanFreeChunks, with_float_orders};
 use super::schema::{FileSchema, SchemaInterner};
 use super::statistics;
 
-/// Longer footers are packed and opened on blocking threads.
+/// Maximum size of a footer that is packed and parsed on the calling thread. Longer footers use a blocking thread.
 const MAX_INLINE_BYTES: usize = 128 << 10;
-/// The fastest level. Footers compress to a third with any.
+/// The fastest level of compression. Footers shrink to about a third at any level.
 const ZSTD_LEVEL: i32 = 1;
 
 #[cfg(test)]
 thread_local! {
-    /// The cached footers that this thread has parsed.
+    /// Number of cached footers that this thread has parsed.
     pub(super) static PARSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-/// What is known of a version of an object without its footer.
+/// The facts about an object version that are available without parsing its footer.
 #[derive(Debug)]
 pub struct FooterSummary {
     pub object: ObjectRef,
-    /// The object and its version; `None` when the store gives none, and nothing of it may be cached.
+    /// The object and its version. `None` if the store reports no version, in which case nothing of the object may be cached.
     pub id: Option<Arc<ObjectId>>,
     /// Size of the object, in bytes.
     pub size: u64,
     pub rows: u64,
     pub schema: Arc<FileSchema>,
-    /// Another server told it, not the store.
+    /// Whether the footer came from another server instead of the store.
     pub is_of_peer: bool,
-    /// What its table needs to know.
+    /// The facts that table formats need about the file.
     pub(crate) head: Arc<FileHead>,
 }
 
@@ -50,17 +51,17 @@ impl FooterSummary {
         self.id.as_ref().map(|id| &id.version)
     }
 
-    /// How a column is decoded; `None` if there is no such column.
+    /// Returns how a column is decoded, or `None` if there is no such column.
     pub(crate) fn reading(&self, column: usize) -> Option<super::Reading> {
         self.schema.readings.get(self.schema.root_of(column)).copied()
     }
 
-    /// A row group, as a trace names it.
+    /// Returns the identity of a row group in the access trace.
     pub(crate) fn traced(&self, row_group: u32) -> TracedRowGroup<'_> {
         TracedRowGroup { url: self.object.url(), row_group, schema: &self.schema.arrow }
     }
 
-    /// The footer again, of metadata that was parsed anew from the bytes `own`.
+    /// Rebuilds the footer from `metadata`, which was parsed from the serialized footer `own`.
     fn with_metadata(&self, metadata: ParquetMetaData, own: &[u8]) -> Footer {
         Footer {
             object: self.object.clone(),
@@ -78,16 +79,17 @@ impl FooterSummary {
 
 #[derive(Debug)]
 pub struct PackedFooter {
-    /// What can be told without opening it.
+    /// The facts that are available without parsing the footer.
     pub summary: Arc<FooterSummary>,
-    /// The footer's own bytes, compressed.
+    /// The serialized footer, compressed.
     bytes: Vec<u8>,
-    /// Their number before compression.
+    /// Length of the serialized footer before compression, in bytes.
     length: usize,
     weight_bytes: usize,
     /// The parsed footer, while a request uses it.
     opened: Mutex<Weak<Footer>>,
-    /// The id of the Iceberg or Delta table whose file this version is known to be, without its lowest bit. 0 for none.
+    /// The id of the Iceberg or Delta table to which this version is known to belong, with its lowest bit cleared. 0 if there is
+    /// none.
     pub(super) table: AtomicU64,
     pub(crate) row_groups: u32,
     /// See [`Footer::whole_page_index`].
@@ -143,12 +145,12 @@ impl PackedFooter {
         self.weight_bytes
     }
 
-    /// Bytes from the start of the metadata to the end of the object: what a suffix read has to cover.
+    /// Returns the number of bytes from the start of the metadata to the end of the object, which a suffix read has to cover.
     pub(super) fn tail_bytes(&self) -> u64 {
         self.length as u64 + 8
     }
 
-    /// The parsed footer. Concurrent requests share it.
+    /// Returns the parsed footer. Concurrent requests share one copy.
     pub async fn open(self: &Arc<Self>) -> Result<Arc<Footer>> {
         if let Some(opened) = self.opened().upgrade() {
             return Ok(opened);
@@ -177,15 +179,16 @@ impl PackedFooter {
             .map_err(|e| Error::internal(format!("{}: opening a footer: {e}", self.object.url())))
     }
 
-    /// As it is written to disk: the object's size, the length of the footer, its origin, and its bytes, compressed.
-    /// The origin's lowest bit says whether another server told it, and the others are [`PackedFooter::table`].
+    /// Serializes the footer for the disk: the object's size, the footer's length, its origin, and its compressed bytes.
+    ///
+    /// The origin's lowest bit is set if the footer came from another server. The other bits are [`PackedFooter::table`].
     pub(super) fn to_record(&self) -> Buffer {
         let numbers = [self.size, self.length as u64, u64::from(self.is_of_peer) | self.table.load(Ordering::Relaxed)]
             .map(u64::to_le_bytes);
         [numbers.as_flattened(), &*self.bytes].concat().into()
     }
 
-    /// The object's size, its end, and its origin, of what was written.
+    /// Parses a disk record into the object's size, its last bytes, and the footer's origin.
     pub(super) fn tail_of_record(record: &[u8]) -> Result<(u64, ByteSegments, u64)> {
         let unreadable = |why: &str| Error::internal(format!("a footer on disk: {why}"));
         let (size, rest) = record.split_first_chunk().ok_or_else(|| unreadable("it is cut off"))?;
@@ -200,13 +203,13 @@ impl PackedFooter {
         Ok((size, tail_of(own, size)?, u64::from_le_bytes(*origin)))
     }
 
-    /// The end of the object, from where its footer begins: for other servers.
+    /// Returns the last bytes of the object, from the start of its footer, for sending to other servers.
     pub fn tail(&self) -> Result<ByteSegments> {
         tail_of(self.unpack()?, self.size)
     }
 }
 
-/// The end of an object of `size` bytes, which begins with the footer's own.
+/// Rebuilds the last bytes of an object of `size` bytes from its serialized footer `own`.
 fn tail_of(own: Vec<u8>, size: u64) -> Result<ByteSegments> {
     let mut tail = own;
     tail.extend_from_slice(&(tail.len() as u32).to_le_bytes());
@@ -215,7 +218,7 @@ fn tail_of(own: Vec<u8>, size: u64) -> Result<ByteSegments> {
     Ok(ByteSegments::at(start, tail.into()))
 }
 
-/// Runs work on so many bytes: on this thread if they are few, on a blocking one otherwise.
+/// Runs `work` on this thread if `bytes` is small, and on a blocking thread otherwise.
 async fn beside<T: Send + 'static>(url: &str, bytes: usize, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     if bytes <= MAX_INLINE_BYTES {
         return work();

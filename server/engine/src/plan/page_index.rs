@@ -1,6 +1,6 @@
 //! Parquet's page index: where the pages of a leaf are, and which of them a filter rules out.
 //!
-//! An index that cannot be parsed, or whose pages do not fit their chunk, counts as none.
+//! An index that cannot be parsed, or whose pages do not match their chunk, is treated as absent.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,14 +29,14 @@ use super::predicate::Predicate;
 use super::prune::prune_by_statistics;
 use super::schema::FileSchema;
 
-/// The page index of all row groups is read and cached as one if it is no larger.
+/// Maximum size of a file's page index that is read and cached as a single range for all row groups.
 const MAX_WHOLE_BYTES: u64 = 128 << 10;
-/// Pages are read only where the columns that are missing take at least this together. Less is loaded whole.
+/// Minimum total size of the uncached columns for which single pages are read. Smaller columns are loaded whole.
 pub(crate) const MIN_PAGED_BYTES: u64 = 1 << 20;
 
 /// The index of one leaf in one row group.
 pub(crate) struct PageIndex {
-    /// The metadata of a file that has only this chunk.
+    /// Synthetic metadata of a file that has only this chunk.
     metadata: ParquetMetaData,
     pub(crate) offsets: OffsetIndexMetaData,
     rows: usize,
@@ -44,7 +44,7 @@ pub(crate) struct PageIndex {
 }
 
 impl Footer {
-    /// The ranges of a leaf's column index and of its offset index.
+    /// Returns the byte ranges of a leaf's column index and offset index.
     fn page_index_ranges(&self, chunk: &ColumnChunkMetaData) -> [Option<Range<u64>>; 2] {
         [
             self.index_range(chunk.column_index_offset(), chunk.column_index_length()),
@@ -52,7 +52,9 @@ impl Footer {
         ]
     }
 
-    /// The range of the whole page index, if it is short and pages may be read. Writers put the row groups' indexes in order.
+    /// Returns the range of the whole page index, if it is small and some row group is large enough to be read by pages.
+    ///
+    /// Only the first and the last row group are inspected, because writers store the indexes in row group order.
     pub(super) fn whole_page_index(&self) -> Option<Range<u64>> {
         let groups = self.metadata.row_groups();
         groups.iter().find(|group| group.compressed_size().unsigned_abs() >= MIN_PAGED_BYTES)?;
@@ -63,12 +65,12 @@ impl Footer {
 }
 
 impl Catalog {
-    /// Whether the page index of an object costs no request.
+    /// Returns whether an object's whole page index is cached, so that using it costs no request.
     pub(crate) fn has_page_index(&self, footer: &Footer) -> bool {
         footer.whole_page_index().is_some_and(|whole| self.indexes.has(footer, whole))
     }
 
-    /// The index of each of these leaves. It has the pages' bounds only for the leaves that are `bounded`.
+    /// Returns the page index of each of `leaves`. The pages' bounds are read only for the leaves in `bounded`.
     pub(crate) async fn page_indexes(
         &self,
         footer: &Arc<Footer>,
@@ -98,7 +100,7 @@ impl Catalog {
         };
         let parse = |leaf: &usize| {
             let [bounds, offsets] = ranges_of(leaf).map(bytes_of);
-            // The library may panic on bytes from outside.
+            // The Parquet library may panic on untrusted bytes.
             let parse = || PageIndex::parse(footer, row_group, *leaf, bounds.unwrap_or_default(), offsets?);
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(parse)).ok()?
         };
@@ -110,7 +112,7 @@ impl PageIndex {
     fn parse(footer: &Footer, row_group: u32, leaf: usize, bounds: &[u8], offsets: &[u8]) -> Option<Self> {
         let group = footer.metadata.row_group(row_group as usize);
         let (file, chunk) = (footer.metadata.file_metadata(), group.column(leaf));
-        // The leaf stays within an optional group: a required field is NULL where its struct is.
+        // Wrap the leaf in an optional group, because a required field is NULL wherever its struct is NULL.
         let around = Type::group_type_builder("field").with_repetition(Repetition::OPTIONAL);
         let around = around.with_fields(vec![chunk.column_descr().self_type_ptr()]).build().ok()?;
         let root = Type::group_type_builder("file").with_fields(vec![Arc::new(around)]).build().ok()?;
@@ -125,7 +127,7 @@ impl PageIndex {
         let file = FileMetaData::new(file.version(), 0, file.created_by().map(str::to_owned), None, schema, order);
         let mut reader = ParquetMetaDataReader::new_with_metadata(ParquetMetaData::new(file, vec![indexed]))
             .with_page_index_policy(PageIndexPolicy::Optional);
-        // The library wants bytes behind the index, where a file has its footer.
+        // The library expects bytes after the index, where a file has its footer.
         reader.read_page_indexes(&Bytes::from([bounds, offsets, &[0; 8]].concat())).ok()?;
         let metadata = reader.finish().ok()?;
         let offsets = metadata.offset_index()?.first()?.first()?.clone();
@@ -147,7 +149,7 @@ impl PageIndex {
         })
     }
 
-    /// The rows and the bytes of each data page.
+    /// Returns the row range and the byte range of each data page.
     pub(crate) fn pages(&self) -> impl Iterator<Item = (Range<usize>, Range<u64>)> {
         let pages = self.offsets.page_locations();
         let ends = pages.iter().skip(1).map(|next| next.first_row_index as usize).chain([self.rows]);
@@ -156,10 +158,11 @@ impl PageIndex {
         })
     }
 
-    /// The rows of the pages that may match a predicate of one column, which comes from this leaf; `None` if the index has no
-    /// bounds.
+    /// Returns a mask of the rows whose pages may match a predicate on the single column that is read from this leaf. Returns
+    /// `None` if the index has no bounds.
     ///
-    /// The pages become the row groups of a footer, so that their bounds are trusted and compared by the rules for row groups.
+    /// The pages are turned into the row groups of a synthetic footer, so that the rules for row group statistics apply to their
+    /// bounds.
     pub(crate) fn may_match(&self, footer: &Footer, source: &ColumnSource, predicate: &Predicate) -> Option<BooleanBuffer> {
         let bounds = self.metadata.column_index()?.first()?.first()?;
         let pages = self.offsets.page_locations().len();

@@ -1,4 +1,4 @@
-//! A scan's filter as far as partition values decide it, before the table's schema is known.
+//! Applies a scan's filter to partition values, before the table's schema is known.
 //!
 //! Of `day = '2031-04-05' AND price > 3`, the first conjunct can be bound to the partition columns alone. The second cannot, and is ignored.
 
@@ -23,8 +23,8 @@ pub(super) struct RequestFilter<'a> {
 }
 
 impl RequestFilter<'_> {
-    /// The request's filter and its predicate, which is another form of filter. Where it has both, rows have to match both.
-    /// The fields that they test are added to the columns of `table`.
+    /// Binds the request's SQL filter and its serialized predicate. If the request has both, rows must match both. The nested
+    /// fields that they test are added to the columns of `table`.
     pub(super) fn predicate(&self, typed: Option<&TypedPredicate>, table: &mut FieldColumns) -> Result<Option<Predicate>> {
         let Self { planner, request, asked_at_us } = *self;
         let filter = request.filter.as_ref().map(|sql| Predicate::parse(planner, sql, table, asked_at_us)).transpose()?;
@@ -43,7 +43,7 @@ impl PartitionFilter for RequestFilter<'_> {
         let conjuncts = Predicate::conjuncts_over(self.planner, self.request, values.schema_ref(), self.asked_at_us);
         let files = conjuncts.iter().fold(BooleanBuffer::new_set(files), |may_match, conjunct| {
             let arrays: Vec<_> = conjunct.columns().iter().map(|&column| Arc::clone(values.column(column))).collect();
-            // An error is for the scan itself to report, if it meets it.
+            // Ignore errors here: the scan reports them if it hits them.
             let Ok(matches) = conjunct.evaluate(&arrays, files) else { return may_match };
             &may_match & &conjunct.columns().iter().fold(matches.values().clone(), |matches, &column| &matches | &unknown[column])
         });
@@ -51,12 +51,12 @@ impl PartitionFilter for RequestFilter<'_> {
     }
 
     fn bind(&self, schema: &SchemaRef) -> Option<Arc<dyn PhysicalExpr>> {
-        // An error is for the scan itself to report.
+        // Ignore errors here: the scan itself reports them.
         Some(Arc::clone(self.predicate(None, &mut FieldColumns::new(schema)).ok()??.announced()))
     }
 
     fn hash(&self) -> u64 {
-        // Its key is secret, so no user can make a filter that is taken for another's.
+        // The hash's key is secret, so no user can craft a filter that collides with another user's.
         static HASHES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         HASHES.hash_one((&self.request.filter, &self.request.predicate))
     }

@@ -14,9 +14,10 @@ use flightcache_piece::Integers;
 use super::candidates::{Candidates, FileCandidates};
 use super::predicate::{NanMatches, Predicate, Pruning, Shape};
 
-/// For each file, its row groups that may hold a row for which `predicate` is true, each with the bits of [`Predicate::proven`].
+/// Returns for each file the row groups that may hold a row for which `predicate` is true, each with the bits of
+/// [`Predicate::proven`].
 ///
-/// What statistics cannot decide is kept.
+/// A row group is kept if its statistics cannot decide.
 pub(super) fn prune_by_statistics(files: &[FileCandidates<'_>], predicate: &Predicate) -> Vec<Vec<(u32, u64)>> {
     let candidates = Candidates::new(files);
     let proven = predicate.proven(&candidates);
@@ -59,8 +60,8 @@ struct RowGroupStatistics<'a> {
 }
 
 impl RowGroupStatistics<'_> {
-    /// The least or the greatest values. They are unknown where a NaN beyond them may match, as writers leave NaN out of
-    /// statistics.
+    /// Returns the minimum or the maximum of each row group. A bound is unknown if a NaN beyond it may match, as writers leave
+    /// NaN out of statistics.
     fn bounds(&self, column: &Column, is_greatest: bool) -> Option<ArrayRef> {
         let at = self.schema.index_of(&column.name).ok()?;
         let (least, greatest) = self.candidates.facts(at).bounds.clone()?;

@@ -1,4 +1,4 @@
-//! Which files of a plan have the newest data.
+//! Orders the files of a plan by how new their data is.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -12,11 +12,14 @@ use flightcache_proto::Result;
 use super::{Catalog, ObjectPlan, OpenTable, ScanPlan, statistics};
 
 impl Catalog {
-    /// The objects of a plan, the newest first. Those without a planned row group come last. The first of these that differs decides:
+    /// Returns the objects of a plan, newest first. Objects without a planned row group come last.
     ///
-    /// 1. The greatest value of a date or timestamp column: the first among the filter's, the partition columns and the scan's.
-    /// 2. When a directory's file was written.
-    /// 3. The order of the table's format: commits, or else keys.
+    /// Objects are compared by these criteria, in order:
+    ///
+    /// 1. The maximum of the first date or timestamp column among the filter's columns, the partition columns and the output
+    ///    columns.
+    /// 2. The modification time, for a directory's files.
+    /// 3. The order of the table's format: by commit, or else by key.
     pub(crate) async fn newest_first<'a>(
         self: &Arc<Self>,
         open: &OpenTable,

@@ -1,4 +1,4 @@
-//! The Arrow schema a file is announced with, which the files of a table share.
+//! The Arrow schema that clients see for a file. The files of a table share one copy.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use parquet::schema::types::SchemaDescPtr;
 use super::field_chunks::{FieldChunk, FileColumns};
 use super::file_types::Reading;
 
-/// Schemas that a new footer's schema is compared with.
+/// Maximum number of recent schemas that a new footer's schema is compared with.
 const KNOWN_SCHEMAS: usize = 64;
 
 #[derive(Debug)]
@@ -24,45 +24,45 @@ pub struct FileSchema {
     pub(super) leaves: Vec<Range<usize>>,
     /// How each root column is decoded.
     pub(super) readings: Vec<Reading>,
-    /// Its footer is plain text, and some of its columns are encrypted.
+    /// Whether the file has a plaintext footer and encrypted columns.
     pub(super) is_encrypted: bool,
-    /// Set when a field is first asked for.
+    /// The numbered columns and nested fields, built on first use.
     pub(super) columns: Arc<OnceLock<FileColumns>>,
 }
 
 impl FileSchema {
-    /// The schema of a file whose only column is a leaf.
+    /// Returns the schema of a file whose only column is a leaf.
     pub(super) fn of_one_leaf(arrow: &SchemaRef, parquet: SchemaDescPtr) -> Self {
         let (leaves, readings) = (std::iter::once(0..1).collect(), vec![Reading::Plain]);
         Self { arrow: Arc::clone(arrow), parquet, leaves, readings, is_encrypted: false, columns: Arc::default() }
     }
 
-    /// The root columns and their fields.
+    /// Returns the root columns and their nested fields.
     pub(crate) fn columns(&self) -> &FileColumns {
         self.columns.get_or_init(|| FileColumns::new(&self.arrow, &self.leaves))
     }
 
-    /// A root column or a field; `None` if there is none of that number.
+    /// Returns the root column or nested field with the number `column`, or `None` if there is none.
     pub(crate) fn field(&self, column: usize) -> Option<&Field> {
         self.arrow.fields().get(column).or_else(|| self.columns().schema.fields().get(column)).map(AsRef::as_ref)
     }
 
-    /// `None` for a root column.
+    /// Returns the nested field with the number `column`, or `None` for a root column.
     pub(crate) fn field_chunk(&self, column: usize) -> Option<&FieldChunk> {
         (column >= self.leaves.len()).then(|| self.columns().get(column))?
     }
 
-    /// The root column that a column is, or is a field of.
+    /// Returns the root column that contains `column`. A root column contains itself.
     pub(crate) fn root_of(&self, column: usize) -> usize {
         self.field_chunk(column).map_or(column, |field| field.root)
     }
 
-    /// A column, and then those that have all of its leaves, the smallest first.
+    /// Returns `column`, followed by the columns that enclose it, innermost first.
     pub(crate) fn with_enclosing(&self, column: usize) -> impl Iterator<Item = usize> {
         std::iter::successors(Some(column), |&column| Some(self.field_chunk(column)?.enclosing))
     }
 
-    /// The schema with its INT96 columns as nanoseconds; `None` if no column is retyped.
+    /// Returns the schema with its INT96 columns as nanoseconds, or `None` if no column is retyped.
     pub(super) fn with_int96_nanoseconds(&self) -> Option<SchemaRef> {
         let in_nanoseconds = |(field, leaves): (&FieldRef, &Range<usize>)| {
             let mut leaves = self.parquet.columns()[leaves.clone()].iter();
@@ -80,7 +80,7 @@ impl FileSchema {
     }
 
     fn weight_bytes(&self) -> usize {
-        // A field of either schema is a few hundred bytes: name, type, metadata, reference counts.
+        // A field takes a few hundred bytes in each of the Arrow and Parquet schemas: name, type, metadata and reference counts.
         self.arrow.flattened_fields().len() * 3 * 256 + self.metadata_bytes()
     }
 
@@ -89,8 +89,10 @@ impl FileSchema {
     }
 }
 
-/// The schema that clients see. Dictionaries and run-end encodings only say how values are stored, so they are replaced by the values' type, at
-/// every level. That also keeps frames bounded, however large a dictionary is.
+/// Returns the schema that clients see, in which dictionaries and run-end encodings are replaced by their value types at every
+/// level.
+///
+/// Those encodings only describe how values are stored. Replacing them also keeps frames bounded, however large a dictionary is.
 pub fn announced_schema(schema: &Schema) -> Schema {
     replace_types(schema, &|data_type| match data_type {
         DataType::Dictionary(_, values) => Some((**values).clone()),
@@ -99,7 +101,7 @@ pub fn announced_schema(schema: &Schema) -> Schema {
     })
 }
 
-/// The schema that clients of SQL see. Drivers do not all know string views, which some writers prefer.
+/// Returns the schema that SQL clients see. It has no view types, which some writers prefer but not all drivers support.
 pub fn sql_schema(schema: &Schema) -> Schema {
     replace_types(&announced_schema(schema), &|data_type| match data_type {
         DataType::Utf8View => Some(DataType::Utf8),
@@ -108,7 +110,7 @@ pub fn sql_schema(schema: &Schema) -> Schema {
     })
 }
 
-/// Replaces types by those that `other` returns for them, at every level.
+/// Replaces each type for which `other` returns a replacement, at every level.
 fn replace_types(schema: &Schema, other: &dyn Fn(&DataType) -> Option<DataType>) -> Schema {
     Schema::new_with_metadata(replace_in_fields(schema.fields(), other), schema.metadata().clone())
 }
@@ -132,12 +134,13 @@ fn replace_type(data_type: &DataType, other: &dyn Fn(&DataType) -> Option<DataTy
     map_children(data_type, |field| replace_in_field(field, other))
 }
 
-/// The schemas of the footers that were read last. Files of one table share them.
+/// The schemas of the most recently read footers, kept so that the files of one table share a single copy.
 #[derive(Debug, Default)]
 pub(super) struct SchemaInterner(Mutex<VecDeque<Weak<FileSchema>>>);
 
 impl SchemaInterner {
-    /// An equal schema that another footer has already, or this one; and how many bytes of memory it takes in addition.
+    /// Returns an equal schema that another footer already has, or else `schema` itself. Also returns the additional bytes of
+    /// memory that it takes.
     pub(super) fn share(&self, schema: &Arc<FileSchema>) -> (Arc<FileSchema>, usize) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_alike = |other: &Arc<FileSchema>| {

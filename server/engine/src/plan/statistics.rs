@@ -1,4 +1,5 @@
-//! What a footer's statistics say of a column, as far as they can be trusted. Pruning, `min` and `max`, orderings and bounds all ask here.
+//! Reads a column's statistics from a footer, as far as they can be trusted. Pruning, `min` and `max`, orderings and bounds all
+//! use this module.
 
 use std::sync::Arc;
 
@@ -23,12 +24,12 @@ use super::writer_faults::WriterFaults;
 pub(super) struct ColumnBounds {
     pub(super) least: ArrayRef,
     pub(super) greatest: ArrayRef,
-    /// All known bounds are values of the column.
+    /// Whether every known lower bound is an actual value of the column. `is_greatest_exact` is the same for upper bounds.
     pub(super) is_least_exact: bool,
     pub(super) is_greatest_exact: bool,
 }
 
-/// Whether the bounds in a chunk's statistics were found by the order in which we compare its values.
+/// Returns whether the bounds in a chunk's statistics were computed with the same sort order that we use for its values.
 ///
 /// The rules are those of `parquet.thrift`, at `Statistics` and `ColumnOrder`. Some writers break them.
 fn are_bounds_trusted(file: &FileMetaData, leaf: usize, statistics: &Statistics) -> bool {
@@ -45,7 +46,7 @@ fn are_bounds_trusted(file: &FileMetaData, leaf: usize, statistics: &Statistics)
     }
 }
 
-/// The number of NULLs in a chunk, if its writer states it and is trusted.
+/// Returns the number of NULLs in a chunk, if its writer reports it and is trusted.
 fn null_count(file: &FileMetaData, chunk: &ColumnChunkMetaData) -> Option<u64> {
     // A required column has no NULL, whether or not its writer counted them.
     if chunk.column_descr().max_def_level() == 0 {
@@ -54,7 +55,7 @@ fn null_count(file: &FileMetaData, chunk: &ColumnChunkMetaData) -> Option<u64> {
     chunk.statistics()?.null_count_opt().filter(|_| !WriterFaults::of(file.created_by(), chunk.column_descr()).null_counts)
 }
 
-/// The bounds of a table's column in row groups of a file.
+/// Returns the bounds of a table's column in row groups of a file.
 pub(super) fn bounds(footer: &Footer, source: &ColumnSource, groups: &[&RowGroupMetaData]) -> Option<ColumnBounds> {
     match source {
         ColumnSource::File(column) => file_bounds(footer, *column, groups),
@@ -80,7 +81,8 @@ pub(super) fn bounds(footer: &Footer, source: &ColumnSource, groups: &[&RowGroup
     }
 }
 
-/// The bounds of a variant's key: those of its `typed_value`, in the row groups where no value of another type is in its `value`.
+/// Returns the bounds of a variant's key, which are the bounds of its `typed_value`. They are unknown in row groups whose `value`
+/// may hold values of other types.
 fn shredded_bounds(
     footer: &Footer,
     column: usize,
@@ -131,13 +133,13 @@ fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> 
         greatest = float_bounds(&greatest, 0.0)?;
     }
     let compare = make_comparator(&least, &greatest, SortOptions::default()).ok()?;
-    // A writer that met NaN has compared other values with it, so one NaN spoils both bounds.
+    // A writer that encountered NaN has compared other values with it, so one NaN invalidates both bounds.
     let is_spoiled =
         |at: usize| if least.is_valid(at) && greatest.is_valid(at) { compare(at, at).is_gt() } else { data_type.is_floating() };
     let is_unknown: BooleanArray = (0..groups.len()).map(|at| Some(!is_trusted[at] || is_spoiled(at))).collect();
     let least = nullif(&least, &is_unknown).ok()?;
     let greatest = nullif(&greatest, &is_unknown).ok()?;
-    // Writers may cut long text short, and say whether they did.
+    // Writers may truncate the bounds of long text, and flag whether they did.
     let is_text = data_type.is_string() || data_type.is_binary() || matches!(data_type, DataType::FixedSizeBinary(_));
     let is_exact = |values: &ArrayRef, is_said: fn(&Statistics) -> bool| {
         !data_type.is_floating()
@@ -151,7 +153,7 @@ fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> 
     })
 }
 
-/// Bounds of floats with NaN as unknown, and with `zero` for either zero: writers take the two for equal, and comparisons here may not.
+/// Replaces NaN bounds with NULL, and either zero with `zero`. Writers treat 0.0 and -0.0 as equal, but comparisons here may not.
 fn float_bounds(bounds: &ArrayRef, zero: f64) -> Option<ArrayRef> {
     use arrow::array::{AsArray as _, Float64Array};
     let doubles = arrow::compute::cast(bounds, &DataType::Float64).ok()?;
@@ -161,7 +163,7 @@ fn float_bounds(bounds: &ArrayRef, zero: f64) -> Option<ArrayRef> {
     arrow::compute::cast(&widened, bounds.data_type()).ok()
 }
 
-/// The number of NULLs of a table's column in row groups of a file. NULL where it is unknown.
+/// Returns the number of NULLs of a table's column in each of `groups`. An unknown count is NULL.
 pub(super) fn null_counts(footer: &Footer, source: &ColumnSource, groups: &[&RowGroupMetaData]) -> Option<UInt64Array> {
     let of_constant =
         |is_null: bool| groups.iter().map(|group| if is_null { group.num_rows().unsigned_abs() } else { 0 }).collect();
@@ -177,7 +179,7 @@ pub(super) fn null_counts(footer: &Footer, source: &ColumnSource, groups: &[&Row
     }
 }
 
-/// Whether statistics show that a root column has a value other than this text's. `None` stands for NULL.
+/// Returns whether statistics show that a root column has a value other than `text`. `None` stands for NULL.
 fn has_other_values(footer: &Footer, column: usize, text: Option<String>) -> bool {
     let groups: Vec<_> = footer.metadata.row_groups().iter().collect();
     let bounds = file_bounds(footer, column, &groups).into_iter().flat_map(|bounds| [bounds.least, bounds.greatest]);
@@ -190,10 +192,10 @@ fn has_other_values(footer: &Footer, column: usize, text: Option<String>) -> boo
     has_nulls && value.as_ref().is_none_or(|value| !value.is_null()) || bounds.into_iter().any(is_other)
 }
 
-/// What a table needs to know of a footer.
+/// Extracts the facts that table formats need from a footer.
 pub(super) fn head(footer: &Footer) -> FileHead {
     let groups = || footer.metadata.row_groups().iter().filter(|group| group.num_rows() > 0);
-    // The lack of bounds confirms the count, so this holds for a writer that counts too many NULLs as well.
+    // Requiring that there are no bounds makes this correct even for a writer that counts too many NULLs.
     let is_all_null = |group: &RowGroupMetaData, leaf: usize| {
         let chunk = group.column(leaf);
         let has_no_bounds = |known: &&Statistics| known.min_bytes_opt().is_none() && known.max_bytes_opt().is_none();

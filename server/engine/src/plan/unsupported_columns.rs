@@ -1,5 +1,6 @@
-//! The Arrow schema of a file in which some columns have no Arrow type, such as an integer of an unknown logical type. The
-//! library refuses the whole file then. Here only the requests fail that read such a column.
+//! Builds the Arrow schema of a file in which some columns have no Arrow type, such as an integer of an unknown logical type.
+//!
+//! The Parquet library would refuse the whole file. With this schema, only the requests that read such a column fail.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
 
 use super::embedded_schema::{Rewritten, rewrite};
 
-/// A file's schema, with one field for each root column.
+/// Returns a file's schema, with one field for each root column.
 pub(super) fn arrow_schema(file: &FileMetaData) -> Schema {
     let parquet = file.schema_descr();
     let substitute = |at: usize| field_alone(parquet.root_schema().get_fields().get(at)?);
@@ -31,7 +32,7 @@ pub(super) fn arrow_schema(file: &FileMetaData) -> Schema {
 fn convert(parquet: &SchemaDescriptor, entries: Option<&Vec<KeyValue>>) -> Schema {
     let roots = parquet.root_schema().get_fields();
     let of_columns = |mask: ProjectionMask, count: usize| {
-        // An embedded Arrow schema that does not fit the file is only a hint.
+        // An embedded Arrow schema is only a hint, so it is ignored if it does not match the file.
         let schema = parquet_to_arrow_schema_by_columns(parquet, mask.clone(), entries)
             .or_else(|_| parquet_to_arrow_schema_by_columns(parquet, mask, None));
         schema.ok().filter(|schema| schema.fields().len() == count)
@@ -41,7 +42,8 @@ fn convert(parquet: &SchemaDescriptor, entries: Option<&Vec<KeyValue>>) -> Schem
     }
     let alone: Vec<Option<FieldRef>> = roots.iter().map(field_alone).collect();
     let supported: Vec<usize> = (0..roots.len()).filter(|&at| alone[at].is_some()).collect();
-    // The library checks the shape of lists and maps even if they are masked out. The other columns then do without the hint.
+    // The library checks the shape of lists and maps even if they are masked out. If that fails, the other columns are converted
+    // without the hint.
     let hinted =
         of_columns(ProjectionMask::roots(parquet, supported.iter().copied()), supported.len()).unwrap_or_else(Schema::empty);
     let mut hinted_fields = hinted.fields().iter().cloned();
@@ -53,13 +55,13 @@ fn convert(parquet: &SchemaDescriptor, entries: Option<&Vec<KeyValue>>) -> Schem
     Schema::new_with_metadata(fields, hinted.metadata().clone())
 }
 
-/// The field of a root column, as if the file had no other.
+/// Converts a root column as if the file had no other column.
 fn field_alone(root: &TypePtr) -> Option<FieldRef> {
     let file = Type::group_type_builder("").with_fields(vec![Arc::clone(root)]).build().ok()?;
     parquet_to_arrow_schema(&SchemaDescriptor::new(Arc::new(file)), None).ok()?.fields().first().cloned()
 }
 
-/// A column in the notation of Parquet's schemas, on one line.
+/// Formats a column in the notation of Parquet's schemas, on one line.
 fn type_name(root: &Type) -> String {
     let mut text = Vec::new();
     print_schema(&mut text, root);

@@ -1,6 +1,7 @@
-//! The versions of predicates and aggregations that a server tells its clients, and its own SQL.
+//! The versions of predicates and aggregations that a server advertises to its clients and to its own SQL.
 //!
-//! A share goes to the owner of its row groups, which may be any node. While the nodes differ, only version 1 is sure to be read by all.
+//! A share goes to the owner of its row groups, which may be any node. While the nodes run different releases, only version 1 is
+//! known to be supported by all of them.
 
 use flightcache_datafusion::aggregate;
 use flightcache_proto::{predicate, relay};
@@ -8,17 +9,17 @@ use flightcache_proto::{predicate, relay};
 use super::Catalog;
 
 impl Catalog {
-    /// The newest version of predicates that every node reads.
+    /// Returns the newest version of predicates that every node supports.
     pub(super) fn predicate_version(&self) -> u32 {
         if self.peers.has_other_versions() { 1 } else { predicate::VERSION }
     }
 
-    /// The newest version of aggregations that every node reads.
+    /// Returns the newest version of aggregations that every node supports.
     pub(super) fn aggregation_version(&self) -> u32 {
         if self.peers.has_other_versions() { 1 } else { aggregate::version() }
     }
 
-    /// The newest version of a ticket's options that every node reads.
+    /// Returns the newest version of a ticket's options that every node supports.
     pub(super) fn options_version(&self) -> u32 {
         if self.peers.has_other_versions() { 0 } else { relay::VERSION }
     }

@@ -21,7 +21,8 @@ pub(super) struct WriterFaults {
 }
 
 impl WriterFaults {
-    /// `created_by` is the footer's text, such as `parquet-mr version 1.8.1 (build 4aba4da)`.
+    /// Returns the known faults of a writer for `column`. `created_by` is the footer's text, such as
+    /// `parquet-mr version 1.8.1 (build 4aba4da)`.
     pub(super) fn of(created_by: Option<&str>, column: &ColumnDescriptor) -> Self {
         let created_by = created_by.unwrap_or_default();
         let physical = column.physical_type();
@@ -29,7 +30,7 @@ impl WriterFaults {
         let is_signed = column.sort_order() == SortOrder::SIGNED;
         let of_bounds = |bounds| Self { bounds, null_counts: false };
         match created_by.split(' ').next().unwrap_or_default() {
-            // Early releases of polars carry the name of the library whose writer it took over.
+            // Early releases of polars identify themselves as `Arrow2`, whose writer they used.
             "Polars" | "Arrow2" if version(created_by) < (2, 1) => {
                 let is_signed_integer = is_signed && matches!(physical, PhysicalType::INT32 | PhysicalType::INT64);
                 let is_flat_text = physical == PhysicalType::BYTE_ARRAY && !is_signed && column.path().parts().len() == 1;
@@ -41,14 +42,14 @@ impl WriterFaults {
             "parquet-cpp" if version(created_by) < (1, 3) => {
                 of_bounds(is_bytes || !is_signed && physical != PhysicalType::BOOLEAN)
             }
-            // Since Arrow 4 its name is `parquet-cpp-arrow`.
+            // Since Arrow 4, this writer is named `parquet-cpp-arrow`.
             "parquet-cpp" => of_bounds(is_bytes && column.converted_type() == ConvertedType::DECIMAL),
             _ => Self::default(),
         }
     }
 }
 
-/// The major and the minor version. A writer that states none counts as the oldest.
+/// Returns the writer's major and minor version. A writer without a version counts as the oldest.
 fn version(created_by: &str) -> (u32, u32) {
     let text = created_by.split_once(" version ").map_or("", |(_, text)| text);
     let mut numbers = text.split(|character: char| !character.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
@@ -76,7 +77,7 @@ mod tests {
         optional group struct { optional int64 long; optional binary text (UTF8); }
     }";
 
-    /// The columns whose bounds are distrusted, and whether any count of NULLs is.
+    /// Returns the names of the columns whose bounds are distrusted, and whether any count of NULLs is distrusted.
     fn distrusted(created_by: Option<&str>) -> (String, bool) {
         let schema = SchemaDescriptor::new(Arc::new(parse_message_type(COLUMNS).unwrap()));
         let faults = |column: &ColumnDescriptor| WriterFaults::of(created_by, column);

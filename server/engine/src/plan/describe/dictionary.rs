@@ -1,24 +1,26 @@
-//! The distinct values of a column chunk, estimated from its footer alone.
+//! Estimates the number of distinct values in a column chunk from the footer alone.
 //!
 //! Few writers state a distinct count, but most write a dictionary page that holds each value once. The footer has that page's compressed size.
 
 use parquet::basic::{Encoding, Type as PhysicalType};
 use parquet::file::metadata::ColumnChunkMetaData;
 
-/// A dictionary page's header, about.
+/// Approximate size of a dictionary page's header.
 const HEADER_BYTES: f64 = 14.0;
-/// A byte array's length precedes it.
+/// Size of the length prefix of each byte array.
 const LENGTH_BYTES: f64 = 4.0;
-/// Of a string, if neither the footer's sizes nor its bounds tell.
+/// Assumed length of a string if the footer has neither sizes nor bounds.
 const DEFAULT_STRING_BYTES: f64 = 12.0;
-/// How well a dictionary compresses, at most.
+/// Maximum compression ratio that is assumed for a dictionary.
 const MAX_RATIO: f64 = 8.0;
-/// Writers stop using a dictionary at 1 MiB.
+/// Size at which a dictionary is assumed to be full. Writers stop using a dictionary at 1 MiB.
 const FULL_DICTIONARY_BYTES: f64 = 1e6;
-/// An estimate this close to the most that a chunk can have is rounded up to that.
+/// An estimate that reaches this fraction of a chunk's maximum number of distinct values is rounded up to the maximum.
 const NEARLY_ALL: f64 = 0.9;
 
-/// `None` if the chunk has values outside a dictionary. It has `values` that are not NULL, and `possible` ones lie between its bounds.
+/// Estimates a chunk's number of distinct values. Returns `None` if the chunk has values outside a dictionary.
+///
+/// `values` is the number of non-NULL values, and `possible` is the number of values between the chunk's bounds.
 pub(super) fn distinct_values(chunk: &ColumnChunkMetaData, values: u64, possible: Option<u64>) -> Option<u64> {
     let most = values.min(possible.unwrap_or(u64::MAX));
     if let Some(stated) = chunk.statistics().and_then(parquet::file::statistics::Statistics::distinct_count_opt) {
@@ -35,8 +37,8 @@ pub(super) fn distinct_values(chunk: &ColumnChunkMetaData, values: u64, possible
     };
     let page = chunk.data_page_offset().checked_sub(chunk.dictionary_page_offset()?).filter(|bytes| *bytes > 0)?;
     let compressed = (page as f64 - HEADER_BYTES).max(1.0);
-    // Bit-packed codes hardly compress, so what the chunk saves is mostly the dictionary's. But codes that repeat in a pattern do, and a short
-    // text cannot have saved much.
+    // Bit-packed codes hardly compress, so the chunk's savings from compression mostly come from the dictionary. The ratio is
+    // capped, because codes that repeat in a pattern do compress, and a small dictionary of text cannot have shrunk much.
     let saved = chunk.uncompressed_size() as f64 - chunk.compressed_size() as f64;
     let ratio = if possible.is_some() { MAX_RATIO } else { (compressed / 32.0).powf(0.3).clamp(1.0, MAX_RATIO) };
     let bytes = (compressed + saved.max(0.0)).min(compressed * ratio);
@@ -48,7 +50,7 @@ pub(super) fn distinct_values(chunk: &ColumnChunkMetaData, values: u64, possible
     (!has_other_pages).then_some(if entries >= NEARLY_ALL * most as f64 { most } else { entries as u64 })
 }
 
-/// The mean length of a chunk's strings.
+/// Estimates the mean length of a chunk's strings, in bytes.
 fn string_bytes(chunk: &ColumnChunkMetaData, values: u64) -> f64 {
     let of_all = chunk.unencoded_byte_array_data_bytes().map(|bytes| bytes.max(0) as f64 / values as f64);
     let bounds = chunk.statistics().and_then(|known| known.min_bytes_opt().zip(known.max_bytes_opt()));

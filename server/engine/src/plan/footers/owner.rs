@@ -1,7 +1,8 @@
-//! Footers that their owner loads for the cluster, with what the same read has brought: a small object, or a page index.
+//! Loads footers through their owner, which also sends the extra bytes of the same read: a small object, or a page index.
 //!
-//! A response is a line of JSON, those bytes, and the footer's. The owner states an age as of the request's arrival, and the
-//! asking node counts it back from when it sent the request. So no footer seems newer than it is, and no clocks are compared.
+//! A response consists of a line of JSON, the extra bytes, and the footer's bytes. The owner reports the footer's age as of the
+//! request's arrival, and the requesting node subtracts that age from the time at which it sent the request. So no footer seems
+//! newer than it is, and no clocks are compared.
 //!
 //! Tests: `ci/tests/test_cold_reads.py`.
 
@@ -26,9 +27,9 @@ use crate::plan::Catalog;
 
 /// The version of the messages.
 const FORMAT: u32 = 1;
-/// How long the owner may take, with its own requests to the store.
+/// Maximum time to wait for the owner, including its own requests to the store.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// For so long after a failure, no peer is asked for that footer, or no owner for those of that source.
+/// How long peer requests are paused after a failure: to all peers for a wrong footer, or to owners for a whole source.
 const PAUSE: Duration = Duration::from_secs(30);
 
 /// Sends a request to the footer's owner. `None` if this node is the owner, or if the owner does not take the request.
@@ -37,14 +38,14 @@ pub(crate) type AskOwner = Box<dyn Fn(OwnerRequest, Arc<ScanMeter>) -> BoxFuture
 #[derive(Serialize, Deserialize)]
 pub(crate) struct OwnerRequest {
     format: u32,
-    /// The id of the asking node.
+    /// The id of the requesting node.
     pub(crate) node: String,
     pub(crate) url: String,
     version: Option<String>,
     max_age: Option<Duration>,
-    /// So much of the object's end the asking node would read.
+    /// Number of bytes that the requesting node would read from the end of the object.
     suffix_bytes: u64,
-    /// The id of the file's Iceberg or Delta table, and how long ago the asking node first saw that table.
+    /// The id of the file's Iceberg or Delta table, and how long ago the requesting node first saw that table.
     table: Option<(u64, Duration)>,
 }
 
@@ -57,7 +58,7 @@ struct ResponseHead {
     table: u64,
     /// Start and length of the bytes that came with the footer.
     along: (u64, usize),
-    /// Of all bytes after the head.
+    /// The hash of all bytes after the head.
     hash: u64,
     /// The requests and bytes that the store served for this request.
     reads: (u64, u64),
@@ -66,9 +67,12 @@ struct ResponseHead {
 type Response = Result<ResponseHead, (ErrorKind, String)>;
 
 impl FooterCache {
-    /// Has the owner's response take the place of what other peers would tell. Returns the footer's table, and what came with it.
+    /// Requests a footer from its owner, and on success stores it in `read` in place of the other peers' response.
     ///
-    /// An object that is missing or corrupt is an error. Other failures may be the owner's own: it may lack vended credentials.
+    /// Returns the id of the footer's table, and any extra bytes that came with the footer.
+    ///
+    /// A missing or corrupt object is an error. Other failures are ignored, because they may be specific to the owner, which may
+    /// lack vended credentials.
     pub(super) async fn ask_owner(
         &self,
         object: &ObjectRef,
@@ -79,7 +83,7 @@ impl FooterCache {
         let root = object.source().root();
         let is_paused = |key: &str| self.lock().paused.peek(key).is_some_and(|at| at.elapsed() < PAUSE);
         if is_paused(object.url()) {
-            // The data did not fit a peer's footer. Any peer would send the same one again, so only the store can settle it.
+            // The data did not match a peer's footer. Any peer would send the same footer again, so only the store is trusted.
             read.answer = ready(None).boxed();
             return Ok((0, None));
         }
@@ -110,7 +114,7 @@ impl FooterCache {
     }
 }
 
-/// `None` if the response is damaged.
+/// Parses an owner's response. Returns `None` if the response is damaged.
 fn parse(response: &Bytes, sent_at: Instant, meter: &ScanMeter) -> Option<Result<(PeerFooter, u64, Option<ReadAlong>)>> {
     let (line, bytes) = response.split_at(response.iter().position(|&byte| byte == b'\n')? + 1);
     let head = match serde_json::from_slice::<Response>(line).ok()? {
@@ -128,7 +132,8 @@ fn parse(response: &Bytes, sent_at: Instant, meter: &ScanMeter) -> Option<Result
 }
 
 impl Catalog {
-    /// The response to another node, which has checked its caller's rights. `whole` gives the object, if that node is to have it.
+    /// Builds the response for another node, which has already checked its caller's rights. `whole` returns the whole object, if
+    /// it should be sent too.
     pub(crate) async fn footer_for_peer(
         &self,
         request: &OwnerRequest,
@@ -161,11 +166,11 @@ impl Catalog {
         Ok([&serde_json::to_vec(&response).map_err(|e| Error::internal(e.to_string()))?[..], b"\n", &bytes].concat())
     }
 
-    /// The footer and its age. It is the one that was asked for, or else the current one.
+    /// Returns the requested footer, or else the current footer, together with its age.
     async fn load_for_peer(&self, request: &OwnerRequest, meter: &Arc<ScanMeter>) -> Result<(Arc<PackedFooter>, Duration)> {
         let arrived_at = Instant::now();
         let object = &self.sources().object(&request.url, &Caller::everybody())?;
-        // The asking node may have started after a refresh.
+        // The requesting node may have started after a refresh, so exclude footers that were confirmed before the refresh.
         let refreshed_at = self.tables.refreshed_at(&request.url).filter(|_| request.version.is_none());
         let since = request.max_age.and_then(|age| arrived_at.checked_sub(age)).max(refreshed_at);
         let table = request.table.and_then(|(id, age)| Some(TableIdentity { id, known_since: arrived_at.checked_sub(age)? }));

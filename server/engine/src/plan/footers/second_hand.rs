@@ -1,4 +1,4 @@
-//! Footers from other nodes and from disk, and when one is recent enough to use without asking the store.
+//! Footers from other nodes and from disk, and the rules for using them without a request to the store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::plan::footer::Footer;
 use crate::plan::packed::PackedFooter;
 use crate::plan::schema::SchemaInterner;
 
-/// Longer ago than any bound on staleness.
+/// An age that exceeds every bound on staleness.
 pub(crate) const LONG_AGO: Duration = Duration::from_hours(24 * 365 * 10);
 
-/// A footer that somebody else has: the bytes it is parsed of, the version they are of, and since when that is known to be current.
+/// A footer from another server: its bytes, their version, and when that version was last confirmed.
 pub struct PeerFooter {
     pub version: Version,
     pub size: u64,
@@ -25,12 +25,12 @@ pub struct PeerFooter {
     pub confirmed_at: Instant,
 }
 
-/// Which footer is of use.
+/// The conditions that a peer's footer must meet.
 #[derive(Clone, Debug, Default)]
 pub struct PeerFooterQuery {
-    /// Of this version only, by its display form.
+    /// The required version, in its display form.
     pub version: Option<String>,
-    /// Of a version that the store confirmed since.
+    /// The store must have confirmed the version at or after this time.
     pub since: Option<Instant>,
 }
 
@@ -41,36 +41,37 @@ impl PeerFooterQuery {
     }
 }
 
-/// Asks others. Nothing begins before it is polled.
+/// A request to other servers for a footer. Nothing is sent until the future is polled.
 pub type PeerFooterFuture = BoxFuture<'static, Option<PeerFooter>>;
 
-/// What is asked of others, and what they are believed.
+/// A request to peers for a footer, with the conditions under which their response is trusted.
 pub(super) struct PeerFooterRead {
     pub(super) answer: PeerFooterFuture,
     pub(super) query: PeerFooterQuery,
-    /// The store confirmed the version that is wanted, whatever they know.
+    /// When a listing confirmed the wanted version, regardless of when the peers last confirmed it.
     pub(super) confirmed_at: Option<Instant>,
-    /// The object has only ever one version.
+    /// Whether the source is immutable, so that the object has only one version.
     pub(super) is_immutable: bool,
-    /// The footer has to be known as that of a file of this Iceberg or Delta table.
+    /// The Iceberg or Delta table to which the footer must be known to belong.
     pub(super) table: Option<TableIdentity>,
 }
 
-/// When the version of a footer on disk was last known to be current, if that is recently enough for who asks.
+/// Returns when the version of a footer on disk was last known to be current, or `None` if the footer is too old for the request.
 pub(super) fn confirmed_on_disk(footer: &PackedFooter, asked: Option<&PeerFooterRead>) -> Option<Instant> {
-    // By another process, nobody knows when: whoever needs to know has the store asked.
+    // Another process confirmed the footer at an unknown time. A caller that needs a recent confirmation revalidates with the
+    // store.
     let long_ago = Instant::now().checked_sub(LONG_AGO)?;
-    // Under `always`, nobody but the store is asked.
+    // With the freshness `always`, there is no peer request, and only the store is trusted.
     let PeerFooterRead { query, confirmed_at, is_immutable, .. } = asked?;
     match &query.version {
-        // Who asks knows that this version is current.
+        // The caller knows that this version is current.
         Some(version) => (*version == footer.version()?.to_string()).then(|| confirmed_at.unwrap_or(long_ago)),
         None => is_immutable.then_some(long_ago),
     }
 }
 
 impl PeerFooterRead {
-    /// What others may tell to whom it is asked of since `arrived_at`; `None` where only the store may.
+    /// Prepares a peer request for a read that arrived at `arrived_at`. Returns `None` if only the store may be used.
     pub(super) fn new(
         freshness: Freshness,
         arrived_at: Instant,
@@ -81,12 +82,12 @@ impl PeerFooterRead {
         let since = match freshness {
             Freshness::Always => return None,
             Freshness::Immutable => dropped_at,
-            // An age of exactly the TTL is too much.
+            // An age of exactly the TTL is already stale.
             Freshness::Ttl(ttl) => dropped_at.max(Some(arrived_at.checked_sub(ttl)? + Duration::from_nanos(1))),
         };
         let listed = listed.filter(|(_, asked_at)| since.is_none_or(|since| *asked_at >= since));
         let query = match listed {
-            // It is current, however long ago others looked.
+            // The listed version is current, no matter when the peers last confirmed it.
             Some((version, _)) => PeerFooterQuery { version: Some(version.to_string()), since: None },
             None => PeerFooterQuery { version: None, since },
         };
@@ -95,7 +96,7 @@ impl PeerFooterRead {
         Some(Self { answer: of_peers(query.clone()), query, confirmed_at, is_immutable, table: None })
     }
 
-    /// What others told, if it is what was asked for and can be read. Whatever is wrong with it, there is the store.
+    /// Returns the peers' footer if it matches the query and can be parsed. On `None`, the caller falls back to the store.
     pub(super) async fn read(self, object: &ObjectRef, schemas: &Arc<SchemaInterner>) -> Option<ConfirmedFooter> {
         let answer = self.answer.await.filter(|answer| self.query.accepts(&answer.version, answer.confirmed_at))?;
         let confirmed_at = self.confirmed_at.map_or(answer.confirmed_at, |at| at.max(answer.confirmed_at));

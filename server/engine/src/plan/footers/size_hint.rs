@@ -1,52 +1,53 @@
 //! Guesses how much of an object's end to read for its footer, from its size and from the other objects of its table.
 
-/// The first read of an object of unknown size: the footers, page index included, of most files. A listed object that is no
-/// larger is read whole.
+/// Size of the first read of an object of unknown size, which covers the footer and page index of most files. A listed object of
+/// at most this size is read whole.
 const DEFAULT_TAIL_BYTES: u64 = 64 << 10;
-/// The first read of a listed object covers this part of it, and at least so many bytes. Its rows may never be read.
+/// The first read of a listed object covers its size divided by this, and at least `MIN_TAIL_BYTES`. The read is kept small,
+/// because the object's rows may never be needed.
 const LISTED_TAIL_SHARE: u64 = 1_024;
 const MIN_TAIL_BYTES: u64 = 16 << 10;
-/// The largest guess that other footers may lead to.
+/// Maximum size of a first read that is guessed from other objects' footers.
 const MAX_TAIL_BYTES: u64 = 4 << 20;
-/// Objects that are not larger are read whole, footer and data in one request, once their directory is known to hold such: at
-/// 100 MB/s that costs less than another request.
+/// Maximum size of an object whose footer and data are read in one request, once its directory is known to hold small objects. At
+/// 100 MB/s, that costs less than a second request.
 const MAX_WHOLE_BYTES: u64 = 2 << 20;
-/// After so many large objects in a row, a directory is no longer expected to hold small ones.
+/// Number of consecutive large objects after which a directory is no longer expected to hold small objects.
 const MAX_SMALL_LEAD: u8 = 6;
 
 /// The size of an object, as far as it is known before its footer is read.
 #[derive(Clone, Copy)]
 pub(super) enum ObjectSize {
-    /// A listing or a table's metadata states it.
+    /// The size in bytes, from a listing or a table's metadata.
     Listed(u64),
     Unknown,
-    /// The request names the object itself, so its rows are read next.
+    /// The size is unknown, but the request names the object itself, so its rows are read next.
     MayBeSmall,
-    /// Another node, which asks for the footer, would read so many bytes.
+    /// The number of bytes that the node which requests the footer would read.
     OfPeer(u64),
 }
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct SizeHint {
-    /// Somewhat more than the longest recent metadata, in bytes from the end.
+    /// Slightly more than the size of the longest recent metadata, in bytes from the end of the object.
     tail_bytes: u64,
     /// Size of the last small object, in bytes.
     small_size: u64,
-    /// By how many the recent small objects outnumber the large ones, up to [`MAX_SMALL_LEAD`].
+    /// Number of recent small objects minus the number of large objects, between 0 and [`MAX_SMALL_LEAD`].
     small_lead: u8,
 }
 
 impl SizeHint {
-    /// The directory whose objects share a hint: the one above all `key=value` directories.
+    /// Returns the directory whose objects share a hint, which is the parent of all `key=value` directories.
     pub(super) fn directory_of(url: &str) -> &str {
         let directory = url.rsplit_once('/').map_or("", |(directory, _)| directory);
         let table = directory.split_once('=').and_then(|(before, _)| before.rsplit_once('/'));
         table.map_or(directory, |(table, _)| table)
     }
 
-    /// The hint after an object of `size` bytes, whose metadata takes the last `tail_bytes`.
+    /// Returns the hint updated with an object of `size` bytes, whose metadata takes the last `tail_bytes`.
     pub(super) fn after(self, tail_bytes: u64, size: u64) -> Self {
-        // One long footer is forgotten after some dozen short ones.
+        // The effect of one long footer decays over a few dozen short footers.
         let tail_bytes = (tail_bytes + tail_bytes / 8).max(self.tail_bytes - self.tail_bytes / 16).min(MAX_TAIL_BYTES);
         if size <= MAX_WHOLE_BYTES {
             Self { tail_bytes, small_size: size, small_lead: (self.small_lead + 1).min(MAX_SMALL_LEAD) }

@@ -17,7 +17,8 @@ use super::{FooterCache, FooterLoad, ObjectSize, PeerFooterRead, ResidentFooter}
 use crate::plan::packed::PackedFooter;
 
 impl ResidentFooter {
-    /// Notes if a later listing names another version. Then this one is not served stale, even if the other cannot be read.
+    /// Marks this footer as overwritten if a later listing names another version. It is then never served stale, even if the new
+    /// version cannot be read.
     pub(super) fn compare_with(&self, listed: Option<(&Version, Instant)>) {
         if listed.is_some_and(|(version, asked_at)| self.footer.version() != Some(version) && asked_at > self.confirmed_at()) {
             self.is_overwritten.store(true, Ordering::Relaxed);
@@ -30,7 +31,8 @@ impl ResidentFooter {
 }
 
 impl FooterCache {
-    /// Returns a footer that is fresh by its source's bound and by the log, or the resident one if the store does not respond.
+    /// Returns a footer that is fresh according to its source's bound and the log of changes, or the resident footer if the store
+    /// does not respond.
     pub(in crate::plan) async fn revalidate(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -72,14 +74,14 @@ impl FooterCache {
         }
     }
 
-    /// Remembers when a footer was confirmed, for the time when only the disk has it.
+    /// Records when a footer was confirmed, for use after it has been evicted from memory and is only on disk.
     pub(super) fn note_confirmed(&self, footer: &PackedFooter, at: Instant) {
         if let Some(id) = footer.id.as_ref().filter(|_| footer.object.source().revalidation().is_on() && self.disk.is_enabled()) {
             self.lock().confirmed.put(Arc::clone(&id.url), (id.version.clone(), at));
         }
     }
 
-    /// When this process last had a footer on disk confirmed, if that is recent enough for what is `asked`.
+    /// Returns when this process last confirmed a footer that is on disk, if that is recent enough for the request `asked`.
     pub(super) fn last_confirmed(&self, footer: &PackedFooter, asked: Option<&PeerFooterRead>) -> Option<Instant> {
         let (version, at) = self.lock().confirmed.peek(footer.object.url())?.clone();
         (footer.version() == Some(&version) && asked?.query.accepts(&version, at)).then_some(at)

@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use super::{Footer, FooterCache, FooterLoad, ObjectSize, PackedFooter, ResidentFooter};
 
 impl FooterCache {
-    /// Uses an object's cached footer. Returns whether that is of this version.
+    /// Counts a use of an object's cached footer. Returns whether the cached footer has this version.
     pub(crate) fn touch(&self, object: &ObjectId, request: u64) -> bool {
         self.resident.get(&object.url, request).is_some_and(|known| known.footer.id.as_deref() == Some(object))
     }
 
-    /// Caches a footer from the last bytes of a written object. `None` if that has been overwritten already.
+    /// Caches a footer from the last bytes of a written object. Returns `None` if the object has already been overwritten.
     ///
     /// Notices of two puts may arrive in any order. So the store confirms the version, by a conditional request that transfers no data.
     pub(crate) async fn adopt(

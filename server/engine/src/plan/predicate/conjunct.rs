@@ -25,34 +25,34 @@ use super::{Binder, depends_on_time, of_expression, on_stack};
 use crate::plan::ColumnUse;
 use crate::plan::open_ended::is_open_ended;
 
-/// Characters of a filter that an error shows.
+/// Maximum number of characters of a filter that an error message shows.
 const MAX_EXCERPT_CHARS: usize = 1_000;
 
 /// A boolean expression over some columns of a table.
 pub(crate) struct Conjunct {
     expr: Opaque<Expr>,
-    /// Over `schema`.
+    /// The physical expression, bound to `schema`.
     physical: Arc<dyn PhysicalExpr>,
-    /// The table columns it refers to, ascending.
+    /// The table columns that the conjunct refers to, in ascending order.
     columns: Vec<usize>,
     /// The fields of `columns`.
     schema: SchemaRef,
     shape: Shape,
     is_hint: bool,
-    /// It may nest too deep for a thread's own stack.
+    /// Whether the expression may nest too deeply for a thread's regular stack.
     is_deep: bool,
     is_open_ended: bool,
     canonical: OnceLock<Option<Vec<u8>>>,
     sought: OnceLock<Option<SoughtValues>>,
-    /// Rows that it was evaluated on, and those that matched. They decide the order of evaluation, and never a result.
+    /// Numbers of rows that were recently tested, and that matched. They affect only the order of evaluation, never a result.
     tested: AtomicU64,
     matched: AtomicU64,
-    /// The last index that was asked for its values left few rows. This too decides no result.
+    /// Whether the last index lookup of this conjunct's values left few rows. This never affects a result either.
     pub(crate) has_few_candidates: AtomicBool,
 }
 
 impl Conjunct {
-    /// `expr` is simplified. `may_fail` tells the columns that cannot be computed for all rows.
+    /// Binds `expr`, which must already be simplified. `may_fail` returns whether computing a column can fail for some rows.
     pub(super) fn new(binder: Binder<'_>, expr: Expr, is_hint: bool, may_fail: impl Fn(&usize) -> bool) -> Result<Self> {
         let invalid = |e: DataFusionError| of_expression(&e).error;
         let (columns, schema) = referenced_columns(&expr, binder.table)?;
@@ -78,12 +78,12 @@ impl Conjunct {
         })
     }
 
-    /// The table columns it refers to, ascending.
+    /// Returns the table columns that the conjunct refers to, in ascending order.
     pub(crate) fn columns(&self) -> &[usize] {
         &self.columns
     }
 
-    /// The fields of [`Conjunct::columns`].
+    /// Returns the fields of [`Conjunct::columns`].
     pub(crate) fn schema(&self) -> &Schema {
         &self.schema
     }
@@ -92,23 +92,25 @@ impl Conjunct {
         &self.shape
     }
 
-    /// The few values of its only column for which it is true, if an index can find them.
+    /// Returns the values for which a single-column conjunct is true, if they are few and can be looked up in an index.
     pub(crate) fn sought(&self) -> Option<&SoughtValues> {
         let [field] = &self.schema.fields()[..] else { return None };
         self.sought.get_or_init(|| on_stack(self.is_deep, || sought_values(&self.expr, field.data_type()))).as_ref()
     }
 
-    /// Whether it comes from a join or a top-k. The client checks the rows again, so the scan may keep rows that do not match.
+    /// Returns whether the conjunct comes from a join or a top-k. The client checks the rows again, so the scan may keep rows
+    /// that do not match.
     pub(crate) fn is_hint(&self) -> bool {
         self.is_hint
     }
 
-    /// Whether it may take any time or memory, so that it has to be evaluated under a guard.
+    /// Returns whether the conjunct may take unbounded time or memory, so that it has to be evaluated under a guard.
     pub(crate) fn is_open_ended(&self) -> bool {
         self.is_open_ended
     }
 
-    /// The columns that states must have as keys, so that it can be evaluated on those. `None` if it cannot be.
+    /// Returns the columns that states must be grouped by for this conjunct to be evaluated on their keys, or `None` if that is
+    /// impossible.
     pub(crate) fn uses(&self) -> Option<Vec<ColumnUse>> {
         self.canonical().filter(|_| !self.is_open_ended && !self.columns.is_empty())?;
         (0..self.columns.len()).map(|column| ColumnUse::exact(&self.schema, column)).collect()
@@ -129,15 +131,17 @@ impl Conjunct {
         &self.physical
     }
 
-    /// Bytes that are equal only for conjuncts that compute the same from the same values; `None` for hints, and if there are no such bytes.
+    /// Returns a canonical encoding, which is equal only for conjuncts that compute the same result from the same values. Returns
+    /// `None` for hints, and for conjuncts that have no such encoding.
     ///
-    /// They have the full types of columns and literals. A column appears as its position in [`Conjunct::columns`].
+    /// The encoding includes the full types of columns and literals. A column appears as its position in [`Conjunct::columns`].
     pub(crate) fn canonical(&self) -> Option<&[u8]> {
         self.canonical.get_or_init(|| on_stack(self.is_deep, || self.write_canonical())).as_deref()
     }
 
     fn write_canonical(&self) -> Option<Vec<u8>> {
-        // A function is written by its name, which has to say all about it. That of a Bloom filter does not.
+        // A function is encoded by its name, so the name must fully determine its behavior. The name of a Bloom filter's function
+        // does not.
         let is_opaque = |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if !is_known_by_name(call.func.name()));
         if self.is_hint || depends_on_time(&self.expr) || self.expr.exists(|expr| Ok(is_opaque(expr))).ok()? {
             return None;
@@ -156,7 +160,8 @@ impl Conjunct {
         Some(bytes)
     }
 
-    /// The rows for which it is true. `arrays` are the columns of [`Conjunct::columns`], in the table's types.
+    /// Returns a mask of the rows for which the conjunct is true. `arrays` are the columns of [`Conjunct::columns`], in the
+    /// table's types.
     pub(crate) fn evaluate(&self, arrays: Vec<ArrayRef>, rows: usize) -> Result<BooleanBuffer, CausedError> {
         on_stack(self.is_deep, || {
             let options = RecordBatchOptions::new().with_row_count(Some(rows));
@@ -173,26 +178,27 @@ impl Conjunct {
         })
     }
 
-    /// Evaluates all operands of `AND` and `OR` for all rows, which is fastest. If that fails, each sees only the rows that need it.
+    /// Evaluates all operands of `AND` and `OR` for all rows, which is fastest. If that fails, retries with short-circuit
+    /// evaluation.
     fn evaluate_lazily(&self, batch: &RecordBatch) -> Result<ColumnarValue, DataFusionError> {
         self.physical.evaluate(batch).or_else(|error| checked::guarded(&self.physical)?.ok_or(error)?.evaluate(batch))
     }
 
-    /// Records how many rows an evaluation tested, and how many of them matched. Earlier evaluations count half.
+    /// Records how many rows an evaluation tested, and how many of them matched. The earlier counts are halved each time.
     pub(crate) fn observe(&self, tested: usize, matched: usize) {
         for (count, rows) in [(&self.tested, tested), (&self.matched, matched)] {
             count.store(count.load(Ordering::Relaxed) / 2 + rows as u64, Ordering::Relaxed);
         }
     }
 
-    /// The share of the rows that matched lately; `None` before the first evaluation.
+    /// Returns the fraction of recently tested rows that matched, or `None` before the first evaluation.
     pub(crate) fn selectivity(&self) -> Option<f64> {
         let tested = self.tested.load(Ordering::Relaxed);
         (tested > 0).then(|| (self.matched.load(Ordering::Relaxed) as f64 / tested as f64).min(1.0))
     }
 }
 
-/// Whether a name means one function: one of `DataFusion`'s, or one of ours.
+/// Returns whether a name identifies a single known function, of `DataFusion` or of this project.
 fn is_known_by_name(name: &str) -> bool {
     static NAMES: OnceLock<Vec<String>> = OnceLock::new();
     let names = NAMES.get_or_init(|| {
@@ -205,7 +211,7 @@ fn is_known_by_name(name: &str) -> bool {
         || Marker::is_function(name)
 }
 
-/// The table columns that an expression refers to, ascending, and their fields.
+/// Returns the table columns that an expression refers to, in ascending order, and their fields.
 pub(super) fn referenced_columns(expr: &Expr, table: &Schema) -> Result<(Vec<usize>, DFSchema)> {
     let mut columns = Vec::new();
     for column in expr.column_refs() {

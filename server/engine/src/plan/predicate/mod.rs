@@ -54,30 +54,33 @@ use super::open_ended::is_open_ended;
 use crate::guard;
 use crate::scan::Family;
 
-/// Expressions of no more operators need no larger stack: the 2 MiB of a Tokio thread are enough.
+/// Maximum number of operators in an expression that fits the 2 MiB stack of a Tokio thread.
 const SHALLOW_OPERATORS: usize = 64;
-/// A filter is split into at most so many conjuncts, of which some may then be conjunctions. A request's filter, its predicate and its hints
-/// together have at most 64, one for each bit of [`Predicate::proven`].
+/// Maximum number of conjuncts into which a filter is split; any further operands stay joined by `AND`. A request's filter,
+/// predicate and hints together have at most 64 conjuncts, one for each bit of [`Predicate::proven`].
 const MAX_CONJUNCTS: usize = 24;
-/// Simplifying a filter of no more operators is quick, even if each doubles it.
+/// Maximum number of operators in a filter that is simplified without a guard. That is quick even if each operator doubles the
+/// filter.
 const UNGUARDED_OPERATORS: usize = 16;
-/// Simplifying may double a filter, and add this much. The result outlives its guard, in the scan's plan.
+/// Simplification may grow a filter to twice its size plus this many bytes. The limit is needed because the result outlives its
+/// guard, in the scan's plan.
 const MAX_GROWTH_BYTES: usize = 4 << 20;
 const NODE_BYTES: usize = 512;
-/// Further hints are ignored.
+/// Maximum number of hints of a predicate. Further hints are ignored.
 const MAX_HINTS: usize = 16;
 
 /// A filter that is bound to a table's columns.
 pub(crate) struct Predicate {
-    /// In the order in which they were written, hints last.
+    /// The conjuncts in the order in which they were written, with the hints last.
     conjuncts: Vec<Arc<Conjunct>>,
     table: SchemaRef,
-    /// The table columns it refers to, ascending.
+    /// The table columns that the filter refers to, in ascending order.
     columns: Vec<usize>,
     depends_on_time: bool,
     announced: OnceLock<Arc<dyn PhysicalExpr>>,
     pruning: OnceLock<Option<Pruning>>,
-    /// The first scan that computes states sets it. All scans of a statement share their aggregate and their filter.
+    /// The family of the states, set by the first scan that computes states. All scans of a statement share their aggregate and
+    /// their filter.
     pub(crate) family: OnceLock<Arc<Family>>,
 }
 
@@ -86,16 +89,19 @@ pub(crate) struct Predicate {
 struct Binder<'a> {
     planner: &'a Planner,
     table: &'a SchemaRef,
-    /// The time that `now()` means, which is the same for all of a scan.
+    /// The value of `now()` for the whole scan, in microseconds since 1970.
     asked_at_us: i64,
-    /// The expressions may nest too deep for a thread's own stack. The binder's caller has then switched to a larger one.
+    /// Whether the expressions may nest too deeply for a thread's regular stack. If so, the caller has switched to a larger
+    /// stack.
     is_deep: bool,
-    /// Overflow is an error in SQL text. A predicate says for each operation whether it is, as its sender's own plan would compute it.
+    /// Whether the filter is SQL text, in which overflow is always an error. A serialized predicate specifies that for each
+    /// operation, to match its sender's own plan.
     is_text: bool,
 }
 
 impl Binder<'_> {
-    /// Binds expressions to `columns`, which begin with the binder's table. The fields that they name or take become columns too.
+    /// Binds expressions to `columns`, which begin with the binder's table. Nested fields that the expressions use are added to
+    /// `columns`.
     fn predicate(self, exact: Option<Expr>, hints: Vec<Expr>, columns: &mut FieldColumns) -> Result<Predicate> {
         let depends_on_time = exact.iter().chain(&hints).any(depends_on_time);
         for column in exact.iter().chain(&hints).flat_map(Expr::column_refs) {
@@ -160,7 +166,7 @@ impl Predicate {
         }
     }
 
-    /// Reads a SQL boolean expression over `columns`, and adds the fields that it tests to them.
+    /// Parses a SQL boolean expression over `columns`, and adds the nested fields that it tests to `columns`.
     pub(crate) fn parse(planner: &Planner, sql: &str, columns: &mut FieldColumns, asked_at_us: i64) -> Result<Self> {
         let table = &columns.table();
         let operators = check_size(sql)?;
@@ -175,7 +181,7 @@ impl Predicate {
             .map_err(|e| Error::new(e.kind, format!("filter {sql:?}: {}", e.message)))
     }
 
-    /// Reads a `flightcache.v1.Predicate` in the same way: `typed`, or else `bytes`.
+    /// Like `parse`, for a `flightcache.v1.Predicate`. Uses `typed` if it is given, and otherwise decodes `bytes`.
     pub(crate) fn read(
         planner: &Planner,
         bytes: &[u8],
@@ -192,7 +198,7 @@ impl Predicate {
             .map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))
     }
 
-    /// Returns whether a sent predicate compares text with one of these columns that has another type.
+    /// Returns whether a serialized predicate compares a string literal with one of `columns` that is not of a string type.
     pub(crate) fn takes_for_text(bytes: &[u8], columns: &[Field]) -> bool {
         let is_text = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Utf8(_), _));
         let has_other_type = |expr: &Expr| {
@@ -210,7 +216,7 @@ impl Predicate {
         exact.iter().chain(&hints).any(|part| part.exists(|expr| Ok(compares(expr))).unwrap_or(false))
     }
 
-    /// The conjuncts of a request's filter and predicate that can be bound to these columns alone.
+    /// Returns the conjuncts of a request's filter and predicate that can be bound to these columns alone.
     pub(super) fn conjuncts_over(planner: &Planner, request: &ScanRequest, columns: &SchemaRef, asked_at_us: i64) -> Vec<Self> {
         let (exact, hints) = request.predicate.as_deref().and_then(|bytes| read_parts(bytes, None).ok()).unwrap_or_default();
         let text = request.filter.as_deref().and_then(|sql| Some((sql, check_size(sql).ok()?)));
@@ -233,37 +239,38 @@ impl Predicate {
             conjuncts.into_iter().enumerate().filter_map(bind).collect()
         };
         let bytes = request.filter.as_ref().map_or(0, String::len) + request.predicate.as_deref().map_or(0, <[u8]>::len);
-        // An error is for the scan itself to report.
+        // Ignore errors here: the scan itself reports them.
         guarded_if(needs_guard, bytes, || Ok(on_deep_stack(bind))).unwrap_or_default()
     }
 
-    /// The conjunction of a request's filter, which has no hints, with its predicate, which was bound later.
+    /// Returns the conjunction of a request's filter, which has no hints, and its predicate `other`, which must have been bound
+    /// later.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.conjuncts.extend(other.conjuncts);
         Self::new(self.conjuncts, other.table, self.depends_on_time || other.depends_on_time)
     }
 
-    /// A row matches if all of these are true.
+    /// Returns the conjuncts. A row matches if all of them are true.
     pub(crate) fn conjuncts(&self) -> &[Arc<Conjunct>] {
         &self.conjuncts
     }
 
-    /// The conjuncts that have to be evaluated in a row group, given what [`Predicate::proven`] returned for it.
+    /// Returns the conjuncts that have to be evaluated in a row group, given what [`Predicate::proven`] returned for it.
     pub(crate) fn unproven(&self, proven: u64) -> impl Iterator<Item = &Arc<Conjunct>> {
         self.conjuncts.iter().enumerate().filter(move |(at, _)| proven >> at & 1 == 0).map(|(_, conjunct)| conjunct)
     }
 
-    /// Whether a conjunct comes from a join or a top-k.
+    /// Returns whether any conjunct comes from a join or a top-k.
     pub(crate) fn has_hints(&self) -> bool {
         self.conjuncts.iter().any(|conjunct| conjunct.is_hint())
     }
 
-    /// Whether its result may depend on when it is evaluated, as that of `ts > now()` does.
+    /// Returns whether the filter's result may depend on when it is evaluated, as in `ts > now()`.
     pub(crate) fn depends_on_time(&self) -> bool {
         self.depends_on_time
     }
 
-    /// The table columns it refers to, ascending.
+    /// Returns the table columns that the filter refers to, in ascending order.
     pub(crate) fn columns(&self) -> &[usize] {
         &self.columns
     }
@@ -279,16 +286,17 @@ impl Predicate {
         names.into_iter().collect()
     }
 
-    /// What statistics may be asked about, over the whole table's schema. It is true at least for the rows that match.
+    /// Returns the expression that is tested against statistics, over the whole table's schema. It is true for at least all
+    /// matching rows.
     pub(crate) fn announced(&self) -> &Arc<dyn PhysicalExpr> {
         self.announced.get_or_init(|| {
-            // Without one of its conjuncts, the expression only prunes less.
+            // Dropping a conjunct that cannot be rebound is safe: the expression only prunes less.
             let over_table = |conjunct: &Arc<Conjunct>| reassign_expr_columns(Arc::clone(conjunct.physical()), &self.table).ok();
             on_stack(self.is_deep(), || prunable(conjunction(self.conjuncts.iter().filter_map(over_table)), &self.table))
         })
     }
 
-    /// What rules out row groups by their statistics; `None` if nothing can.
+    /// Returns the test that rules out row groups by their statistics, or `None` if the filter cannot prune.
     pub(super) fn pruning(&self) -> Option<&Pruning> {
         self.pruning.get_or_init(|| on_stack(self.is_deep(), || Pruning::new(self))).as_ref()
     }
@@ -297,7 +305,8 @@ impl Predicate {
         self.conjuncts.iter().any(|conjunct| conjunct.is_deep())
     }
 
-    /// The rows for which it is true. `arrays` are the columns of [`Predicate::columns`], in that order and in the table's types.
+    /// Returns a mask of the rows for which the filter is true. `arrays` are the columns of [`Predicate::columns`], in that order
+    /// and in the table's types.
     ///
     /// As in a scan, a conjunct that can fail sees only the rows that match all comparisons and the conjuncts before it.
     pub(crate) fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> Result<BooleanArray> {
@@ -316,7 +325,7 @@ impl Predicate {
     }
 }
 
-/// The operands of a conjunction, from left to right.
+/// Splits a conjunction into at most `MAX_CONJUNCTS` operands, from left to right.
 fn split(expr: Expr) -> Vec<Expr> {
     let mut conjuncts = Vec::new();
     let mut left_over = vec![expr];
@@ -342,12 +351,12 @@ fn may_be_deep(expr: &Expr) -> bool {
     expressions > SHALLOW_OPERATORS
 }
 
-/// Without calls, lists and patterns, a short text has nothing to compute while it is bound.
+/// Returns whether binding a SQL filter needs a guard. A short filter without calls, lists or patterns has nothing to compute.
 fn may_be_open_ended(sql: &str, operators: usize) -> bool {
     operators > UNGUARDED_OPERATORS || sql.contains(['(', '[', '{', '~'])
 }
 
-/// About the bytes that an expression takes in a plan.
+/// Estimates the bytes that an expression takes in a plan.
 fn weight_bytes(expr: &Expr) -> usize {
     let mut bytes = 0;
     let _ = expr.apply(|expr| {
@@ -368,7 +377,7 @@ fn on_stack<T>(is_deep: bool, work: impl FnOnce() -> T) -> T {
 fn depends_on_time(expr: &Expr) -> bool {
     let is_unstable =
         |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if call.func.signature().volatility != Volatility::Immutable);
-    // The walk itself fails only where the question does.
+    // The walk fails only if the closure fails, which it never does.
     expr.exists(|expr| Ok(is_unstable(expr))).unwrap_or(true)
 }
 

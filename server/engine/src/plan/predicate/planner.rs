@@ -29,17 +29,19 @@ use flightcache_proto::{Error, Result};
 use crate::plan::StepBound;
 
 const MAX_FILTER_BYTES: usize = 1 << 20;
-/// Filters of more operators are refused. `a OR b OR c …` nests as deep as it is long, and recursion clones and drops it.
+/// Maximum number of operators in a filter. `a OR b OR c …` nests as deep as it is long, and is cloned and dropped recursively.
 pub(super) const MAX_FILTER_OPERATORS: usize = 1_500;
-/// An item of `IN (…)` with no more operators, such as `CAST(-1 AS DECIMAL(9, 2))`, is not counted if another follows it.
+/// Maximum number of operators in a short item of `IN (…)`, such as `CAST(-1 AS DECIMAL(9, 2))`. A short item that is followed by
+/// another item does not count towards `MAX_FILTER_OPERATORS`.
 const MAX_ITEM_OPERATORS: usize = 16;
-/// A stack for expressions of that many levels.
+/// Size of a stack that is large enough for an expression of `MAX_FILTER_OPERATORS` levels.
 const STACK_BYTES: usize = 16 << 20;
 
 /// Reads filters. Holds `DataFusion`'s functions and rules.
 pub(crate) struct Planner {
     state: Opaque<SessionState>,
-    /// Has none of the corrections that `state` makes to text: a client's predicate means what it does in the client's `DataFusion`.
+    /// A session without the corrections that `state` applies to SQL text, so that a client's predicate means the same as in the
+    /// client's `DataFusion`.
     plain: Opaque<SessionState>,
 }
 
@@ -71,7 +73,7 @@ impl Planner {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, self.state.config_options()))?.data;
         }
         let expr = flightcache_functions::rewrite_variants(expr, schema)?;
-        // A call by another name of its function is wrapped in an alias, which would hide it from pruning.
+        // A call through one of a function's alternative names is wrapped in an alias, which would hide it from pruning.
         Ok(expr.unalias_nested().data)
     }
 
@@ -89,7 +91,7 @@ impl Planner {
             .with_config_options(Arc::clone(options))
             .with_query_execution_start_time(Some(asked_at))
             .build();
-        // First of all, as folding constants evaluates functions.
+        // Bound the functions first, because constant folding evaluates them.
         let expr = expr.transform_up(|expr| StepBound.rewrite(expr, schema, options))?.data;
         let expr = exact_literals(expr, schema, options)?;
         let simplifier = ExprSimplifier::new(context);
@@ -98,7 +100,7 @@ impl Planner {
         flightcache_corrections::simplify_filter(&simplifier, expr, schema, is_text)
     }
 
-    /// The functions of SQL, with their corrections.
+    /// Returns the session that holds the SQL functions, with their corrections.
     pub(crate) fn functions(&self) -> &SessionState {
         &self.state
     }
@@ -108,7 +110,7 @@ impl Planner {
     }
 }
 
-/// Refuses a filter that is too long to be read. Returns how deep it may nest.
+/// Refuses a filter that is too long to parse. Returns its number of operators, which bounds its depth.
 pub(super) fn check_size(sql: &str) -> Result<usize> {
     if sql.len() > MAX_FILTER_BYTES {
         return Err(Error::invalid(format!("filter of {} bytes; at most {MAX_FILTER_BYTES} are read", sql.len())));
@@ -129,12 +131,12 @@ pub(crate) fn on_deep_stack<T>(work: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(STACK_BYTES / 2, STACK_BYTES, work)
 }
 
-/// The operators of a filter, without those of the short items of its lists: items stand side by side, and add no depth.
+/// Counts the operators of a filter. Short items of `IN` lists are left out, because they are siblings and add no depth.
 fn count_operators(tokens: &[Token]) -> usize {
     let is = |token: &Token, keywords: &[Keyword]| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
     let mut count = 0;
     let mut depth = 0_usize;
-    // The outermost list that is open: the depth of its items, and the count before the current one.
+    // For the outermost open list: the depth of its items, and the count before the current item.
     let mut list: Option<(usize, usize)> = None;
     let mut is_after_in = false;
     for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
@@ -162,7 +164,7 @@ fn count_operators(tokens: &[Token]) -> usize {
     count
 }
 
-/// Whether a token can add a level to the expression: all but literals, commas and space.
+/// Returns whether a token can add a level to the expression. All tokens can, except literals, commas and whitespace.
 fn is_operator(token: &Token) -> bool {
     !matches!(
         token,
@@ -170,7 +172,8 @@ fn is_operator(token: &Token) -> bool {
     )
 }
 
-/// The exact part of a `flightcache.v1.Predicate`, if it has one, and its hints. The bytes only stand in for a `typed` one.
+/// Returns the exact part of a `flightcache.v1.Predicate`, if it has one, and its hints. If `typed` is given, `bytes` is only a
+/// placeholder.
 pub(super) fn read_parts(bytes: &[u8], typed: Option<&TypedPredicate>) -> Result<(Option<Expr>, Vec<Expr>)> {
     let decoded = || predicate::read_parts(&flightcache_proto::predicate::Predicate::parse(bytes)?);
     let (exact, hints) = typed.map_or_else(decoded, TypedPredicate::parts)?;

@@ -17,7 +17,7 @@ use flightcache_table::ColumnSource;
 use super::{Conjunct, Predicate, Shape};
 use crate::plan::candidates::Candidates;
 
-/// What the statistics of one column allow to prove.
+/// The statistics of one column from which conjuncts are proven.
 struct ColumnProof {
     /// The row groups that are known to have no NULL.
     no_nulls: BooleanBuffer,
@@ -25,7 +25,7 @@ struct ColumnProof {
 }
 
 impl Predicate {
-    /// For each row group, a bit for each conjunct that is true for all of its rows.
+    /// Returns a bit set for each row group, in which bit `i` is set if conjunct `i` is true for all of its rows.
     pub(in crate::plan) fn proven(&self, candidates: &Candidates<'_>) -> Vec<u64> {
         let mut proven = vec![0; candidates.count];
         for (at, conjunct) in self.conjuncts.iter().enumerate() {
@@ -54,7 +54,7 @@ impl Predicate {
     }
 }
 
-/// One row of a conjunct's columns, if all of them are constant in the file, as partition values are.
+/// Returns one row of a conjunct's columns, if all of them are constant in the file, as partition values are.
 fn constants(conjunct: &Conjunct, sources: &[ColumnSource]) -> Option<Vec<ArrayRef>> {
     let constant = |&column: &usize| match &sources[column] {
         ColumnSource::Constant(value) => value.to_array().ok(),
@@ -74,7 +74,7 @@ impl ColumnProof {
         Self { no_nulls, bounds: facts.bounds.clone().filter(|_| is_useful) }
     }
 
-    /// The row groups in which a conjunct of this column alone is true for all rows.
+    /// Returns a mask of the row groups in which a conjunct on this column alone is true for all rows.
     fn prove(&self, conjunct: &Conjunct) -> Option<BooleanBuffer> {
         if matches!(conjunct.shape(), Shape::NotNull) {
             return Some(self.no_nulls.clone());
@@ -98,14 +98,14 @@ impl ColumnProof {
             }
             // An unknown bound is NULL, for which such a conjunct is not true.
             Shape::Monotone => &is_true_of(least)? & &is_true_of(greatest)?,
-            // Any conjunct can be evaluated on a row group's only value.
+            // If the minimum equals the maximum, any conjunct can be evaluated on that single value.
             _ => &holds(cmp::eq(least, greatest)).filter(|is_one| is_one.count_set_bits() > 0)? & &is_true_of(least)?,
         };
         Some(&by_bounds & &self.no_nulls)
     }
 }
 
-/// Where a comparison is true, and not NULL.
+/// Returns a mask of the positions at which a comparison is true, treating NULL as false.
 fn holds(compared: Result<BooleanArray, ArrowError>) -> Option<BooleanBuffer> {
     let (values, nulls) = compared.ok()?.into_parts();
     Some(nulls.map_or_else(|| values.clone(), |nulls| &values & nulls.inner()))

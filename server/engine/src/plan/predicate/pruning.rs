@@ -25,7 +25,7 @@ pub(in crate::plan) struct Pruning {
     pub(in crate::plan) nan_matches: NanMatches,
 }
 
-/// The columns of floats in which a NaN may match a filter, by where the filter sorts that NaN.
+/// The float columns in which a NaN may match a filter, by whether the filter sorts that NaN below or above all numbers.
 ///
 /// SQL makes floats canonical, so any NaN is above all numbers. A client's predicate may compare them as Arrow does, which puts a
 /// NaN with a sign bit below all numbers. So `a < 5` in SQL needs no NaN count, and neither does `a > 1 AND a < 5` anywhere.
@@ -36,7 +36,7 @@ pub(in crate::plan) struct NanMatches {
 }
 
 impl Pruning {
-    /// `None` if statistics cannot rule anything out.
+    /// Builds the test for `filter`. Returns `None` if statistics cannot rule anything out.
     pub(super) fn new(filter: &Predicate) -> Option<Self> {
         let builder = PruningPredicateBuilder::new().with_file_schema(Arc::clone(&filter.table));
         let predicate = builder.try_build(Arc::clone(filter.announced())).ok()?;
@@ -55,7 +55,7 @@ impl NanMatches {
                     canonical.extend(collect_columns(operand).iter().map(|column| column.name().to_owned()));
                 }
                 plain.extend(expr.downcast_ref::<Column>().map(Column::name));
-                // Bounds are not asked about these.
+                // Pruning does not use the bounds of columns inside these expressions.
                 let is_opaque = expr.is::<ScalarFunctionExpr>() || expr.is::<IsNullExpr>() || expr.is::<IsNotNullExpr>();
                 Ok(if is_opaque { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
             });
@@ -86,7 +86,7 @@ struct Nan<'a> {
 }
 
 impl Nan<'_> {
-    /// Whether a condition is known not to be true of a row with it.
+    /// Returns whether a condition is known not to be true for a row with this NaN.
     fn fails(self, condition: &Expr) -> bool {
         if let Some(list) = condition.downcast_ref::<InListExpr>() {
             return !list.negated() && self.is_below_numbers(list.expr()).is_some() && list.list().iter().all(is_number);
@@ -110,7 +110,8 @@ impl Nan<'_> {
         )
     }
 
-    /// Where an operand sorts for it. `None` unless the operand is its column, as some type of float.
+    /// Returns whether `operand` sorts below all numbers for this NaN. Returns `None` unless `operand` is the NaN's column, as
+    /// any float type.
     fn is_below_numbers(self, operand: &Expr) -> Option<bool> {
         match (Marker::of_physical(operand), operand.downcast_ref::<CastExpr>()) {
             (Some((Marker::Canonical, inner)), _) => self.is_below_numbers(inner).map(|_| false),

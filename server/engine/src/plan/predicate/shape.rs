@@ -1,4 +1,4 @@
-//! The shapes of conjuncts that encoded chunks and statistics can answer.
+//! The shapes of conjuncts that can be evaluated on encoded chunks and on statistics.
 
 use std::sync::Arc;
 
@@ -13,28 +13,30 @@ use flightcache_frontend::markers::Marker;
 use flightcache_piece::{Comparison, KeySet, SoughtValues, is_integer_like};
 use flightcache_pipeline::barrier::is_harmless;
 
-/// Longer lists of `IN` become key sets, or are left to `DataFusion`'s hash set.
+/// Maximum length of an `IN` list whose values are compared one by one. Longer lists become key sets, or are left to
+/// `DataFusion`'s hash set.
 const MAX_COMPARED_VALUES: usize = 8;
-/// An index is asked for at most so many values.
+/// Maximum number of values that are looked up in an index.
 const MAX_SOUGHT_VALUES: usize = 256;
 /// Bytes that the key set of a list may take for each of its values.
 const KEY_SET_BYTES_PER_VALUE: usize = 64;
 
-/// What a conjunct asks of its columns. Values are arrays of the column's type in the table, and none is NULL.
+/// The kind of test that a conjunct applies to its columns. Values are arrays of the column's type in the table, and are never
+/// NULL.
 #[derive(Debug)]
 pub(crate) enum Shape {
-    /// Its column compared with one value, or with a pattern.
+    /// The column is compared with one value, or with a pattern.
     Compare(Comparison, ArrayRef),
     /// `IN` or `NOT IN` with a short list.
     InList { list: ArrayRef, is_negated: bool },
-    /// Its column is one of many integers.
+    /// The column is tested against a large set of integers.
     InSet(Arc<KeySet>),
-    /// Its first column compared with its second, which has the same type.
+    /// The first column is compared with the second, which has the same type.
     Columns(Comparison),
     /// `IS NOT NULL`.
     NotNull,
-    /// A function of its column that keeps the order of values, compared with a value: `date_trunc('day', ts) >= …`. It is true for all
-    /// values between two for which it is true.
+    /// An order-preserving function of the column is compared with a value, as in `date_trunc('day', ts) >= …`. If the conjunct
+    /// is true for two values, it is true for all values between them.
     Monotone,
     /// Another expression that [only compares](only_compares), such as one of floats or an `OR`.
     Comparisons,
@@ -43,7 +45,7 @@ pub(crate) enum Shape {
 }
 
 impl Shape {
-    /// The shape of a simplified expression, whose columns are those of `schema`.
+    /// Returns the shape of a simplified expression, whose columns are those of `schema`.
     pub(super) fn of(expr: &Expr, schema: &DFSchema) -> Self {
         let shape = match &schema.fields()[..] {
             [_] if matches!(expr, Expr::IsNotNull(inner) if is_column(inner)) => Some(Self::NotNull),
@@ -56,7 +58,7 @@ impl Shape {
         shape.unwrap_or_else(|| if only_compares(expr, schema) { Self::Comparisons } else { Self::General })
     }
 
-    /// Whether evaluating it can fail for some values, as a division or a cast can.
+    /// Returns whether evaluating the conjunct can fail for some values, as a division or a cast can.
     pub(crate) fn can_fail(&self) -> bool {
         matches!(self, Self::Monotone | Self::General)
     }
@@ -103,14 +105,14 @@ impl Shape {
     }
 }
 
-/// Whether a condition cannot fail, and has no pattern and no function of text, which may be costly. A scan evaluates such
+/// Returns whether a condition cannot fail, and has no pattern or function call, which may be expensive. A scan evaluates such
 /// conditions first, wherever they are written.
 pub fn only_compares(expr: &Expr, schema: &DFSchema) -> bool {
     let is_costly = |part: &Expr| matches!(part, Expr::Like(_) | Expr::ScalarFunction(_)) && Marker::of(part).is_none();
     is_harmless(expr, schema) && expr.exists_dyn(|part| Ok(is_costly(part))).is_ok_and(|is_found| !is_found)
 }
 
-/// The values of `=`, `IN` or a key set on a column of this type.
+/// Returns the values that `=`, `IN` or a key set accepts for a column of `data_type`, if they are few.
 pub(super) fn sought_values(expr: &Expr, data_type: &DataType) -> Option<SoughtValues> {
     if let Some((_, keys)) = key_set_of(expr) {
         let is_sought = keys.len() <= MAX_SOUGHT_VALUES && is_integer_like(data_type);
@@ -124,7 +126,7 @@ pub(super) fn sought_values(expr: &Expr, data_type: &DataType) -> Option<SoughtV
     SoughtValues::of(&ScalarValue::iter_to_array(values.collect::<Option<Vec<_>>>()?).ok()?)
 }
 
-/// The literals of `column = 1 OR column = 2`.
+/// Returns the literals of `column = 1 OR column = 2`.
 fn alternatives(expr: &Expr) -> Option<Vec<&Expr>> {
     let items = split_binary(expr, Operator::Or).into_iter().map(|operand| match with_literal(operand)? {
         (column, Comparison::Eq, item) if is_column(column) => Some(item),
@@ -133,7 +135,9 @@ fn alternatives(expr: &Expr) -> Option<Vec<&Expr>> {
     items.collect()
 }
 
-/// Floats are not: `DataFusion`, encoded data and statistics each treat NaN and negative zero in their own way.
+/// Returns whether values of a type compare the same way everywhere.
+///
+/// Floats do not: `DataFusion`, encoded data and statistics each treat NaN and negative zero in their own way.
 fn is_exact(data_type: &DataType) -> bool {
     let is_interval = matches!(data_type, DataType::Interval(_));
     data_type.is_integer() || data_type.is_decimal() || data_type.is_string() || data_type.is_temporal() && !is_interval
@@ -147,7 +151,7 @@ fn value<'a>(expr: &'a Expr, data_type: &DataType) -> Option<&'a ScalarValue> {
     expr.as_literal().filter(|value| !value.is_null() && value.data_type() == *data_type)
 }
 
-/// A comparison with a literal, with the literal on the right.
+/// Splits a comparison with a literal into its parts, swapped if necessary so that the literal is on the right.
 fn with_literal(expr: &Expr) -> Option<(&Expr, Comparison, &Expr)> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = expr else { return None };
     match (left.as_literal(), right.as_literal()) {
@@ -169,9 +173,11 @@ fn comparison(operator: Operator) -> Option<Comparison> {
     })
 }
 
-/// Whether an expression never falls as its column, of this type, rises: casts between dates and timestamps, `date_trunc` and `date_bin`.
+/// Returns whether an expression is non-decreasing in its column, whose type is `column`.
+///
+/// This recognizes casts between dates and timestamps, `date_trunc` and `date_bin`.
 fn keeps_order(expr: &Expr, column: &DataType) -> bool {
-    // The clocks of other zones are set back.
+    // In zones other than UTC, clocks may be set back, which breaks the order.
     let is_steady = |data_type: &DataType| match data_type {
         DataType::Timestamp(_, zone) => zone.as_deref().is_none_or(|zone| matches!(zone, "UTC" | "+00:00")),
         other => *other == DataType::Date32,
