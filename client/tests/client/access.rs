@@ -1,4 +1,4 @@
-//! TLS, and telling servers who asks.
+//! Tests of TLS and credentials.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::fake::{Fake, HIGH, LOW, URL, endpoint, halves, plan, rows, values, whole};
 
-/// TLS in front of another server.
+/// A TLS proxy in front of another server.
 struct TlsFront {
     address: SocketAddr,
     ca: PathBuf,
@@ -27,7 +27,7 @@ struct TlsFront {
 }
 
 impl TlsFront {
-    /// With a certificate for one name.
+    /// Starts a proxy for `fake`, with a certificate for `name`.
     async fn of(fake: &Fake, name: &str) -> Self {
         let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let mut ca = CertificateParams::default();
@@ -101,7 +101,8 @@ async fn a_server_is_reached_by_tls_if_its_certificate_names_it() {
 async fn credentials_do_not_go_where_others_may_read_them_whatever_a_slot_map_says() {
     let fake = Fake::start().await;
     let front = TlsFront::of(&fake, "127.0.0.1").await;
-    // The client takes this address for another host, but a call would stay on this one. Nobody is there, which would be another error.
+    // The client treats this address as another host, but a call would stay on this host. Nothing listens there, so an attempt to
+    // connect would give a different error.
     fake.answer_map(&halves(1, None, Some("grpc+tcp://0.0.0.0:1".into())));
     fake.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     for (options, location) in
@@ -162,7 +163,7 @@ async fn an_exchange_goes_on_with_fresh_credentials() {
     fake.until("it is opened again", |counts| counts.exchanges == 2).await;
     assert!(waiting.iter().all(|request| !request.is_finished()));
 
-    // Now there are no fresh ones.
+    // This time the client has no fresh credentials.
     fake.want_authorization("Bearer newer");
     for request in &mut waiting {
         assert_eq!(request.await.unwrap().unwrap_err().kind, ErrorKind::Unauthenticated);

@@ -1,4 +1,4 @@
-//! Scans in one request, and the requests of those in two.
+//! Tests of scans in one request, and of how many requests each kind of scan makes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::fake::{
     Counts, Fake, HIGH, LOW, Step, URL, endpoint, failure, frames, halves, numbers, plan, plan_of, rows, then, values, whole,
 };
 
-/// As the request travels.
+/// Returns the ticket that a scan in one request sends.
 fn ticket() -> String {
     String::from_utf8(Ticket::Scan(ScanRequest::new(URL)).encode()).unwrap()
 }
@@ -122,11 +122,11 @@ async fn it_is_asked_for_again_while_no_row_was_delivered() {
 async fn an_answer_of_another_schema_is_an_error() {
     let (_fake, client) = answered([then(rows([]), fail(ErrorKind::Changed)), of_text()]).await;
     assert_eq!(read(&client).await.1.unwrap().kind, ErrorKind::Changed);
-    // In the midst of rows.
+    // The schema changes after some rows.
     let (_fake, client) = answered([[rows([1]), of_text()].concat()]).await;
     let (rows, error) = read(&client).await;
     assert_eq!((rows, error.unwrap().kind), (vec![1], ErrorKind::Changed));
-    // None at all.
+    // The response has no schema at all.
     let batch = numbers([1]);
     let no_schema = frames(batch.schema_ref(), &[(batch.clone(), ScanStats::default())]).split_off(1);
     for steps in [vec![], no_schema.into_iter().map(Step::Frame).collect()] {

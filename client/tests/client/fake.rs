@@ -1,4 +1,4 @@
-//! A Flight server that plays a script and counts what it is asked.
+//! A Flight server that plays a script and counts its requests.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -34,22 +34,22 @@ pub(crate) const LOW: u16 = 0;
 /// A slot of another owner, where there are two.
 pub(crate) const HIGH: u16 = SLOT_COUNT - 1;
 
-/// One thing a `DoGet` does.
+/// One step in the script of a `DoGet` response.
 #[derive(Clone)]
 pub(crate) enum Step {
     /// As the first step: fails the call. Later: fails the stream.
     Fail(Status),
     Frame(FlightData),
-    /// The same frame for as long as there is a reader.
+    /// Repeats the frame until the client drops the stream.
     Endless(FlightData),
-    /// Waits until all that are awaited are here.
+    /// Waits until all parties have reached the barrier.
     Meet(Arc<Barrier>),
     /// Waits for the test.
     Await(Arc<Notify>),
     Hang,
 }
 
-/// What a server was asked and did, so far.
+/// The requests that a server has received so far, and their outcomes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) connections: usize,
@@ -58,7 +58,7 @@ pub(crate) struct Counts {
     pub(crate) plans: Vec<ScanRequest>,
     /// Tickets of the calls of `DoGet`, in the order of their arrival.
     pub(crate) gets: Vec<String>,
-    /// The epoch that each of them named.
+    /// The epoch header of each `DoGet` call.
     pub(crate) epochs: Vec<Option<u64>>,
     pub(crate) exchanges: usize,
     pub(crate) puts: usize,
@@ -77,7 +77,7 @@ pub(crate) struct Counts {
     pub(crate) frames: usize,
 }
 
-/// Answers in turn; the last is given again and again.
+/// Responses that are returned in order. The last response is repeated for ever.
 struct Script<T>(VecDeque<T>);
 
 #[derive(Default)]
@@ -88,11 +88,11 @@ struct State {
     /// After how many messages the next put fails, and how.
     put_failure: Mutex<Option<(usize, Status)>>,
     counts: watch::Sender<Counts>,
-    /// Other answers that it says it sends.
+    /// Number of other responses that the server claims to be sending.
     answers_beside: Mutex<Option<u64>>,
-    /// It answers nothing any more, as one that is stopped.
+    /// Whether the server has stopped responding, like a stopped process.
     stands_still: AtomicBool,
-    /// The `authorization` it wants, if any.
+    /// The `authorization` header that the server requires, if any.
     authorization: watch::Sender<Option<String>>,
 }
 
@@ -120,7 +120,7 @@ pub(crate) struct Fake {
     _server: AbortOnDropHandle<()>,
 }
 
-/// Counts a stream of `DoGet` in and out.
+/// Counts a `DoGet` stream as open until this guard is dropped, and then as finished or abandoned.
 struct Open {
     state: Arc<State>,
     is_finished: bool,
@@ -159,7 +159,8 @@ impl Drop for Open {
     }
 }
 
-/// A location that refuses connections. The socket is bound but does not listen: while it lives, no other test gets its port.
+/// Returns a location that refuses connections. The socket is bound but does not listen, so no other test gets its port while it
+/// lives.
 pub(crate) fn deserted() -> (tokio::net::TcpSocket, String) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
@@ -184,7 +185,7 @@ impl Fake {
         Self { address, state, _server: server }
     }
 
-    /// A server that owns every slot as of epoch 1, and a client of it.
+    /// Starts a server that owns every slot at epoch 1, and connects a client to it.
     pub(crate) async fn alone() -> (Self, Client) {
         let fake = Self::start().await;
         fake.answer_map(&whole(1, &fake));
@@ -224,7 +225,7 @@ impl Fake {
         *self.state.answers_beside.lock().unwrap() = Some(answers);
     }
 
-    /// Wants this in the header `authorization` of each request from now on, and ends the exchanges that are open.
+    /// Requires `value` in the `authorization` header of each request from now on, and ends the open exchanges.
     pub(crate) fn want_authorization(&self, value: &str) {
         self.state.authorization.send_replace(Some(value.to_owned()));
     }
@@ -233,7 +234,7 @@ impl Fake {
         self.state.stands_still.store(true, Ordering::Relaxed);
     }
 
-    /// Has the next put fail after so many messages.
+    /// Makes the next put fail with `status` after `after` messages.
     pub(crate) fn fail_put(&self, after: usize, status: Status) {
         *self.state.put_failure.lock().unwrap() = Some((after, status));
     }
@@ -242,7 +243,7 @@ impl Fake {
         self.state.counts.borrow().clone()
     }
 
-    /// Waits until the counts are as they should be; fails when they are not within a minute.
+    /// Waits until the counts satisfy `condition`. Panics after a minute.
     pub(crate) async fn until(&self, what: &str, condition: impl Fn(&Counts) -> bool) {
         let mut counts = self.state.counts.subscribe();
         let reached = tokio::time::timeout(Duration::from_mins(1), counts.wait_for(|counts| condition(counts))).await.is_ok();
@@ -250,17 +251,17 @@ impl Fake {
     }
 }
 
-/// A map in which one server owns all.
+/// Returns a map in which one server owns all slots.
 pub(crate) fn whole(epoch: u64, fake: &Fake) -> SlotMap {
     SlotMap::single(epoch, Node { id: "a".into(), uri: Some(fake.uri()), ..Node::default() })
 }
 
-/// A map of two owners, by their locations: of [`LOW`] and the footer of [`URL`], and of [`HIGH`].
+/// Returns a map of two nodes. The node at `low` owns [`LOW`] and the footer of [`URL`], and the node at `high` owns [`HIGH`].
 pub(crate) fn halves(epoch: u64, low: Option<String>, high: Option<String>) -> SlotMap {
     owned(epoch, [low, high], BTreeMap::new())
 }
 
-/// The same, but that both own [`HIGH`]; rather the second.
+/// Like `halves`, but both nodes own [`HIGH`]. The node at `high` is its preferred owner.
 pub(crate) fn shared(epoch: u64, low: Option<String>, high: Option<String>) -> SlotMap {
     owned(epoch, [low, high], [(Slot::try_from(HIGH).unwrap(), 1)].into())
 }
@@ -270,7 +271,8 @@ fn owned(epoch: u64, [low, high]: [Option<String>; 2], extra_owners: BTreeMap<Sl
     SlotMap::new(epoch, nodes, 1, extra_owners).unwrap()
 }
 
-/// Nodes at these locations, of such names that the slots of the tests belong to those that `owner` tells.
+/// Returns nodes at these locations. Their ids are chosen so that each slot of the tests belongs to the node whose index `owner`
+/// returns.
 pub(crate) fn nodes(locations: &[Option<String>], owner: impl Fn(Slot) -> usize) -> Vec<Node> {
     let tested = [LOW, HIGH].map(|slot| Slot::try_from(slot).unwrap()).into_iter().chain([Slot::of(URL, Part::Footer)]);
     let named = |attempt: u128| {
@@ -295,7 +297,7 @@ pub(crate) fn endpoint(ticket: &str, slot: u16, epoch: u64) -> FlightEndpoint {
     }
 }
 
-/// The answer to `GetFlightInfo` for a table like [`numbers`].
+/// Returns the `GetFlightInfo` response for a table with the schema of [`numbers`].
 pub(crate) fn plan(endpoints: impl IntoIterator<Item = FlightEndpoint>) -> FlightInfo {
     plan_of(numbers([]).schema_ref(), endpoints)
 }
@@ -314,7 +316,7 @@ pub(crate) fn values(batches: &[RecordBatch]) -> Vec<i64> {
     batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().to_vec()).collect()
 }
 
-/// The frames of a stream: its schema, then each batch with the figures given so far.
+/// Returns the frames of a stream: its schema, and then each batch with its statistics.
 pub(crate) fn frames(schema: &Schema, batches: &[(RecordBatch, ScanStats)]) -> Vec<FlightData> {
     let plain = batches.iter().map(|(batch, _)| batch.clone()).collect();
     let mut frames = arrow_flight::utils::batches_to_flight_data(schema, plain).unwrap();
@@ -324,33 +326,33 @@ pub(crate) fn frames(schema: &Schema, batches: &[(RecordBatch, ScanStats)]) -> V
     frames
 }
 
-/// A stream of one batch of one number each.
+/// Returns a script that sends each value as a batch of one row.
 pub(crate) fn rows(values: impl IntoIterator<Item = i64>) -> Vec<Step> {
     let batches: Vec<_> = values.into_iter().map(|value| (numbers([value]), ScanStats::default())).collect();
     frames(numbers([]).schema_ref(), &batches).into_iter().map(Step::Frame).collect()
 }
 
-/// The same, of objects of these versions.
+/// Like `rows`, with `versions` in the statistics of each batch.
 pub(crate) fn versioned(versions: u64, values: impl IntoIterator<Item = i64>) -> Vec<Step> {
     let stats = ScanStats { versions, ..ScanStats::default() };
     let batches: Vec<_> = values.into_iter().map(|value| (numbers([value]), stats)).collect();
     frames(numbers([]).schema_ref(), &batches).into_iter().map(Step::Frame).collect()
 }
 
-/// Those steps, and then this one.
+/// Appends `last` to a script.
 pub(crate) fn then(mut steps: Vec<Step>, last: Step) -> Vec<Step> {
     steps.push(last);
     steps
 }
 
-/// An error as the true server sends it.
+/// Returns an error status as the real server sends it.
 pub(crate) fn failure(kind: ErrorKind, message: &str) -> Status {
     let mut status = Status::new(Code::from_i32(kind.grpc_code()), message);
     status.metadata_mut().insert(ERROR_KIND_METADATA, kind.as_str().parse().unwrap());
     status
 }
 
-/// The end of a connection, as it looks here: nobody states anything.
+/// Returns a status that looks like a broken connection, because it has no stated error kind.
 pub(crate) fn gone(message: &str) -> Status {
     Status::new(Code::Unavailable, message)
 }
@@ -376,7 +378,7 @@ impl FlightService for Service {
 
     async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> TonicResult<FlightInfo> {
         self.0.answers().await;
-        // A statement is none.
+        // A SQL statement is not a scan request, so it is recorded as the default request.
         let request = ScanRequest::parse(&request.into_inner().cmd).unwrap_or_default();
         self.0.counts.send_modify(|counts| counts.plans.push(request));
         self.0.plans.lock().unwrap().next("plan")?.map(Response::new)
@@ -397,7 +399,7 @@ impl FlightService for Service {
         }
         let open = Open::new(&self.0);
         let frames = async_stream::stream! {
-            // Moved in whole: its drop is what counts.
+            // Moves the whole guard into the stream, so that dropping the stream updates the counts.
             let mut open = open;
             let counts = open.state.counts.clone();
             for step in steps {
@@ -490,7 +492,7 @@ impl FlightService for Service {
         Ok(Response::new(futures::stream::iter([Ok(PutResult { app_metadata: "{}".into() })]).boxed()))
     }
 
-    /// Begins, and answers nothing. Ends when another `authorization` is wanted.
+    /// Accepts the exchange, but responds to no request. Ends the exchange when the required `authorization` changes.
     async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> TonicResult<Self::DoExchangeStream> {
         self.0.answers().await;
         let mut authorization = self.0.authorization.subscribe();

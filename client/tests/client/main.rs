@@ -1,4 +1,4 @@
-//! The client against servers that answer as a test says, over real sockets: what the true server does rarely or never.
+//! Tests of the client against scripted servers over real sockets. The scripts cover what the real server does rarely or never.
 
 mod access;
 mod c_stream;

@@ -1,4 +1,4 @@
-//! Slots of two owners: which of them is asked, and what becomes of a share when one fails.
+//! Tests of slots with two owners: which owner gets a request, and what happens to a share when an owner fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::fake::{
     Fake, HIGH, Step, URL, endpoint, failure, gone, halves, nodes, plan, rows, shared, stop_clock, then, values, versioned, whole,
 };
 
-/// Two servers that both own the upper half, and a client of the first, whose plans are one share there.
+/// Starts two servers that both own the slot `HIGH`, and connects a client to the first. Each plan has one share, in that slot.
 async fn two() -> (Fake, Fake, Client) {
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&shared(1, Some(low.uri()), Some(high.uri())));
@@ -23,7 +23,7 @@ async fn two() -> (Fake, Fake, Client) {
     (low, high, client)
 }
 
-/// The rows delivered, and the error after them if there was one.
+/// Runs a scan, and returns the delivered rows and the error that ended the scan, if any.
 async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
     let (mut read, mut stream) = (Vec::new(), client.scan(URL).send().await.unwrap());
     loop {
@@ -35,7 +35,7 @@ async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
     }
 }
 
-/// Where a server was: whoever connects is hung up on.
+/// Returns the location of a listener that closes every connection at once.
 async fn rude() -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let uri = format!("grpc://{}", listener.local_addr().unwrap());
@@ -63,7 +63,7 @@ async fn where_one_owner_cannot_reach_the_store_another_may() {
     low.answer_get("a", rows([1, 2]));
     assert_eq!(read(&client).await, (vec![1, 2], None));
     assert_eq!((high.counts().gets.len(), low.counts().gets.len(), low.counts().maps), (1, 1, 1), "the map is right");
-    // It is not held against it.
+    // The failure does not count against the owner, so the next scan tries that owner again.
     assert_eq!(read(&client).await, (vec![1, 2], None));
     assert_eq!(high.counts().gets.len(), 2);
 }
@@ -170,7 +170,7 @@ async fn where_the_only_owner_is_gone_who_comes_next_is_asked_at_once() {
     let rude = rude().await;
     let locations = [low.uri(), rude, next.uri(), last.uri()].map(Some);
     let map = SlotMap::new(1, nodes(&locations, |slot| usize::from(slot.get() == HIGH)), 1, BTreeMap::new()).unwrap();
-    // As servers rank them, whatever the order here.
+    // The slot map ranks the successors, regardless of their order in `locations`.
     let successor = map.successors(Slot::try_from(HIGH).unwrap()).next().unwrap();
     let fakes = [&low, &next, &last];
     let asked = fakes.iter().position(|fake| successor.uri == Some(fake.uri())).unwrap();
@@ -186,7 +186,7 @@ async fn where_the_only_owner_is_gone_who_comes_next_is_asked_at_once() {
     assert_eq!(client.failed_requests(), 1, "the second time it is known");
     assert_eq!(fakes[asked].counts().epochs, [Some(NO_EPOCH); 2], "it is told that no slot is meant");
 
-    // In the middle of an answer.
+    // The owner fails in the middle of a response.
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
@@ -237,7 +237,7 @@ async fn where_nobody_answers_it_is_asked_again() {
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     low.answer_get("a", vec![broken()]);
-    // More often than a server that is alone would be: the others need time to notice.
+    // The share is retried more often than with a single server, because the cluster needs time to notice the failure.
     for _ in 0..5 {
         high.answer_get("a", vec![broken()]);
     }
@@ -304,7 +304,8 @@ async fn an_owner_that_says_nothing_is_left_once_the_others_have_lost_it() {
     assert_eq!(client.failed_requests(), 1);
 }
 
-/// Reads a share whose answer pauses before its frame of this number, for long. The map is fetched when the client begins, and no more.
+/// Reads a share whose response pauses for a long time before the frame at index `pauses_at`. Asserts that the slot map is
+/// fetched only when the client connects.
 async fn read_slowly(map: fn(u64, Option<String>, Option<String>) -> SlotMap, pauses_at: usize) {
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&map(1, Some(low.uri()), Some(high.uri())));
@@ -329,7 +330,7 @@ async fn read_slowly(map: fn(u64, Option<String>, Option<String>) -> SlotMap, pa
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_data_has_no_map_fetched() {
-    // Before anything came, in the middle, and where another owner is asked as well.
+    // The response pauses before its first frame, in the middle, and with a second owner to hedge to.
     tokio::join!(read_slowly(halves, 0), read_slowly(halves, 2), read_slowly(shared, 0));
 }
 
@@ -355,7 +356,7 @@ async fn servers_that_send_each_other_the_client_get_it_twice_only() {
     for fake in [&low, &high] {
         fake.answer_get("a", vec![Step::Fail(failure(ErrorKind::Moved, "not here"))]);
         fake.answer_get("a", vec![Step::Fail(failure(ErrorKind::Moved, "not here either"))]);
-        // Asked without an epoch of any map.
+        // The third request carries `NO_EPOCH`, so any server serves it.
         fake.answer_get("a", rows([7]));
     }
     assert_eq!(read(&low.connect().await).await, (vec![7], None));
@@ -402,7 +403,7 @@ async fn the_map_is_fetched_once_for_all_shares_that_moved() {
     low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
     let shares = ["0", "1", "2", "3"];
     low.answer_plan(Ok(plan(shares.map(|share| endpoint(share, HIGH, 1)))));
-    // All four are told at the same time.
+    // All four shares get `Moved` at the same time.
     let all = Arc::new(Barrier::new(shares.len()));
     for (value, share) in shares.iter().enumerate() {
         let moved = Step::Fail(failure(ErrorKind::Moved, "not here"));
@@ -420,7 +421,8 @@ async fn the_map_of_a_part_that_is_lost_is_left() {
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
-    // It was cut off, took itself for the last one, and told a map of an epoch that the others do not come to for long.
+    // `high` was cut off, assumed that it was the last node, and sent a map whose epoch the other nodes will not reach for a long
+    // time.
     high.answer_map(&whole(1_000, &high));
     high.answer_get("a", vec![Step::Fail(failure(ErrorKind::Moved, "all is mine, as of epoch 1000"))]);
     high.answer_get("a", vec![broken()]);

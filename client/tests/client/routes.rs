@@ -55,7 +55,7 @@ async fn an_older_map_never_replaces_a_newer_one() {
 
     let client = low.connect().await;
     assert_eq!(*client.slot_map().await.unwrap(), newer, "asked for anew");
-    // What had the map forgotten must not forget its epoch.
+    // The `Moved` error marks the cached map as stale, but the client must still remember the map's epoch.
     assert_eq!(scan(&client).await, [1]);
     assert_eq!(*client.slot_map().await.unwrap(), newer);
     assert_eq!(low.counts().gets, [""; 0]);
@@ -91,7 +91,7 @@ async fn shares_go_to_their_owners_over_kept_connections() {
     for _ in 0..8 {
         scan(&client).await;
     }
-    // One a lane, however many scans there are.
+    // There is at most one connection for each lane, however many scans run.
     assert!([&low, &high].iter().all(|fake| (1..=4).contains(&fake.counts().connections)));
     // The footer's owner plans.
     assert_eq!([&seed, &low, &high].map(|fake| fake.counts().plans.len()), [0, 10, 0]);
@@ -188,7 +188,7 @@ async fn locations_that_are_none_are_invalid() {
         let error = Client::connect(location).await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::InvalidRequest, "{location:?}: {error}");
     }
-    // As locations of an owner.
+    // An invalid location in the slot map is refused too.
     let fake = Fake::start().await;
     fake.answer_map(&halves(1, None, Some("s3://high".into())));
     fake.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));

@@ -1,4 +1,4 @@
-//! Scans: order, concurrency, retries, cancellation, bounds, figures, garbage.
+//! Tests of scans: order, concurrency, retries, cancellation, bounds, statistics and malformed responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::fake::{
     Counts, Fake, HIGH, LOW, Step, URL, endpoint, failure, frames, halves, numbers, plan, plan_of, rows, then, values, whole,
 };
 
-/// Times the client sends a request at most.
+/// Maximum number of times that the client sends a request.
 const ATTEMPTS: usize = 3;
-/// Shares the client reads at a time.
+/// Number of shares that the client reads concurrently from one server.
 const SHARES_AT_A_TIME: usize = 4;
 const MIB: usize = 1 << 20;
 
-/// The rows delivered, and the error after them if there was one.
+/// Runs a scan, and returns the delivered rows and the error that ended the scan, if any.
 async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
     let mut stream = match client.scan(URL).send().await {
         Ok(stream) => stream,
@@ -41,7 +41,7 @@ async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
     }
 }
 
-/// A server whose plan is one share, answered so.
+/// Starts a server whose plan has one share. Successive requests for the share play `scripts` in order.
 async fn one_share(scripts: impl IntoIterator<Item = Vec<Step>>) -> (Fake, Client) {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
@@ -53,7 +53,7 @@ fn fail(kind: ErrorKind, message: &str) -> Step {
     Step::Fail(failure(kind, message))
 }
 
-/// A stream of `count` batches of 1 MiB each, of rows from `first` on.
+/// Returns a script of `count` batches of 1 MiB each, whose values count up from `first`.
 fn mebibytes(first: i64, count: i64) -> Vec<Step> {
     let rows = (MIB / 8) as i64;
     let batch = |i: i64| (numbers(first + i * rows..first + (i + 1) * rows), ScanStats::default());
@@ -110,7 +110,7 @@ async fn shares_of_two_owners_are_read_concurrently_and_delivered_in_order() {
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("first", LOW, 1), endpoint("second", HIGH, 1)])));
-    // Each waits until the other is being read, and the first then until the second is through.
+    // Each share waits until the other is being read. The first share then also waits until the second has finished.
     let (both, second_is_through) = (Arc::new(Barrier::new(2)), Arc::new(Notify::new()));
     let start = vec![Step::Meet(Arc::clone(&both))];
     low.answer_get("first", [start.clone(), vec![Step::Await(Arc::clone(&second_is_through))], rows([1, 2])].concat());
@@ -128,7 +128,7 @@ async fn so_many_shares_are_read_at_a_time_and_no_more() {
     let (fake, client) = Fake::alone().await;
     let tickets: Vec<String> = (0..10).map(|i| i.to_string()).collect();
     fake.answer_plan(Ok(plan(tickets.iter().map(|ticket| endpoint(ticket, LOW, 1)))));
-    // The first ones meet: fewer at a time would wait forever.
+    // The first shares wait at a barrier, so the test would hang if fewer were read concurrently.
     let barrier = Arc::new(Barrier::new(SHARES_AT_A_TIME));
     let gate = Arc::new(Notify::new());
     for (i, ticket) in tickets.iter().enumerate() {
@@ -180,7 +180,7 @@ async fn each_kind_of_error_is_tried_again_or_not() {
             ErrorKind::Changed => (ATTEMPTS, ATTEMPTS),
             _ => (1, 1),
         };
-        // Stated by the server, and by the code alone.
+        // The kind is given once in the server's metadata, and once by the status code alone.
         let by_code = Status::new(Code::from_i32(kind.grpc_code()), "no");
         for status in [failure(kind, "no"), by_code] {
             let (fake, client) = one_share([vec![Step::Fail(status)]]).await;
@@ -244,7 +244,7 @@ async fn an_object_overwritten_before_its_first_row_is_planned_anew() {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("old 0", LOW, 1), endpoint("old 1", LOW, 1)])));
     fake.answer_plan(Ok(plan([endpoint("new 0", LOW, 1), endpoint("new 1", LOW, 1)])));
-    // The second old share is there before the first one says that the object changed.
+    // The second share of the old plan arrives before the first share reports that the object has changed.
     let gate = Arc::new(Notify::new());
     fake.answer_get("old 0", vec![Step::Await(Arc::clone(&gate)), fail(ErrorKind::Changed, "overwritten")]);
     let stats = |rows| ScanStats { rows, ..ScanStats::default() };
@@ -384,7 +384,7 @@ async fn a_reader_that_pauses_blocks_its_server_and_nobody_else() {
 
     let mut paused = client.scan(URL).send().await.unwrap();
     paused.try_next().await.unwrap().unwrap();
-    // While four times the bound goes through the same connection, nothing but the bound keeps the paused one.
+    // The second scan transfers four times the bound, so the paused scan has had time to send all that flow control allows.
     let (rows, error) = within_a_minute("the scan beside it", Box::pin(read(&client))).await;
     assert_eq!((rows.len(), error), (VOLUME as usize * MIB / 8, None));
     let sent = fake.counts().frames - (1 + VOLUME as usize);
@@ -395,7 +395,7 @@ async fn a_reader_that_pauses_blocks_its_server_and_nobody_else() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shares_read_ahead_never_starve_the_one_being_read() {
-    // Each share is larger than what is buffered of it, all of them than what a connection lets through unread.
+    // Each share is larger than its buffers, and all shares together are larger than what a connection lets through unread.
     const SHARE_MIB: i64 = 24;
     let (fake, client) = Fake::alone().await;
     let tickets = ["0", "1", "2", "3", "4"];
@@ -407,7 +407,7 @@ async fn shares_read_ahead_never_starve_the_one_being_read() {
         fake.answer_get(ticket, [wait, mebibytes(i as i64 * share_rows, SHARE_MIB)].concat());
     }
     let reading = tokio::spawn(async move { read(&client).await });
-    // Those ahead fill what they may before the first one sends anything.
+    // The prefetched shares fill their buffers before the first share sends anything.
     fake.until("the others were sent much", |counts| counts.frames >= 3 * 8).await;
     gate.notify_one();
     let (rows, error) = within_a_minute("the scan", reading).await.unwrap();
@@ -415,7 +415,8 @@ async fn shares_read_ahead_never_starve_the_one_being_read() {
     assert!(rows.into_iter().eq(0..5 * share_rows));
 }
 
-/// Two owners, of which the one of the share "a" can be made to die: its runtime is beside it. The map then names the other.
+/// Starts two owners. Shutting down the returned runtime kills the owner of the share "a", and the next slot map names the other
+/// owner.
 async fn mortal_owner(script: Vec<Step>) -> (Fake, Fake, Runtime) {
     let runtime = Runtime::new().unwrap();
     let (low, high) = (Fake::start().await, runtime.spawn(Fake::start()).await.unwrap());
@@ -480,7 +481,7 @@ async fn the_figures_of_the_shares_are_summed() {
     };
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", LOW, 1)])));
-    // Each batch tells its share's figures so far.
+    // Each batch carries the cumulative statistics of its share.
     let share = |figures: &[u64]| -> Vec<Step> {
         let batches: Vec<_> = figures.iter().map(|&factor| (numbers([1]), stats(factor))).collect();
         frames(numbers([]).schema_ref(), &batches).into_iter().map(Step::Frame).collect()
@@ -493,7 +494,7 @@ async fn the_figures_of_the_shares_are_summed() {
     assert_eq!(stream.stats(), stats(1010));
 }
 
-/// What a scan with this plan and this answer to its share ends with. It must not panic.
+/// Returns the result of a scan whose plan has `endpoint`, and whose share responds with `frames`. The scan must not panic.
 async fn outcome(endpoint: FlightEndpoint, frames: Vec<FlightData>) -> Result<Vec<i64>> {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint])));
@@ -517,7 +518,7 @@ async fn an_endpoint_with_an_unreadable_route_is_a_typed_error() {
         let endpoint = FlightEndpoint { app_metadata: metadata.into(), ..endpoint("a", LOW, 1) };
         assert_eq!(outcome(endpoint, good_frames()).await.unwrap_err().kind, ErrorKind::Internal, "{metadata}");
     }
-    // No route at all is one: to the server the map came from. Fields of later versions are none of ours.
+    // An endpoint without a route is read from the server that sent the map. Fields of later versions are ignored.
     for metadata in ["", r#"{"slot": 1, "epoch": 1, "more": []}"#] {
         let endpoint = FlightEndpoint { app_metadata: metadata.into(), ..endpoint("a", LOW, 1) };
         assert_eq!(outcome(endpoint, good_frames()).await, Ok(vec![1, 2, 3]), "{metadata}");
@@ -544,7 +545,7 @@ async fn frames_that_cannot_be_decoded_are_a_typed_error() {
         let outcome = outcome(endpoint("a", LOW, 1), frames).await;
         assert_eq!(outcome.expect_err(what).kind, ErrorKind::Internal, "{what}");
     }
-    // Figures are no part of the answer: what cannot be read of them is left out.
+    // Unreadable statistics are ignored, and do not fail the response.
     let frames = with(&|frames| frames[1].app_metadata = "{".into());
     assert_eq!(outcome(endpoint("a", LOW, 1), frames).await, Ok(vec![1, 2, 3]));
 }

@@ -1,4 +1,4 @@
-//! Servers that stand still: the host acknowledges what comes, the server says nothing.
+//! Tests of stopped servers, whose host still acknowledges packets while the server never responds.
 
 use std::time::Duration;
 
@@ -7,10 +7,11 @@ use tokio::time::timeout;
 
 use crate::fake::{Fake, LOW, URL, endpoint, halves, plan, rows, values, whole};
 
-/// Longer than it takes to find out, and shorter than anything else takes.
+/// A timeout that is longer than it takes to detect a stopped server, and shorter than the client's other timeouts.
 const BOUND: Duration = Duration::from_secs(20);
 
-/// A client whose contact stands still from here on, which the other server knows.
+/// Returns two servers, and a client whose contact server has stopped. The other server's slot map already omits the stopped
+/// server.
 async fn stopped() -> (Fake, Fake, Client) {
     let (low, high) = (Fake::start().await, Fake::start().await);
     high.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
@@ -47,7 +48,7 @@ async fn statements_are_sent_to_another_server() {
     let answer = within("sql", async { client.sql("SELECT 1").await?.collect().await }).await;
     assert_eq!(values(&answer.unwrap()), [1, 2]);
 
-    // While its answer is read, nothing is sent again.
+    // A statement is not retried once its result is being read.
     let (low, high) = (Fake::start().await, Fake::start().await);
     high.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_map(&whole(2, &low));

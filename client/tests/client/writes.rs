@@ -14,7 +14,7 @@ fn rows() -> RecordBatch {
     RecordBatch::try_from_iter([("id", Arc::new(Int64Array::from_iter_values(0..10_000)) as ArrayRef)]).unwrap()
 }
 
-/// With a token, since calls that have one take another way.
+/// Starts a server, and creates a client with a token, because calls with credentials take a different code path.
 async fn start() -> (Fake, Client) {
     let fake = Fake::start().await;
     let client = ConnectOptions::default().token("secret").lazy(&fake.uri()).unwrap();

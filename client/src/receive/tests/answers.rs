@@ -1,4 +1,4 @@
-//! Whole answers: statuses, ends, figures.
+//! Tests of whole responses: their statuses, ends and statistics.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -23,7 +23,7 @@ use super::{data, numbers, prefixed, wire};
 
 pub(super) type Piece = Result<Frame<Bytes>, Status>;
 
-/// Answers once, keeping the request.
+/// A service that returns one prepared response, and records the request.
 pub(super) struct Canned {
     answer: Option<Response<Body>>,
     pub(super) asked: Arc<Mutex<Option<Request<Body>>>>,
@@ -124,7 +124,7 @@ async fn the_figures_are_the_last_that_were_told() {
     for (last, expected) in [
         (trailers([OK]), told(1)),
         (trailers([OK, (SCAN_STATS_TRAILER, &at_the_end)]), told(2)),
-        // Figures are no part of the answer.
+        // Unreadable statistics do not fail the response.
         (trailers([OK, (SCAN_STATS_TRAILER, "{")]), told(1)),
     ] {
         assert_eq!(outcome(vec![piece(wire(&frames)), last]).await, (vec![numbers([1, 2])], Ok(expected)));
@@ -160,12 +160,12 @@ async fn a_status_ends_the_answer_wherever_it_comes() {
     let expected = Error::new(ErrorKind::Moved, "not here");
     assert_eq!(read(canned(StatusCode::OK, headers(refused), vec![])).await, (vec![], Err(expected.clone())));
     assert_eq!(outcome(vec![piece(good()), trailers(refused)]).await, (vec![numbers([1, 2])], Err(expected.clone())));
-    // It explains a message that was cut off.
+    // An error status takes precedence over a truncated message.
     assert_eq!(outcome(vec![piece(good()[..20].to_vec()), trailers(refused)]).await, (vec![], Err(expected)));
     // Details that are not base64.
     let odd = [("grpc-status", "5"), ("grpc-status-details-bin", "?")];
     assert_eq!(outcome(vec![trailers(odd)]).await.1.unwrap_err().kind, ErrorKind::NotFound);
-    // A good one before messages.
+    // An OK status in the headers, first without messages and then followed by messages.
     assert_eq!(read(canned(StatusCode::OK, headers([OK]), vec![])).await, (vec![], Ok(ScanStats::default())));
     let (batches, end) = read(canned(StatusCode::OK, headers([OK]), vec![Ok(piece(good()))])).await;
     assert_eq!((batches, end.unwrap_err().kind), (vec![], ErrorKind::Internal));

@@ -1,4 +1,4 @@
-//! The decoder: values, and where they lie.
+//! Tests of the decoder: the decoded values, and whether their buffers are copied.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ fn decode(messages: &[Message]) -> Result<Vec<RecordBatch>> {
 }
 
 fn received(data: &[FlightData]) -> Result<Vec<RecordBatch>> {
-    // As it comes: no body is at a multiple of anything.
+    // As on a real connection, the bodies arrive unaligned.
     let bytes = [&[0][..], &wire(data)].concat();
     decode(&assemble(bytes[1..].chunks(999).map(Bytes::copy_from_slice))?)
 }
@@ -57,7 +57,7 @@ fn many_types(rows: usize) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.map(|(name, array)| (name, array, true))).unwrap()
 }
 
-/// Columns that need no `arrow-ipc`.
+/// Returns a batch whose columns can all be read without `arrow-ipc`.
 fn flat_types(rows: usize) -> RecordBatch {
     let numbers: ArrayRef = Arc::new((0..rows as i64).map(|i| (i % 4 > 0).then_some(i)).collect::<Int64Array>());
     let texts: ArrayRef = many_types(rows).column_by_name("text").unwrap().clone();
@@ -158,7 +158,7 @@ fn strings_that_are_none_are_refused() {
         let array = BinaryArray::new(offsets, Buffer::from(bytes.as_bytes()), None);
         let sent = RecordBatch::try_from_iter([("t", Arc::new(array) as ArrayRef)]).unwrap();
         let mut frames = data(&[sent]);
-        // Announced as text.
+        // The schema declares the binary column as text.
         frames[0] =
             data(&[RecordBatch::try_from_iter([("t", Arc::new(StringArray::from(vec![""])) as ArrayRef)]).unwrap()])[0].clone();
         assert_eq!(received(&frames).is_err(), is_refused, "{bytes} cut at {at}");
@@ -179,7 +179,7 @@ async fn dictionaries_are_kept_replaced_and_forgotten() {
     assert!(frames.len() > 1 + batches.len(), "no dictionary was sent");
     assert_eq!(received(&frames).unwrap(), batches);
 
-    // A schema starts anew: a batch then lacks its dictionary.
+    // A new schema clears the dictionaries, so the next batch lacks its dictionary.
     let again = [&frames[..], &frames[..1], &frames[frames.len() - 1..]].concat();
     assert_eq!(received(&again).unwrap_err().kind, ErrorKind::Internal);
     // A dictionary before the schema.
@@ -229,7 +229,7 @@ fn contradict_each_other(batch: &RecordBatch) {
 
 #[test]
 fn compressed_batches_and_dictionaries_are_refused() {
-    // Of no rows and no values: there is nothing to compress, which needs no codec, but the headers say that it is.
+    // An empty batch has nothing to compress, so it needs no codec, but its headers still declare compression.
     let of = |codec| {
         let values: ArrayRef = Arc::new(Int64Array::from_iter_values([]));
         let column = DictionaryArray::<Int32Type>::try_new(Int32Array::from_iter_values([]), values).unwrap();

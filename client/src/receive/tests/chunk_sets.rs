@@ -1,4 +1,4 @@
-//! Rows that come as column chunks, as they should and as they should not.
+//! Tests of rows that are sent as column chunks, both well-formed and malformed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -24,7 +24,7 @@ use super::{data, numbers, wire};
 
 const FORMS: [PieceFormat; 3] = [PieceFormat::Encoded, PieceFormat::Parquet, PieceFormat::Arrow];
 
-/// The columns of a file of one row group, as chunks.
+/// Writes the batches as one Parquet row group, and returns its column chunks.
 fn parquet_chunks(batches: &[RecordBatch], properties: WriterProperties, states_sizes: bool) -> Vec<Chunk> {
     let mut writer = ArrowWriter::try_new(Vec::new(), batches[0].schema(), Some(properties)).unwrap();
     for batch in batches {
@@ -49,7 +49,7 @@ fn parquet_chunks(batches: &[RecordBatch], properties: WriterProperties, states_
     (0..batches[0].num_columns()).map(chunk).collect()
 }
 
-/// The same, which does not state what values take.
+/// Returns the metadata without the unencoded sizes of byte arrays.
 fn without_sizes(metadata: ParquetMetaData) -> ParquetMetaData {
     let mut metadata = metadata.into_builder();
     for group in metadata.take_row_groups() {
@@ -60,7 +60,7 @@ fn without_sizes(metadata: ParquetMetaData) -> ParquetMetaData {
     metadata.build()
 }
 
-/// The columns of a batch as chunks of one form.
+/// Returns the columns of a batch as chunks in the format `form`.
 fn chunks(rows: &RecordBatch, form: PieceFormat) -> Vec<Chunk> {
     let in_pieces = |new: fn(ArrayRef) -> Piece| {
         let piece = |array: &ArrayRef, at| new(array.slice(at, PIECE_ROWS.min(array.len() - at)));
@@ -74,7 +74,7 @@ fn chunks(rows: &RecordBatch, form: PieceFormat) -> Vec<Chunk> {
     }
 }
 
-/// The bytes of a set.
+/// Serialises chunks as a chunk set.
 fn set(chunks: &[Chunk]) -> Vec<u8> {
     write_chunks(chunks).unwrap().iter().map(Buffer::as_slice).collect::<Vec<_>>().concat()
 }
@@ -93,7 +93,7 @@ fn frame(part: &ChunkSetPart, body: &[u8]) -> FlightData {
     }
 }
 
-/// A set in parts of so many bytes.
+/// Splits a set into messages of `part_bytes` bytes.
 fn parts(set: &[u8], rows: u64, part_bytes: usize) -> Vec<FlightData> {
     let whole = announced(set, rows);
     let part = |(at, body): (usize, &[u8])| {
@@ -103,7 +103,7 @@ fn parts(set: &[u8], rows: u64, part_bytes: usize) -> Vec<FlightData> {
     set.chunks(part_bytes).enumerate().map(part).collect()
 }
 
-/// Some parts of a set, and that no more of it comes.
+/// Returns the parts in `sent`, followed by a message that abandons their set.
 fn abandoned(sent: &[FlightData]) -> Vec<FlightData> {
     let last = &sent[sent.len() - 1];
     let part = ChunkSetPart::parse(&last.data_header).unwrap().unwrap();
@@ -144,7 +144,7 @@ fn all(batches: &[RecordBatch]) -> RecordBatch {
     arrow::compute::concat_batches(batches[0].schema_ref(), batches).unwrap()
 }
 
-/// The schema's frame, and a frame of these rows as Arrow.
+/// Returns the schema's frame, and a frame with the batch as Arrow.
 fn arrow(batch: &RecordBatch) -> [FlightData; 2] {
     data(std::slice::from_ref(batch)).try_into().unwrap()
 }
@@ -283,7 +283,7 @@ async fn what_does_not_fit_together_is_refused() {
     assert_eq!((batches.len(), ended.unwrap_err().kind), (1, ErrorKind::Internal), "a row of an abandoned set is missing");
 }
 
-/// Counts what answers hold, and the most that they held.
+/// Counts the bytes that responses hold, and their peak.
 #[derive(Debug, Default)]
 struct CountedMemory {
     held_bytes: Arc<AtomicU64>,
@@ -331,7 +331,7 @@ async fn what_an_answer_holds_is_accounted() {
     let most_bytes = memory.most_bytes.load(Ordering::SeqCst);
     assert!(most_bytes >= (set.len() + 65_536 * 8) as u64, "decoded rows wait for their reader: {most_bytes}");
 
-    // Of a set that is cut off, nothing stays.
+    // The memory of a truncated set is released.
     let service = answering(&[std::slice::from_ref(&schema), &sent[..2]].concat());
     let mut answer = get_with(service, Bytes::new(), None, Transfer::Chunks, Some(account())).await.unwrap();
     answer.next().await.unwrap();
@@ -339,7 +339,7 @@ async fn what_an_answer_holds_is_accounted() {
     assert_eq!(held_bytes(), 0);
 }
 
-/// The same bytes with a checksum that fits them; `None` where nobody could tell what they are.
+/// Returns the set with a recomputed checksum, or `None` if its head cannot be parsed.
 fn with_checksum(set: &[u8]) -> Option<Vec<u8>> {
     let head_bytes = u32::from_le_bytes(*set.first_chunk()?) as usize;
     let head = ChunkSetHead::parse(set.get(4..head_bytes.checked_add(4)?)?).ok()?;
@@ -352,7 +352,7 @@ fn with_checksum(set: &[u8]) -> Option<Vec<u8>> {
     Some(changed)
 }
 
-/// What there is to be read of a set, if anything; an error says where it came from.
+/// Returns the batches of a set, or `None` if the set is refused. Asserts that an error names the object and the row group.
 async fn read_set(schema: &FlightData, set: &[u8], rows: &RecordBatch) -> Option<Vec<RecordBatch>> {
     let frames = [std::slice::from_ref(schema), &parts(set, rows.num_rows() as u64, 1 << 20)].concat();
     let (batches, ended) = read(&frames).await;
@@ -383,7 +383,7 @@ async fn any_byte_may_be_wrong() {
         assert_eq!(with_checksum(&good).as_ref(), Some(&good));
         let head_bytes = 4 + u32::from_le_bytes(*good.first_chunk().unwrap()) as usize;
         let (mut refused, mut refused_by_readers) = (0, 0);
-        // All of the head, and some of the rest.
+        // Corrupts every byte of the head, and a sample of the other bytes.
         for at in (0..head_bytes).chain((head_bytes..good.len()).step_by(good.len() / 300)) {
             for value in [0, 0x7f, 0xff] {
                 let mut changed = good.clone();
@@ -392,7 +392,8 @@ async fn any_byte_may_be_wrong() {
                     Some(batches) => assert_eq!(all(&batches), rows, "{form:?}: {value} at byte {at}"),
                     None => refused += 1,
                 }
-                // Nobody sends that by accident: it has to come to an end, and to the rows announced.
+                // With a matching checksum, the corruption is deliberate. Decoding must still end, with an error or with the
+                // announced number of rows.
                 let Some(changed) = with_checksum(&changed) else { continue };
                 match read_set(&schema, &changed, &rows).await {
                     Some(batches) => assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 1_000),
@@ -406,7 +407,7 @@ async fn any_byte_may_be_wrong() {
 
 #[tokio::test]
 async fn long_values_make_short_batches() {
-    // A set of some KB shows 400 rows of 200 KB each.
+    // A small set decodes to 400 rows of 200 KB each.
     let value = "x".repeat(200_000);
     let column: ArrayRef = Arc::new(StringArray::from_iter_values((0..400).map(|_| &value)));
     let rows = RecordBatch::try_from_iter_with_nullable([("s", column, false)]).unwrap();
@@ -422,7 +423,7 @@ async fn long_values_make_short_batches() {
         assert_eq!(first, rows.slice(0, first.num_rows()));
     }
 
-    // A row that takes more than any batch may.
+    // A single row that exceeds the maximum size of a batch.
     let column: ArrayRef = Arc::new(StringArray::from(vec!["x".repeat(70 << 20)]));
     let row = RecordBatch::try_from_iter_with_nullable([("s", column, false)]).unwrap();
     let zstd = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default())).build();
@@ -432,7 +433,7 @@ async fn long_values_make_short_batches() {
 
 #[tokio::test]
 async fn one_long_value_of_a_dictionary_keeps_no_row_from_being_read() {
-    // 700 tags a row, of which each might be the long one.
+    // Each row has 700 tags. Without size statistics, any tag might be the long value.
     let long = "x".repeat(100 << 10);
     let tag = |at: usize| if at == 5_000 { long.clone() } else { format!("tag-{}", at % 40) };
     let tags: ArrayRef = Arc::new(StringArray::from_iter_values((0..700 * 300).map(tag)));
@@ -466,7 +467,7 @@ async fn values_that_share_their_beginnings_make_short_batches() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sets_are_received_ahead_of_the_reader_but_not_far() {
     const SETS: usize = 8;
-    /// One is read, the others wait.
+    /// Number of sets that a response holds: one is being read, and the others wait.
     const SETS_HELD: usize = 4;
     let [schema, _] = arrow(&numbers([]));
     let set = set(&chunks(&numbers(0..500_000), PieceFormat::Encoded));
@@ -488,7 +489,7 @@ async fn sets_are_received_ahead_of_the_reader_but_not_far() {
             assert!(rows > 0 || batch.num_rows() == 65_536, "{}", batch.num_rows());
             rows += batch.num_rows();
             let (set, taken) = (rows.div_ceil(500_000), taken.load(Ordering::SeqCst));
-            // The schema comes before them, the end after them.
+            // One frame for the schema comes before the sets, and one for the trailers after them.
             let held = 1 + set * of_one..=1 + (set + SETS_HELD - 1) * of_one + 1;
             assert!(held.contains(&taken), "{taken}, {of_one} a set, while set {set} was read");
         }
@@ -498,7 +499,7 @@ async fn sets_are_received_ahead_of_the_reader_but_not_far() {
 
 #[test]
 fn no_reader_keeps_a_decoder_from_others() {
-    // As many threads as may decode, and more answers than that, read in turn.
+    // More responses than blocking threads are read in turn.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).max_blocking_threads(2).enable_all().build();
     let reading = async {
         let [schema, _] = arrow(&numbers([]));

@@ -1,4 +1,4 @@
-//! Prepared answers, cut as a connection might.
+//! Tests with prepared responses, which are split into pieces as a connection might deliver them.
 
 mod answers;
 mod batches;
@@ -21,12 +21,12 @@ fn numbers(values: impl IntoIterator<Item = i64>) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable([("n", std::sync::Arc::new(values) as _, false)]).unwrap()
 }
 
-/// The data of a stream: schema and batches.
+/// Returns the messages of a stream: the schema, and then the batches.
 fn data(batches: &[RecordBatch]) -> Vec<FlightData> {
     arrow_flight::utils::batches_to_flight_data(batches[0].schema_ref(), batches.to_vec()).unwrap()
 }
 
-/// A message with its prefix.
+/// Returns a message with its gRPC length prefix.
 fn prefixed(message: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0];
     bytes.put_u32(message.len() as u32);
@@ -38,7 +38,7 @@ fn wire(data: &[FlightData]) -> Vec<u8> {
     data.iter().flat_map(|data| prefixed(&data.encode_to_vec())).collect()
 }
 
-/// All messages of these pieces, which must end with one.
+/// Assembles all messages from the pieces. Fails if the last message is incomplete.
 fn assemble(pieces: impl IntoIterator<Item = Bytes>) -> Result<Vec<Message>> {
     let mut assembler = Assembler::new(MAX_BYTES);
     let mut messages = Vec::new();

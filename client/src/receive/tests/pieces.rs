@@ -1,4 +1,4 @@
-//! The assembler, against prost.
+//! Tests that compare the assembler with prost's decoder.
 
 use arrow_flight::{FlightData, FlightDescriptor};
 use bytes::{Bytes, BytesMut};
@@ -10,7 +10,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use super::super::assemble::{Assembler, Message};
 use super::{MAX_BYTES, assemble, prefixed, wire};
 
-/// A field as it is written.
+/// A protobuf field in one of the wire types.
 #[derive(Clone, Debug)]
 enum EncodedField {
     Bytes(u32, Vec<u8>),
@@ -58,7 +58,7 @@ fn field() -> impl Strategy<Value = EncodedField> {
     ]
 }
 
-/// Messages of fields in any order, some of them repeated.
+/// Generates messages whose fields come in any order, and may be repeated.
 fn messages() -> impl Strategy<Value = Vec<Vec<u8>>> {
     let message = proptest::collection::vec(field(), 0..8).prop_map(|fields| {
         let mut bytes = Vec::new();
@@ -108,12 +108,12 @@ proptest! {
         let assembled = assemble(cut(&prefixed(&noise), &lengths));
         match FlightData::decode(&*noise) {
             Ok(expected) => {
-                // Groups, of an older protobuf, are refused.
+                // The assembler may refuse deprecated protobuf groups, which prost accepts.
                 if let Ok(messages) = assembled {
                     assert_same(&messages, &[expected]);
                 }
             }
-            // The descriptor is skipped, whatever it is.
+            // The assembler skips the descriptor, even if it is invalid.
             Err(error) => prop_assert!(assembled.is_err() || error.to_string().contains("FlightData.flight_descriptor"), "{error}"),
         }
         let _ = assemble(cut(&noise, &lengths));
@@ -136,7 +136,7 @@ fn a_cut_at_any_byte_changes_nothing() {
     let bytes = wire(&expected);
     for at in 0..=bytes.len() {
         assert_same(&assemble(cut(&bytes, &[at])).unwrap(), &expected);
-        // Cut off there, it is never taken for whole, unless it is.
+        // A truncated stream counts as complete only if it ends at a message boundary.
         let whole = assemble(cut(&bytes[..at], &[]));
         let ends = (0..=expected.len()).map(|count| wire(&expected[..count]).len()).collect::<Vec<_>>();
         assert_eq!(whole.is_ok(), ends.contains(&at), "{at}");
@@ -151,7 +151,7 @@ fn an_aligned_body_in_one_piece_is_not_copied_and_others_are_once() {
     let message = wire(std::slice::from_ref(&data));
     let body_at = message.len() - BODY;
     for shift in [0, 8, 16, 48, 63] {
-        // A piece of which the body is at a multiple of 64, but for the shift.
+        // Builds a piece whose body starts `shift` bytes after a multiple of 64.
         let mut bytes = BytesMut::zeroed(message.len() + 128);
         let start = (shift + 128 - (bytes.as_ptr().addr() + body_at) % 64) % 64;
         bytes[start..start + message.len()].copy_from_slice(&message);
@@ -184,23 +184,23 @@ fn lengths_are_checked_before_anything_is_allocated() {
     assert_eq!(kind(&[1, 0, 0, 0, 1]), ErrorKind::Unsupported);
     assert_eq!(kind(b"<html>"), ErrorKind::Internal);
     for field in [
-        // A body longer than its message, by one and by as much as can be written.
+        // A body that is longer than its message: by one byte, and with the largest possible length.
         &[0xc2, 0x3e, 3, 1, 2][..],
         &[0xc2, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1],
-        // A length, and a key, of more than 64 bits; a field without a number; one cut off.
+        // A length of more than 64 bits; a key of more than 64 bits; field number zero; two truncated fields.
         &[0x12, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2],
         &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1],
         &[0x02, 0],
         &[0x12],
         &[0x12, 0x80],
-        // The header as a number; eight bytes of which three are there; a group.
+        // A header with the varint wire type; an eight-byte field with only three bytes; a group.
         &[0x10, 1],
         &[0x21, 1, 2, 3],
         &[0x23, 0x24],
     ] {
         assert_eq!(kind(&prefixed(field)), ErrorKind::Internal, "{field:?}");
     }
-    // Room for exactly the largest message.
+    // A message that just fits the limit is accepted.
     let largest = FlightData { data_body: vec![0; MAX_BYTES - 6].into(), ..FlightData::default() };
     assert_eq!(largest.encoded_len(), MAX_BYTES - 6 + 2 + 3);
     assert_same(&assemble([Bytes::from(wire(std::slice::from_ref(&largest)))]).unwrap(), &[largest]);
