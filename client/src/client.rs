@@ -1,4 +1,4 @@
-//! The client, and all that it asks for but rows.
+//! The client, and its requests that return no rows, such as listings, statistics and cache administration.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use crate::retry::{from_status, is_unknown_action, retrying};
 use crate::routes::Routes;
 use crate::sql::SessionCookie;
 
-/// Servers asked at a time, where all are.
+/// Maximum number of concurrent requests in a broadcast to all servers.
 const SERVERS_AT_A_TIME: usize = 16;
 
-/// A connection to a Flightcache. Cheap to clone; clones share routes, channels and the session of SQL.
+/// A connection to a Flightcache. Cheap to clone; clones share routes, channels and the SQL session.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) routes: Arc<Routes>,
@@ -37,14 +37,14 @@ pub struct Client {
     pub(crate) session: Arc<SessionCookie>,
 }
 
-/// A resident object, as `ListFlights` tells it.
+/// An object that is resident in the cache, as `ListFlights` reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResidentObject {
     /// Canonical URL.
     pub url: String,
-    /// Rows of the object.
+    /// Number of rows in the object.
     pub rows: i64,
-    /// Bytes of its chunks that are resident.
+    /// Bytes of the object's column chunks that are resident in the cache.
     pub resident_bytes: i64,
 }
 
@@ -60,25 +60,27 @@ impl ConnectOptions {
         Err(Error { message: format!("{location}: {error}"), ..error })
     }
 
-    /// The same without asking the server anything yet: the connection is made, and the slot map learned, when they are needed.
+    /// Creates a client without contacting the server. The client connects and fetches the slot map when it first needs them.
     pub fn lazy(&self, location: &str) -> Result<Client> {
         Ok(Client { routes: Arc::new(Routes::new(location, self)?), context: CallContext::default(), session: Arc::default() })
     }
 }
 
 impl Client {
-    /// Connects to a server, such as `grpc://127.0.0.1:50051`, as the environment says ([`ConnectOptions::from_env`]), and learns the slot
-    /// map.
+    /// Connects to a server, such as `grpc://127.0.0.1:50051`, with the options from the environment
+    /// ([`ConnectOptions::from_env`]), and fetches the slot map.
     pub async fn connect(location: &str) -> Result<Self> {
         ConnectOptions::from_env()?.connect(location).await
     }
 
-    /// The same without asking the server anything yet: the connection is made, and the slot map learned, when they are needed.
+    /// Creates a client with the options from the environment, without contacting the server. The client connects and fetches the
+    /// slot map when it first needs them.
     pub fn lazy(location: &str) -> Result<Self> {
         ConnectOptions::from_env()?.lazy(location)
     }
 
-    /// The same connection, for requests that belong to a trace: servers that export spans add theirs to it.
+    /// Returns a clone of this client whose requests belong to the trace of `span`. Servers that export spans add their spans to
+    /// that trace.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client, traceparent: &str) -> flightcache::Result<()> {
@@ -92,7 +94,8 @@ impl Client {
         Self { context: CallContext { span: Some(span), on_warning, ..CallContext::default() }, ..self.clone() }
     }
 
-    /// Schema, row groups, sizes and what is resident, by object. The first object of an Iceberg or Delta table has its snapshot.
+    /// Returns the schema, row groups, sizes and cache residency of each object at `url`. For an Iceberg or Delta table, the
+    /// first entry also describes the snapshot.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
@@ -107,9 +110,10 @@ impl Client {
         self.act(action::INFO, &UrlRequest::new(url)).await
     }
 
-    /// The names of the tables that the caller may read, each with the text that opens it.
+    /// Returns the names of the tables that the caller may read, each mapped to the text that opens the table.
     ///
-    /// The tables of catalogs are left out if listing them takes longer than `catalog_wait`. Zero asks no catalog.
+    /// The tables of catalogs are left out if listing them takes longer than `catalog_wait`. If `catalog_wait` is zero, no
+    /// catalog is contacted.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
@@ -131,8 +135,10 @@ impl Client {
         Ok(self.act_once::<action::SourcesWithGaps>(action::SOURCES, &request).await?.search_gaps)
     }
 
-    /// Lists what the caller may read, in pages. Without a URL that is the sources and the tables. With one it is the prefixes and objects
-    /// directly in a directory, one object, or the objects that a glob matches. A table's name stands for its location.
+    /// Lists what the caller may read, in pages.
+    ///
+    /// Without a URL, the listing has the sources and the tables. With a URL, it has the prefixes and objects directly in a
+    /// directory, one object, or the objects that a glob matches. A table's name stands for its location.
     ///
     /// Dropping the stream stops the listing.
     ///
@@ -164,12 +170,12 @@ impl Client {
         Ok(bodies.map(|body| Ok(parse::<ListPage>(action::LIST, &body?)?.entries)).boxed())
     }
 
-    /// Server-wide figures.
+    /// Returns the statistics of the server that handles the request.
     pub async fn stats(&self) -> Result<Stats> {
         self.act_once(action::STATS, &()).await
     }
 
-    /// The figures of every server of the cluster, each asked itself.
+    /// Returns the statistics of every server of the cluster. Each server is queried directly.
     pub async fn cluster_stats(&self) -> Result<Vec<(Node, Result<Stats>)>> {
         let nodes = self.cluster_stats_with_savings().await?;
         Ok(nodes.into_iter().map(|(node, stats)| (node, stats.map(|stats| stats.base))).collect())
@@ -201,7 +207,8 @@ impl Client {
         Ok(futures::stream::iter(asked).buffered(SERVERS_AT_A_TIME).collect().await)
     }
 
-    /// Forgets an object, a prefix or a glob, on all servers of the cluster. An Iceberg or Delta table is evicted in all its versions.
+    /// Evicts an object, a prefix or a glob on all servers of the cluster. An Iceberg or Delta table is evicted in all its
+    /// versions.
     ///
     /// A URL that matches nothing is no error: [`Evicted::warning`] has a message for the user then.
     pub async fn evict(&self, url: &str) -> Result<Evicted> {
@@ -217,13 +224,15 @@ impl Client {
     /// # Ok(()) }
     /// ```
     ///
-    /// Fails, and names the nodes, if some have a failing disk or are of a release that cannot erase. The others have erased the bytes.
+    /// Fails, and names the nodes, if some nodes have a failing disk or run a release that cannot erase. The other nodes have
+    /// erased the bytes in that case.
     pub async fn erase(&self, url: &str) -> Result<action::Erased> {
         self.act_once(action::ERASE, &UrlRequest::new(url)).await
     }
 
-    /// Has all servers of the cluster see what was written to a table, a partition or an object, whatever their `freshness`. What
-    /// is cached of unchanged files stays. It needs the right to write the table, or to manage the server.
+    /// Makes all servers of the cluster see what was written to a table, a partition or an object, whatever their `freshness`.
+    ///
+    /// Cached data of unchanged files stays cached. The caller needs the right to write the table, or to manage the server.
     ///
     /// ```no_run
     /// # async fn example(client: flightcache::Client) -> flightcache::Result<()> {
@@ -231,7 +240,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     ///
-    /// Fails as `Unavailable`, and names the servers, if some could not be told. It can be repeated.
+    /// Fails with `Unavailable`, and names the servers, if some servers could not be notified. The call is safe to repeat.
     pub async fn refresh(&self, table: &str) -> Result<()> {
         self.act_once::<serde::de::IgnoredAny>(action::REFRESH, &UrlRequest::new(table)).await.map(drop)
     }
@@ -241,25 +250,27 @@ impl Client {
         self.act_once(action::SET_CAPACITY, &SetCapacityRequest { capacity_bytes }).await
     }
 
-    /// Loads what a scan reads into the cache, telling how far it is. Dropping the stream stops it.
+    /// Loads the data that a scan reads into the cache, and returns a stream of progress reports. Dropping the stream stops the
+    /// loading.
     pub async fn warm(&self, request: &ScanRequest) -> Result<impl Stream<Item = Result<WarmProgress>> + use<>> {
         let bodies = self.bodies(action::WARM, json(request)?).await?;
         Ok(bodies.map(|body| body.and_then(|body| parse(action::WARM, &body))))
     }
 
-    /// All nodes with their zones, fresh from the server.
+    /// Fetches all nodes and their zones from the server.
     #[doc(hidden)]
     pub async fn zones(&self) -> Result<Arc<Zones>> {
         let map = self.slot_map().await?;
         Ok(self.routes.zones().unwrap_or_else(|| Arc::new(Zones::none(map))))
     }
 
-    /// The slot map, fresh from the server. In a cluster with zones, it has the nodes of the client's zone.
+    /// Fetches the slot map from the server. In a cluster with zones, the map has the nodes of the client's zone.
     pub async fn slot_map(&self) -> Result<Arc<SlotMap>> {
         retrying(|| self.routes.refresh()).await
     }
 
-    /// By node id: the bytes that nodes have yet to move to other owners, and the nodes that the server has set aside.
+    /// Returns two maps by node id: the bytes that each node has yet to move to other owners, and the nodes that the server has
+    /// set aside as unhealthy.
     #[doc(hidden)]
     pub async fn node_notes(&self) -> Result<(std::collections::BTreeMap<String, u64>, crate::health::SetAside)> {
         let mut map: serde_json::Value = self.act_once(action::SLOT_MAP, &action::SlotMapRequest::default()).await?;
@@ -268,23 +279,26 @@ impl Client {
         Ok((left_to_move, serde_json::from_value(field("set_aside")).unwrap_or_default()))
     }
 
-    /// SQL statements under way on all servers of the cluster: the caller's own, or all if they may manage.
+    /// Returns the SQL statements in flight on all servers of the cluster. A caller who may manage sees all statements; any other
+    /// caller sees only their own.
     pub async fn statements(&self) -> Result<Vec<StatementInfo>> {
         self.act_once(action::STATEMENTS, &StatementsRequest::default()).await
     }
 
-    /// Ends a SQL statement, by its id or the beginning of it. Returns what was ended.
+    /// Cancels a SQL statement, given its id or a prefix of the id. Returns the statements that were cancelled.
     pub async fn cancel_statement(&self, id: &str) -> Result<Vec<StatementInfo>> {
         let request = StatementsRequest { cancel: Some(id.to_owned()), ..StatementsRequest::default() };
         self.act_once(action::STATEMENTS, &request).await
     }
 
-    /// Cancels all statements of a user, such as `token:etl`, on all nodes. Returns them. For another user's, the caller must be allowed to manage.
+    /// Cancels all statements of a user, such as `token:etl`, on all nodes, and returns them. Cancelling another user's
+    /// statements needs the right to manage.
     pub async fn cancel_user(&self, user: &str) -> Result<Vec<StatementInfo>> {
         self.act_once(action::CANCEL_USER, &action::CancelUserRequest { user: user.to_owned() }).await
     }
 
-    /// Totals by user and by table, of all nodes: the caller's own, or all if they may manage.
+    /// Returns usage totals by user and by table, summed over all nodes. A caller who may manage sees all usage; any other caller
+    /// sees only their own.
     pub async fn usage(&self) -> Result<action::Usage> {
         Ok(self.usage_report().await?.without_savings())
     }
@@ -295,12 +309,13 @@ impl Client {
         Ok(self.act(action::USAGE, &()).await?.into_iter().fold(action::UsageReport::default(), action::UsageReport::merged))
     }
 
-    /// Estimates the store reads of all nodes so far with a smaller or larger cache.
+    /// Estimates how much all nodes would have read from the store so far with a smaller or larger cache.
     pub async fn sizing(&self) -> Result<action::Sizing> {
         self.act_once(action::SIZING, &()).await
     }
 
-    /// The created tables, views, grants and warm rules that the caller may see, as statements in a working order.
+    /// Returns the created tables, views, grants and warm rules that the caller may see, as statements in an order in which they
+    /// can be run.
     ///
     /// ```no_run
     /// # async fn example(client: flightcache::Client) -> flightcache::Result<()> {
@@ -314,12 +329,12 @@ impl Client {
         self.act(action::DUMP, &()).await
     }
 
-    /// Has a node of the cluster own no slots any more, by its id or the beginning of it. It stays reachable.
+    /// Drains a node, given its id or a prefix of the id. The node gives up all its slots, but stays reachable.
     pub async fn drain(&self, node: &str) -> Result<Node> {
         self.act_once(action::DRAIN, &DrainRequest { node: node.to_owned(), passed_on: false }).await
     }
 
-    /// What is resident under a URL prefix (all of it for an empty one).
+    /// Returns the resident objects under a URL prefix. An empty prefix returns all resident objects.
     pub async fn list(&self, prefix: &str) -> Result<Vec<ResidentObject>> {
         let criteria = Criteria { expression: prefix.as_bytes().to_vec().into() };
         let server = self.routes.contact();
@@ -335,23 +350,23 @@ impl Client {
         self.routes.unless_lost(&server, asked).await.inspect_err(|error| self.routes.turn_from(&server, error))
     }
 
-    /// Times the slot map was asked for.
+    /// Returns the number of times that this client has requested the slot map.
     pub fn route_lookups(&self) -> u64 {
         self.routes.lookups()
     }
 
-    /// Requests for shares that were sent to a second owner as well, because the first took long.
+    /// Returns the number of share requests that were also sent to a second owner because the first owner was slow.
     pub fn hedged_requests(&self) -> u64 {
         self.routes.hedges.sent()
     }
 
-    /// Requests for plans and shares of scans that failed for want of their server, or of the store behind it. Where that
-    /// may help, they were sent again.
+    /// Returns the number of plan and share requests that failed because their server, or the store behind it, was unavailable.
+    /// Such requests are retried where a retry may help.
     pub fn failed_requests(&self) -> u64 {
         self.routes.failed()
     }
 
-    /// For a call of little data.
+    /// Returns a channel to `server` for a call that transfers little data.
     pub(crate) fn channel(&self, server: &Connection) -> AuthorizedChannel {
         server.channel().within(&self.context)
     }
@@ -365,7 +380,7 @@ impl Client {
         self.answers(name, body).await?.iter().map(|answer| parse(name, answer)).collect()
     }
 
-    /// A table's description, which may have taken several messages.
+    /// Fetches a table's description, which may span several messages.
     #[cfg(feature = "datafusion")]
     pub(crate) async fn table_info(&self, request: &impl Serialize) -> Result<TableInfo> {
         let answers = self.answers(action::TABLE, request).await?;
@@ -376,7 +391,7 @@ impl Client {
         for more in more {
             table.extend(parse(action::TABLE, more)?);
         }
-        // Servers that do not tell send all at once.
+        // A server that does not report `objects_total` sends all objects in one message.
         if table.objects_total != 0 && table.objects_total != table.objects.len() as u64 {
             let (came, total) = (table.objects.len(), table.objects_total);
             return Err(Error::internal(format!("{}: {came} objects came of {total}", action::TABLE)));

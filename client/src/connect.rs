@@ -1,4 +1,4 @@
-//! How servers are reached, and told who asks.
+//! Connection options: how the client reaches servers and authenticates to them.
 //!
 //! ```text
 //!  location.rs: TCP, TLS or a Unix socket --may credentials go there?--> a channel, tls.rs --> channel.rs: calls that say who asks
@@ -6,8 +6,9 @@
 //!                                          credentials.rs: a token, a file with one (files.rs) --+
 //! ```
 //!
-//! Every call of this crate goes over an `AuthorizedChannel`, which only `ConnectOptions::channel` makes. So no slot map, whoever sends it,
-//! can have a credential sent to where others may read it. `diagnosis.rs` explains a first connection that failed, and sends no credential.
+//! Every call of this crate goes over an `AuthorizedChannel`, which only `ConnectOptions::channel` creates. So no slot map,
+//! whoever sends it, can make the client send a credential where others may read it. `diagnosis.rs` explains a first connection
+//! that failed, and sends no credential.
 
 mod channel;
 mod credentials;
@@ -44,29 +45,34 @@ use self::tls::{TlsConnector, TlsFiles};
 use crate::health::PeerHealth;
 use crate::memory::ReceiveMemory;
 
-/// A server's messages have 2 MiB at most, unless they hold one large row. They come in one frame each, but at a window's edge: then
-/// their bodies need not be put together.
+/// Maximum size of an HTTP/2 frame.
+///
+/// A server's messages have at most 2 MiB, unless they hold one large row. So each message arrives in one frame and needs no
+/// reassembly, except at the edge of a flow-control window.
 const MAX_FRAME_BYTES: u32 = 4 << 20;
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;
-/// The largest there is: the streams' windows bound what is unread. A connection's window would let streams that wait for their
-/// reader (shares read ahead, scans that pause) use it up and starve the one that is read.
+/// The connection's flow-control window, which is the largest that HTTP/2 allows.
+///
+/// The stream windows already bound the unread bytes. With a smaller connection window, streams that wait for their reader
+/// (prefetched shares, paused scans) could use it up and starve the stream that is being read.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// How long to connect to a server that may be the only one: a request to connect is sent anew after a second, and once more. A name has
-/// to be looked up as well.
+/// Connect timeout for the seed, which may be the only server. It allows for a DNS lookup and for two retransmissions of the TCP
+/// connection request, the first after a second.
 pub(crate) const SEED_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to connect to a server that is one of several: a request to connect is sent anew after a second.
+/// Connect timeout for a server that is one of several. It allows for one retransmission of the TCP connection request, after a
+/// second.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Where nothing comes, whether the other host still acknowledges is asked this often,
+/// Interval between TCP keepalive probes on an idle connection.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// and so many times.
+/// Number of unacknowledged TCP keepalive probes after which a connection is closed.
 const PROBES: u32 = 3;
-/// How long a server may say nothing before it is given up.
+/// Maximum time that a server may stay silent before the client gives up on it.
 pub(crate) const SILENCE: Duration = PROBE_INTERVAL.saturating_mul(PROBES);
 
-/// How servers are reached, and told who asks.
+/// Options for how the client reaches servers and authenticates to them.
 ///
-/// Credentials go over TLS, to this host, and over Unix sockets; elsewhere only with [`ConnectOptions::plaintext`]. That holds for all
-/// servers of a cluster: one that its slot map names without TLS is not asked.
+/// Credentials are sent only over TLS, to this host, or over Unix sockets, unless [`ConnectOptions::plaintext`] is set. That
+/// holds for all servers of a cluster: the client does not contact a server that the slot map names without TLS.
 ///
 /// ```no_run
 /// # async fn example() -> flightcache::Result<()> {
@@ -80,30 +86,33 @@ pub struct ConnectOptions {
     credentials: Option<Arc<dyn Credentials>>,
     tls: Arc<TlsFiles>,
     plaintext: bool,
-    /// The first server was reached by TLS: none of the others is asked in clear text.
+    /// Whether the first server was reached over TLS. If so, no other host is contacted in clear text.
     is_private: bool,
-    /// Bytes that a server may send of an answer before they are read.
+    /// Maximum bytes of a response that a server may send ahead of the reader.
     unread_bytes: Option<u32>,
-    /// Accounts for answers that are being received.
+    /// Accounts for the memory of responses that are being received.
     pub(crate) memory: Option<Arc<dyn ReceiveMemory>>,
-    /// Sends nothing while no request is under way.
+    /// Whether keepalive pings are suppressed while no request is in flight.
     is_quiet: bool,
     pub(crate) zone: Option<String>,
-    /// Without it, a client keeps a record of its own.
+    /// A shared record of the peers' health. If `None`, the client keeps its own record.
     pub(crate) health: Option<Arc<PeerHealth>>,
     /// Replaces the connectors of all locations.
     connector: Option<DialingConnector>,
 }
 
 impl ConnectOptions {
-    /// What the environment says: `FLIGHTCACHE_TOKEN`, or `FLIGHTCACHE_TOKEN_FILE`, which counts more; `FLIGHTCACHE_CA`;
-    /// `FLIGHTCACHE_CERTIFICATE` and `FLIGHTCACHE_KEY`; `FLIGHTCACHE_PLAINTEXT`, which is `true` or `false`; `FLIGHTCACHE_ZONE`.
+    /// Reads the options from environment variables.
+    ///
+    /// The variables are `FLIGHTCACHE_TOKEN`, or `FLIGHTCACHE_TOKEN_FILE`, which takes precedence; `FLIGHTCACHE_CA`;
+    /// `FLIGHTCACHE_CERTIFICATE` and `FLIGHTCACHE_KEY`; `FLIGHTCACHE_PLAINTEXT`, which is `true` or `false`; and
+    /// `FLIGHTCACHE_ZONE`.
     pub fn from_env() -> Result<Self> {
         Self::from_variables(|name| std::env::var_os(name))
     }
 
     fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Self> {
-        // An empty one says nothing.
+        // An empty variable counts as unset.
         let variable = |name| variable(name).filter(|value| !value.is_empty());
         let mut options = Self::default();
         if let Some(secret) = variable("FLIGHTCACHE_TOKEN") {
@@ -128,46 +137,48 @@ impl ConnectOptions {
         }
     }
 
-    /// Shows a secret: an API token, or a JSON Web Token.
+    /// Authenticates with a secret: an API token, or a JSON Web Token.
     #[must_use]
     pub fn token(self, secret: impl Into<String>) -> Self {
         self.credentials(Arc::new(Token::new(&secret.into())))
     }
 
-    /// Shows the secret in a file, which is read again when it changes.
+    /// Authenticates with the secret in a file. The file is read again when it changes.
     #[must_use]
     pub fn token_file(self, path: impl Into<PathBuf>) -> Self {
         self.credentials(Arc::new(TokenFile::new(path.into())))
     }
 
-    /// Shows these instead of a token.
+    /// Authenticates with custom credentials instead of a token.
     #[must_use]
     pub fn credentials(self, credentials: Arc<dyn Credentials>) -> Self {
         Self { credentials: Some(credentials), ..self }
     }
 
-    /// Trusts servers whose certificates are signed by one in this PEM file, instead of those that the system trusts.
+    /// Trusts the certificate authorities in this PEM file instead of the system's certificate authorities.
     #[must_use]
     pub fn ca(self, path: impl Into<PathBuf>) -> Self {
         let tls = TlsFiles::new(Some(path.into()), self.tls.certificate.clone());
         Self { tls: Arc::new(tls), ..self }
     }
 
-    /// Shows a certificate to servers that are reached by TLS. Both are PEM files, read again when they change.
+    /// Presents a client certificate to servers that are reached over TLS. Both paths are PEM files, which are read again when
+    /// they change.
     #[must_use]
     pub fn certificate(self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         let tls = TlsFiles::new(self.tls.ca.clone(), Some((certificate.into(), key.into())));
         Self { tls: Arc::new(tls), ..self }
     }
 
-    /// Has credentials sent to other hosts without TLS: something else encrypts there, such as a service mesh.
+    /// Allows credentials to be sent to other hosts without TLS. Use this where something else encrypts the traffic, such as a
+    /// service mesh.
     #[must_use]
     pub fn plaintext(self, plaintext: bool) -> Self {
         Self { plaintext, ..self }
     }
 
     /// Reads from the nodes of this zone, instead of the zone of the first node that responds. While the zone has no active node,
-    /// another one serves.
+    /// the client reads from another zone.
     ///
     /// ```no_run
     /// # async fn example() -> flightcache::Result<()> {
@@ -180,19 +191,20 @@ impl ConnectOptions {
         Self { zone: Some(zone.into()), ..self }
     }
 
-    /// Has servers send no more than this of an answer before it is read, for those who read many at a time.
+    /// Limits the bytes of a response that a server may send ahead of the reader. This bounds memory for callers that read many
+    /// responses concurrently.
     #[must_use]
     pub fn unread_bytes(self, bytes: u32) -> Self {
         Self { unread_bytes: Some(bytes), ..self }
     }
 
-    /// Sends no pings while no request is under way: servers of others may take them for an attack.
+    /// Sends no keepalive pings while no request is in flight, because third-party servers may treat such pings as an attack.
     #[must_use]
     pub fn quiet_while_idle(self) -> Self {
         Self { is_quiet: true, ..self }
     }
 
-    /// Shares a server's record of its peers.
+    /// Uses a server's existing record of its peers' health, instead of a separate record.
     #[doc(hidden)]
     #[must_use]
     pub fn health(self, health: Arc<PeerHealth>) -> Self {
@@ -214,19 +226,19 @@ impl ConnectOptions {
         }
     }
 
-    /// For all that the server at a location says of others.
+    /// Returns the options for all servers of the cluster at `seed`. If `seed` uses TLS, the other hosts must use TLS too.
     pub(crate) fn within(&self, seed: &Location) -> Self {
         Self { is_private: matches!(seed, Location::Tls(_)), ..self.clone() }
     }
 
-    /// Has credentials looked up again, after a server refused them.
+    /// Invalidates the cached credentials after a server has refused them.
     pub(crate) fn expire_credentials(&self) {
         if let Some(credentials) = &self.credentials {
             credentials.expire();
         }
     }
 
-    /// Refuses places where others may read what is sent, if that matters.
+    /// Refuses a clear-text location on another host if there are credentials or the seed uses TLS, unless `plaintext` is set.
     fn check(&self, location: &Location) -> Result<()> {
         if self.plaintext || !location.is_exposed() || (self.credentials.is_none() && !self.is_private) {
             return Ok(());
@@ -237,21 +249,21 @@ impl ConnectOptions {
         )))
     }
 
-    /// A channel to a server, connected when it is first used.
+    /// Creates a channel to a server. The channel connects when it is first used.
     pub(crate) fn channel(&self, location: &Location, timeout: Duration) -> Result<AuthorizedChannel> {
         self.check(location)?;
         self.zone.as_deref().map_or(Ok(()), zones::check_name)?;
         let uri = match location {
             Location::Tcp(authority) => format!("http://{authority}"),
             Location::Tls(authority) => format!("https://{authority}"),
-            // HTTP/2 has to be told some host.
+            // HTTP/2 requires a host name, even on a Unix socket.
             Location::Unix(_) => "http://localhost".to_owned(),
         };
         let endpoint = Endpoint::from_shared(uri)
             .map_err(|e| Error::invalid(format!("{location}: {e}")))?
-            // A server that is stopped says nothing.
+            // Pings detect a server process that is stopped.
             .http2_keep_alive_interval(Duration::from_secs(10))
-            // One that is very busy says it late.
+            // A very busy server responds to pings late.
             .keep_alive_timeout(Duration::from_secs(20))
             .keep_alive_while_idle(!self.is_quiet)
             .initial_stream_window_size(self.unread_bytes.unwrap_or(STREAM_WINDOW_BYTES))
@@ -279,7 +291,7 @@ fn tcp(timeout: Duration) -> HttpConnector {
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(timeout));
-    // A host that is gone, or cut off, acknowledges nothing; one that is busy does, by its kernel.
+    // TCP keepalive detects a host that is gone or cut off. A busy host still passes, because its kernel acknowledges the probes.
     tcp.set_keepalive(Some(PROBE_INTERVAL));
     tcp.set_keepalive_interval(Some(PROBE_INTERVAL));
     tcp.set_keepalive_retries(Some(PROBES));
@@ -288,7 +300,7 @@ fn tcp(timeout: Duration) -> HttpConnector {
     tcp
 }
 
-/// Connects to a Unix socket, whatever it is asked for.
+/// Connects to one Unix socket, and ignores the requested URI.
 #[derive(Clone, Debug)]
 struct UnixConnector(Arc<Path>);
 

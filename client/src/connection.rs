@@ -1,4 +1,4 @@
-//! The way to a server: some TCP connections, and what is known of them.
+//! A small pool of TCP connections to one server, and the server's known load.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,35 +11,37 @@ use tokio::time::Instant;
 use crate::connect::{AuthorizedChannel, ConnectOptions, Location};
 use crate::memory::ReceiveMemory;
 
-/// The largest message that is accepted, of any method: a row of [`MAX_ROW_BYTES`](flightcache_proto::scan::MAX_ROW_BYTES) with its
-/// metadata and padding.
+/// Maximum size of a received message, for any method. It fits a row of [`MAX_ROW_BYTES`](flightcache_proto::scan::MAX_ROW_BYTES)
+/// with its metadata and padding.
 pub const MAX_MESSAGE_BYTES: usize = 128 << 20;
-/// How long it is believed what a server told of the answers it sends.
+/// Time for which a server's report of its load stays valid.
 const LOAD_REPORT_TTL: Duration = Duration::from_secs(2);
-/// Connections to a server over which answers are spread. One keeps no more than a core busy at either end. And it has no more on
-/// its way than the kernel's buffers hold, 4 MiB as a rule, which on a long way is little: 30 MB/s where an answer takes 100 ms.
+/// Number of TCP connections (lanes) to a server, over which responses are spread.
+///
+/// One connection keeps at most one core busy at either end. Its bytes in flight are also limited by the kernel's buffers,
+/// usually to 4 MiB, which allows only 30 MB/s at a round-trip time of 100 ms.
 const LANES: usize = 4;
 
-/// The way to a server: some TCP connections, and what is known of them.
+/// A small pool of TCP connections to one server, and the server's known load.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     pub(crate) location: Arc<Location>,
-    /// Each connects when it is first used.
+    /// The pooled connections. Each lane connects when it is first used.
     lanes: Arc<[Lane]>,
-    /// Answers to others that it told of, and when.
+    /// Number of other responses that the server last reported to be sending, and the time of that report.
     reported_load: Arc<Mutex<Option<(u64, Instant)>>>,
-    /// Accounts for answers that come over it, if anything does.
+    /// Accounts for the memory of responses from this server, if set.
     pub(crate) memory: Option<Arc<dyn ReceiveMemory>>,
 }
 
 #[derive(Debug)]
 struct Lane {
     channel: AuthorizedChannel,
-    /// Answers that are being received over it.
+    /// Number of responses that are being received over this lane.
     answers: AtomicUsize,
 }
 
-/// A lane, taken for one answer until this is dropped.
+/// Counts one response against a lane until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct LaneGuard {
     lanes: Arc<[Lane]>,
@@ -47,7 +49,7 @@ pub(crate) struct LaneGuard {
 }
 
 impl Connection {
-    /// To a location, made when it is first used.
+    /// Creates a pool for `location`. Each lane connects when it is first used.
     pub(crate) fn new(location: &Location, options: &ConnectOptions, timeout: Duration) -> Result<Self> {
         let lane = |_| Ok(Lane { channel: options.channel(location, timeout)?, answers: AtomicUsize::new(0) });
         let lanes = (0..LANES).map(lane).collect::<Result<_>>()?;
@@ -55,27 +57,29 @@ impl Connection {
         Ok(Self { location: Arc::new(location.clone()), lanes, reported_load: Arc::default(), memory })
     }
 
-    /// The first of its channels: for calls of little data.
+    /// Returns the first lane's channel, for calls that transfer little data.
     pub(crate) fn channel(&self) -> AuthorizedChannel {
         self.lanes[0].channel.clone()
     }
 
-    /// One of its channels, whichever: for calls that take long, of which one connection has so many at a time.
+    /// Returns a random lane's channel, for long-running calls, because one TCP connection allows only a limited number of
+    /// concurrent streams.
     pub(crate) fn any_channel(&self) -> AuthorizedChannel {
         self.lanes[rand::random_range(0..self.lanes.len())].channel.clone()
     }
 
-    /// Answers that are being received.
+    /// Returns the number of responses that are being received over all lanes.
     fn answers(&self) -> u64 {
         self.lanes.iter().map(|lane| lane.answers.load(Ordering::Relaxed) as u64).sum()
     }
 
-    /// The server tells how many other answers it sends.
+    /// Records the number of other responses that the server reports to be sending.
     pub(crate) fn report_load(&self, beside: u64) {
         *lock(&self.reported_load) = Some((beside, Instant::now()));
     }
 
-    /// How many answers the server sends, as far as is known: at least those that come here.
+    /// Estimates the number of responses that the server is sending: its recent report, or the number that this client is
+    /// receiving, whichever is larger.
     pub(crate) fn load(&self) -> u64 {
         let reported = lock(&self.reported_load).filter(|(_, at)| at.elapsed() < LOAD_REPORT_TTL).map_or(0, |(beside, _)| beside);
         reported.max(self.answers())
@@ -85,13 +89,14 @@ impl Connection {
         Arc::ptr_eq(&self.lanes, &other.lanes)
     }
 
-    /// The lane of the fewest answers, the first of several: one answer at a time knows no other.
+    /// Takes the lane with the fewest responses in flight. Ties go to the first lane, so sequential requests open only one
+    /// connection.
     pub(crate) fn take_lane(&self) -> LaneGuard {
         loop {
             let answers = self.lanes.iter().map(|lane| lane.answers.load(Ordering::Relaxed));
             let (index, fewest) = answers.enumerate().min_by_key(|&(_, answers)| answers).unwrap_or((0, 0));
             let taken = &self.lanes[index].answers;
-            // Whoever took it meanwhile leaves another one to be the one of the fewest.
+            // If another thread has changed this lane's count meanwhile, a different lane may now be the least busy.
             if taken.compare_exchange(fewest, fewest + 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
                 return LaneGuard { lanes: Arc::clone(&self.lanes), index };
             }
@@ -111,7 +116,7 @@ impl Drop for LaneGuard {
     }
 }
 
-/// A Flight client over a channel, for everything but `DoGet`.
+/// Returns a Flight client over `channel`, for every call but `DoGet`.
 pub(crate) fn flight(channel: AuthorizedChannel) -> FlightServiceClient<AuthorizedChannel> {
     FlightServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
@@ -130,13 +135,13 @@ mod tests {
         let location = Location::parse("grpc://127.0.0.1:50051").unwrap();
         let connection = Connection::new(&location, &ConnectOptions::default(), CONNECT_TIMEOUT).unwrap();
         let index = |taken: &[LaneGuard]| taken.iter().map(|lane| lane.index).collect::<Vec<_>>();
-        // One at a time.
+        // Sequential responses all use the first lane.
         for _ in 0..2 {
             assert_eq!(connection.take_lane().index, 0);
         }
         let mut taken: Vec<_> = (0..2 * LANES).map(|_| connection.take_lane()).collect();
         assert_eq!(index(&taken), [0, 1, 2, 3, 0, 1, 2, 3]);
-        // The third is free first.
+        // The third lane becomes free first.
         taken.retain(|lane| lane.index != 2);
         assert_eq!(connection.take_lane().index, 2);
         drop(taken);

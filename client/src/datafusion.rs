@@ -24,11 +24,11 @@ use crate::receive::{Payload, Transfer};
 use crate::share::{self, ShareRequest};
 
 impl Client {
-    /// An object, a prefix, a glob or a table's name as a table for `DataFusion`'s `register_table`.
+    /// Opens an object, a prefix, a glob or a named table as a table for `DataFusion`'s `register_table`.
     ///
-    /// Schema, objects and statistics come from the server, filters, projections and limits go there; nobody else needs access to
-    /// the store. Each query reads the objects as they are when it is planned, and fails with [`flightcache_proto::ErrorKind::Changed`] if one is
-    /// overwritten before it is read.
+    /// The schema, objects and statistics come from the server, and filters, projections and limits are pushed down to it. Only
+    /// the server needs access to the store. Each query reads the objects as they are when it is planned, and fails with
+    /// [`flightcache_proto::ErrorKind::Changed`] if an object is overwritten before it is read.
     ///
     /// The session needs [`with_rules`] or [`without_aggregate_dynamic_filters`]. Otherwise several `min` and `max` in one query can be wrong.
     ///
@@ -56,7 +56,8 @@ impl Client {
 }
 
 impl Client {
-    /// The rule by which `DataFusion` reads its own Parquet tables through the cache, where their files belong to one of its sources.
+    /// Returns a rule that makes `DataFusion` read its own Parquet tables through the cache, if their files belong to one of the
+    /// cache's sources.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> flightcache::datafusion::common::Result<()> {
@@ -89,7 +90,7 @@ impl Cache for Client {
         let request = TableRequest { url: url.to_owned(), now: false, passed_on: false, part: Some(part) };
         async move {
             match client.table_info(&request).await {
-                // An older server knows no parts.
+                // An older server cannot describe a part of a table, so the whole table is requested.
                 Err(error) if error.kind == ErrorKind::InvalidRequest => client.table_info(&UrlRequest::new(request.url)).await,
                 table => table,
             }
@@ -102,7 +103,7 @@ impl Cache for Client {
         async move { client.act_once(action::BOUNDS, &request).await }.boxed()
     }
 
-    /// Without the tables of catalogs, which [`Client::tables`] lists.
+    /// Omits the tables of catalogs, which [`Client::tables`] lists.
     fn sources(&self) -> BoxFuture<'static, Result<SourcesInfo>> {
         let client = self.clone();
         async move { client.act_once(action::SOURCES, &SourcesRequest { catalog_wait_ms: 0 }).await }.boxed()
@@ -128,7 +129,7 @@ impl Cache for Client {
     }
 }
 
-/// Reads a share from its owners. Rows come in the share's order, and states in any order.
+/// Reads a share from its owners. Rows come in the share's order, and aggregation states in any order.
 ///
 /// A request for `top` rows goes to the owner of the first row group. That server asks each other owner at most once, and passes
 /// on its bound.
@@ -163,7 +164,10 @@ fn read(
     }
 }
 
-/// Cuts a share of one object's row groups where another owner's begin; one whose answer has no order, into one an owner.
+/// Splits a share of one object's row groups by owner.
+///
+/// A share of rows is split wherever the owners change, which keeps the row order. An aggregation has no order, so it becomes one
+/// share for each set of owners.
 fn by_owner(share: Share, map: &SlotMap) -> Result<Vec<(Share, Slot)>> {
     let [object] = &share.objects[..] else { return Err(Error::internal("a share is of one object's row groups")) };
     let Some(groups) = object.row_groups.as_deref().filter(|groups| !groups.is_empty()) else {

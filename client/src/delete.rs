@@ -12,7 +12,8 @@ use crate::connection::flight;
 use crate::retry::{MAX_ATTEMPTS, back_off, from_status, is_unknown_action};
 
 impl Client {
-    /// Deletes a scratch dataset, or an object under a writable prefix. One that does not exist is [`ErrorKind::NotFound`].
+    /// Deletes a scratch dataset, or an object under a writable prefix. Fails with [`ErrorKind::NotFound`] if the target does not
+    /// exist.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
@@ -36,7 +37,7 @@ impl Client {
         self.send_delete(DeleteRequest { url: url.into(), recursive: true }).await
     }
 
-    /// Tries again only if no connection was made. A second delete could remove what was written after the first.
+    /// Sends a delete, and retries only if no connection was made. A second delete could remove what was written after the first.
     async fn send_delete(&self, request: DeleteRequest) -> Result<Deleted> {
         let action = Action::new(action::DELETE, json(&request)?);
         let mut attempt = 1;

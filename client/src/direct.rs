@@ -1,4 +1,4 @@
-//! A scan in one request: planned and read by the one server that owns everything.
+//! A scan in one request, which is planned and read by a server that owns all slots.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,14 +14,15 @@ use crate::planned::{self, overwritten};
 use crate::receive::{AnswerStream, Frame, Payload, Transfer, get};
 use crate::retry::{MAX_ATTEMPTS, OutageDeadline, back_off, retrying};
 
-/// An answer that has begun.
+/// A response whose schema has been received.
 pub(crate) struct DirectAnswer {
     pub(crate) schema: SchemaRef,
     answer: AnswerStream,
     at: Connection,
 }
 
-/// Asks for all of a scan, if one server owns everything. The answer has begun with its schema.
+/// Requests a whole scan from the server that owns all slots, and waits for the schema. Returns `None` if there is no such
+/// server.
 pub(crate) async fn open(client: &Client, request: &ScanRequest, transfer: Transfer) -> Result<Option<DirectAnswer>> {
     let open = async {
         let Some(at) = client.routes.sole_owner().await? else { return Ok(None) };
@@ -37,7 +38,8 @@ pub(crate) async fn open(client: &Client, request: &ScanRequest, transfer: Trans
     open.await.inspect_err(|e| client.routes.learn_from(e))
 }
 
-/// Reads an answer; asks again, by plan when one server no longer owns everything, while nothing of it was delivered.
+/// Reads the batches of a response, and retries a failure as long as no batch has been delivered. If one server no longer owns
+/// all slots, the retry is a planned scan.
 pub(crate) fn read(
     client: Client,
     request: ScanRequest,

@@ -15,8 +15,10 @@ use crate::scan::{ScanBuilder, ScanStream};
 use crate::share::{self, StatsByShare};
 
 impl ScanBuilder {
-    /// Plans the scan, and returns its shares in the order of their rows. Each is opaque bytes for [`Client::read_share`], and carries no
-    /// rights: the client that reads it needs its own.
+    /// Plans the scan, and returns its shares in the order of their rows.
+    ///
+    /// Each share is opaque bytes for [`Client::read_share`]. A share grants no access: the client that reads it needs its own
+    /// rights.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {

@@ -1,4 +1,4 @@
-//! The bytes of a data file in a source, for `flightcache put`.
+//! Downloads the bytes of a data file in a source, for `flightcache put`.
 
 use bytes::Bytes;
 use flightcache_proto::action::UrlRequest;
@@ -8,13 +8,15 @@ use futures::{Stream, TryStreamExt as _};
 use crate::client::{Client, json, parse};
 use crate::retry::{is_unknown_action, retrying};
 
-/// [`UrlRequest`] → the object's size as JSON, and then its bytes, in as many results as they need.
+/// Name of the download action. It takes a [`UrlRequest`], and returns the object's size as JSON, followed by the object's bytes
+/// in as many results as they need.
 pub const ACTION: &str = "flightcache.download";
 
-/// A server sends no other files, as a source may hold more than data. Parquet is scanned instead.
+/// Extensions of the files that can be downloaded. A server sends no other files, because a source may hold more than data.
+/// Parquet is scanned instead.
 pub const EXTENSIONS: [&str; 10] = ["csv", "tsv", "json", "jsonl", "ndjson", "arrow", "arrows", "feather", "ipc", "zip"];
 
-/// Whether a URL is in a store, and ends in one of [`EXTENSIONS`], perhaps before `.gz` or `.zst`.
+/// Returns whether a URL is in a store and ends in one of [`EXTENSIONS`], optionally followed by `.gz` or `.zst`.
 pub fn has_data_extension(url: &str) -> bool {
     let url = url.to_ascii_lowercase();
     let name = url.strip_suffix(".gz").or(url.strip_suffix(".zst")).unwrap_or(&url);
@@ -22,7 +24,7 @@ pub fn has_data_extension(url: &str) -> bool {
 }
 
 impl Client {
-    /// The size and the bytes of one version of a data file. The stream fails if the file is overwritten meanwhile.
+    /// Returns the size and the bytes of one version of a data file. The stream fails if the file is overwritten meanwhile.
     #[doc(hidden)]
     pub async fn download(&self, url: &str) -> Result<(u64, impl Stream<Item = Result<Bytes>> + Unpin + use<>)> {
         let begin = || async {

@@ -1,4 +1,5 @@
-//! Many small requests over one stream: asked by any number of tasks, sent together, answered as they are done.
+//! Multiplexes many small requests over one stream. Any number of tasks submit requests, which are sent in batches and complete
+//! in any order.
 //!
 //! ```text
 //!  tasks --rows, scan--> what is asked --RequestBody: all that gathered while the last message left--> DoExchange
@@ -6,8 +7,8 @@
 //!    +------ slices of the batch ------ who waits, by tag <---------- one task that receives <-------------+
 //! ```
 //!
-//! A message leaves when the connection takes it and holds whatever was asked until then, up to a bound: alone, a request is
-//! not held back, and under load one message carries many.
+//! A message is sent as soon as the connection can take it, and holds the requests that were queued until then, up to a limit. So
+//! a single request is not delayed, and under load one message carries many requests.
 
 mod session;
 
@@ -28,15 +29,16 @@ use crate::client::Client;
 use crate::receive;
 use crate::retry::retrying;
 
-/// Requests sent in one message, unless it is said otherwise.
+/// Default for the maximum number of requests in one message.
 const DEFAULT_MAX_BATCH: usize = 64;
 
-/// Numbers templates, so that one can be used with any stream.
+/// The next template number. Numbers are unique in the process, so that a template can be used with any stream.
 static TEMPLATES: AtomicU32 = AtomicU32::new(0);
 
-/// A stream of requests. Cheap to clone; clones share the stream. When it breaks, what was asked fails with a retryable error,
-/// and the next request opens another. When the server ends it because a token has expired, what was asked is asked again by the token of
-/// then.
+/// A stream of requests. Cheap to clone; clones share the stream.
+///
+/// If the stream breaks, the requests in flight fail with a retryable error, and the next request opens a new stream. If the
+/// server ends the stream because a token has expired, the requests in flight are sent again with the current token.
 #[derive(Clone, Debug)]
 pub struct Exchange {
     inner: Arc<Inner>,
@@ -47,11 +49,12 @@ struct Inner {
     client: Client,
     max_batch: Arc<AtomicUsize>,
     current: Mutex<Option<OpenSession>>,
-    /// Held while a stream is opened, so that all who wait for one get the same, or the same error: how the last attempt failed, and when.
+    /// The error and time of the last attempt to open a stream, if that attempt failed. The lock is held while a stream is
+    /// opened, so that all waiting tasks get the same stream or the same error.
     opening: tokio::sync::Mutex<Option<(Error, Instant)>>,
 }
 
-/// The stream in use, and the task that receives its answers.
+/// The stream in use, and the task that receives its responses.
 #[derive(Debug)]
 struct OpenSession {
     session: Arc<Session>,
@@ -64,7 +67,7 @@ impl Drop for OpenSession {
     }
 }
 
-/// What row reads have in common: the object, the columns. The server prepares it once a stream.
+/// The object and the columns that many row reads share. The server prepares a template once for each stream.
 #[derive(Clone, Debug)]
 pub struct RowTemplate {
     prepared: Arc<PreparedTemplate>,
@@ -74,7 +77,7 @@ pub struct RowTemplate {
 struct PreparedTemplate {
     number: u32,
     scan: ScanRequest,
-    /// In a message.
+    /// Bytes that the template takes in a message.
     encoded_bytes: usize,
     exchange: Weak<Inner>,
 }
@@ -88,7 +91,7 @@ impl Drop for PreparedTemplate {
     }
 }
 
-/// The answer of a scan.
+/// The complete result of a scan.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScanAnswer {
     /// The schema of the batches.
@@ -103,7 +106,7 @@ impl Inner {
         current.as_ref().map(|current| Arc::clone(&current.session)).filter(|session| !session.is_over())
     }
 
-    /// The stream, opened anew if there is none.
+    /// Returns the current stream, or opens a new stream if there is none.
     async fn session(&self) -> Result<Arc<Session>> {
         if let Some(session) = self.session_now() {
             return Ok(session);
@@ -146,10 +149,11 @@ impl Inner {
         let mut has_renewed = false;
         loop {
             let session = self.session().await?;
-            // A stream that broke since is replaced: nothing was asked of it.
+            // If the stream has broken meanwhile, the request was not queued, and the next iteration opens a new stream.
             let Some(reply) = session.ask(request())? else { continue };
             match reply.await {
-                // Rights are checked as long as a stream lasts. Whoever has a fresh token by now goes on with it: requests change nothing.
+                // The server checks credentials for as long as a stream lasts. Requests only read, so they are safe to retry once
+                // with a fresh token.
                 Err(error) if error.kind == ErrorKind::Unauthenticated && session.is_over() && !has_renewed => has_renewed = true,
                 reply => return reply.inspect_err(|e| self.client.routes.learn_from(e)),
             }
@@ -172,12 +176,13 @@ impl Client {
 }
 
 impl Exchange {
-    /// Sends at most this many requests in one message; at least 1, and at most as many as a server takes.
+    /// Sets the maximum number of requests in one message. The value is clamped between 1 and the server's limit.
     pub fn set_max_batch(&self, requests: usize) {
         self.inner.max_batch.store(requests.clamp(1, MAX_REQUESTS), Ordering::Relaxed);
     }
 
-    /// Prepares row reads: `scan` says of what object and which columns, and has no rows itself. Sends nothing yet.
+    /// Creates a template for row reads, without contacting the server. `scan` names the object and the columns, and must have no
+    /// row numbers.
     pub fn template(&self, scan: ScanRequest) -> Result<RowTemplate> {
         if scan.rows.is_some() {
             return Err(Error::invalid("a template has no rows; they belong to its reads"));
@@ -189,7 +194,7 @@ impl Exchange {
         })
     }
 
-    /// The rows with these numbers, in this order. Dropping the future gives the answer up.
+    /// Reads the rows with these numbers, in this order. Dropping the future discards the response.
     pub async fn rows(&self, template: &RowTemplate, rows: impl Into<Arc<[u64]>>) -> Result<RecordBatch> {
         let rows = rows.into();
         let request = || SessionRequest::Rows { template: template.clone(), rows: Arc::clone(&rows) };
@@ -201,7 +206,7 @@ impl Exchange {
         concat_batches(&schema, parts.iter().chain([&last])).map_err(|e| Error::internal(format!("joining an answer: {e}")))
     }
 
-    /// All rows of a scan, which are gathered in memory: for large ones there is [`Client::scan`]. Dropping the future stops the
+    /// Runs a scan, and collects all its rows in memory. Use [`Client::scan`] for large results. Dropping the future stops the
     /// scan.
     pub async fn scan(&self, request: ScanRequest) -> Result<ScanAnswer> {
         let ticket = Ticket::Scan(request).encode();
@@ -215,7 +220,7 @@ impl Exchange {
 }
 
 impl RowTemplate {
-    /// What was prepared.
+    /// Returns the scan that this template was created from.
     pub fn scan(&self) -> &ScanRequest {
         &self.prepared.scan
     }

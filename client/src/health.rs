@@ -1,8 +1,9 @@
-//! The one record of each peer's health. Whatever chooses a server, or waits for one, asks it.
+//! The single record of each peer's health. All code that chooses a server, or waits for a server, consults this record.
 //!
-//! A slow request is no evidence, because a cold read or a heavy statement is slow on a healthy node too. So a request that waits
-//! only has its peer *watched*, and a watched peer is probed: it sends 256 KiB that need neither its cache nor its store. All
-//! nodes do the same work for that, and `judgement.rs` compares their times. A process that waits for nobody sends no probes.
+//! A slow request is no evidence of a sick peer, because a cold read or a heavy statement is slow on a healthy node too. So a
+//! waiting request only marks its peer as *watched*, and a watched peer is probed: the peer sends 256 KiB that need neither its
+//! cache nor its store. All nodes do the same work for a probe, and `judgement.rs` compares their times. An unhealthy peer is
+//! *set aside*: requests avoid it until it recovers. A process without waiting requests sends no probes.
 //!
 //! The lock of the records is never held across an await. Only the verdicts' lock is taken under it. One task sends all probes.
 //! It ends with the [`PeerHealth`], and a cancelled wait leaves nothing behind.
@@ -30,12 +31,12 @@ use crate::connect::{AuthorizedChannel, CONNECT_TIMEOUT, ConnectOptions, Locatio
 use crate::connection::flight;
 use crate::retry::from_status;
 
-/// The time between two judgements, and that a request waits before its peer is watched.
+/// Interval between two judgements. It is also the time that a request waits before its peer is watched.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A link may be narrow only towards the peer.
+/// Bytes of padding in a probe request, which reveal a link that is slow only towards the peer.
 const REQUEST_PADDING_BYTES: usize = 32 << 10;
-/// An address that no slot map names is forgotten this long after its last use.
+/// Time after its last use at which the record of an address is removed, if no slot map names the address.
 const UNNAMED_TTL: Duration = Duration::from_secs(15);
 
 /// The nodes that are set aside, by id.
@@ -45,7 +46,7 @@ pub type SetAside = BTreeMap<String, Sickness>;
 #[derive(Debug)]
 pub struct PeerHealth {
     state: Arc<State>,
-    /// Probes run where this was made, and never as a part of a request.
+    /// The runtime on which this record was created. Probes run there, and never as a part of a request.
     runtime: Option<Handle>,
     prober: OnceLock<AbortOnDropHandle<()>>,
 }
@@ -64,7 +65,7 @@ fn location_of(node: &Node) -> Option<Location> {
 }
 
 impl PeerHealth {
-    /// Knows no nodes yet. They are probed with these options.
+    /// Creates a record without any nodes. Probes connect with `options`.
     pub fn new(options: &ConnectOptions) -> Arc<Self> {
         let state = State {
             options: options.clone(),
@@ -76,7 +77,8 @@ impl PeerHealth {
         Arc::new(Self { state: Arc::new(state), runtime: Handle::try_current().ok(), prober: OnceLock::new() })
     }
 
-    /// Replaces the nodes. The `siblings` among them are those of this process's zone. A node that has restarted counts as well.
+    /// Replaces the set of nodes. `siblings` are the nodes of this process's zone. A node that has restarted gets a new, healthy
+    /// record.
     pub fn set_nodes(&self, nodes: &[Node], siblings: &[Node]) {
         let mut records = self.state.records();
         let mut before: HashMap<_, _> = records.extract_if(|_, record| record.node.is_some()).collect();
@@ -93,24 +95,26 @@ impl PeerHealth {
         self.state.publish(&records);
     }
 
-    /// The nodes that are set aside now.
+    /// Returns the nodes that are currently set aside.
     pub fn set_aside(&self) -> Arc<SetAside> {
         Arc::clone(&self.state.set_aside.borrow())
     }
 
-    /// Tells of each change of [`PeerHealth::set_aside`].
+    /// Returns a receiver that is notified of each change of [`PeerHealth::set_aside`].
     pub fn subscribe(&self) -> watch::Receiver<Arc<SetAside>> {
         self.state.set_aside.subscribe()
     }
 
-    /// Has a node probed for the next seconds.
+    /// Marks a node as watched, so that it is probed for the next few seconds.
     pub fn watch(&self, node: &Node) {
         if let Some(location) = location_of(node) {
             self.watch_at(&location);
         }
     }
 
-    /// Returns once one of the nodes is set aside as `is_sick` asks. Race a request with it: the nodes are watched meanwhile.
+    /// Waits until one of `nodes` is set aside for a sickness that `is_sick` accepts, and returns the node's id and sickness.
+    ///
+    /// The nodes are watched meanwhile. Race a request against this future.
     pub async fn until_sick(&self, nodes: &[Node], is_sick: impl Fn(Sickness) -> bool) -> (String, Sickness) {
         loop {
             let set_aside = self.set_aside();
@@ -125,7 +129,8 @@ impl PeerHealth {
         }
     }
 
-    /// Whether a node may be given work that cannot be taken back. Waits for a probe, unless there was one in the last seconds.
+    /// Returns whether a node is healthy enough for work that cannot be reassigned. Waits for a probe, unless the node was probed
+    /// in the last few seconds.
     pub async fn vet(&self, node: &Node) -> bool {
         let vetted = async {
             let location = location_of(node)?;
@@ -147,7 +152,7 @@ impl PeerHealth {
         self.visit(location, |_, _| ());
     }
 
-    /// Watches an address, and returns whether it leaves its probes unanswered.
+    /// Watches an address, and returns whether the peer there has stopped responding to probes.
     pub(crate) fn is_silent_at(&self, location: &Location) -> bool {
         self.visit(location, |record, now| record.is_silent(now)).unwrap_or(false)
     }
@@ -164,7 +169,7 @@ impl PeerHealth {
         self.wake();
     }
 
-    /// Takes a server's verdicts on the nodes that this process has not probed itself.
+    /// Adopts a server's verdicts on the nodes that this process has not probed itself.
     pub(crate) fn adopt(&self, verdicts: &SetAside) {
         let mut records = self.state.records();
         for record in records.values_mut().filter(|record| !record.was_probed()) {
@@ -179,7 +184,8 @@ impl PeerHealth {
         }
     }
 
-    /// Watches an address, and applies `visit` to its record. `None` if there is no other node, which could take its work.
+    /// Watches an address, and applies `visit` to its record. Does nothing and returns `None` if no other node could take over
+    /// the address's work.
     fn visit<T>(&self, location: &Location, visit: impl FnOnce(&mut Record, Instant) -> T) -> Option<T> {
         let mut records = self.state.records();
         records.iter().find(|(other, record)| *other != location && record.node.is_some())?;
@@ -216,9 +222,9 @@ impl State {
         }
     }
 
-    /// Judges, and sends the probes that are due, for as long as it is polled.
+    /// Judges the peers and sends the probes that are due, in an endless loop.
     async fn run(self: Arc<Self>) {
-        // Probes have connections of their own, where no unread rows are in their way.
+        // Probes have their own connections, so that they do not queue behind unread rows.
         let mut channels: HashMap<Location, AuthorizedChannel> = HashMap::new();
         let mut probes = FuturesUnordered::new();
         let mut judged_at = Instant::now();
@@ -254,7 +260,7 @@ impl State {
         }
     }
 
-    /// Sends one probe, and records how it ends. Returns the channel, if the peer has answered.
+    /// Sends one probe, and records its outcome. Returns the channel for reuse if the peer has responded.
     async fn probe(
         &self,
         location: Location,

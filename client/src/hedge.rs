@@ -1,4 +1,4 @@
-//! When to ask a second owner as well: what takes much longer than usual is asked for once more, within a budget.
+//! Hedged requests: a request that takes much longer than usual is also sent to a second owner, within a budget.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,20 +7,20 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use tokio::time::Instant;
 
-/// Answers that tell what is usual.
+/// Number of recent latencies from which the hedge delay is computed.
 const SAMPLES: usize = 64;
-/// With fewer nothing is known yet.
+/// Minimum number of latency samples that are needed to compute the hedge delay.
 const MIN_SAMPLES: usize = 16;
-/// How long is long, while nothing is known.
+/// Hedge delay while there are too few latency samples.
 const FIRST_DELAY: Duration = Duration::from_millis(250);
-/// Shorter waits are noise, longer ones nobody wants.
+/// Minimum and maximum hedge delay. A shorter delay would react to noise, and a longer delay would keep callers waiting.
 const DELAYS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(5));
-/// Of all requests, those that may be sent twice.
+/// Fraction of all requests that may be hedged.
 const SHARE: f64 = 0.05;
-/// Requests that may be sent twice in a row.
+/// Maximum number of requests that may be hedged in a burst.
 const BURST: f64 = 10.0;
 
-/// What is usual, and what may still be spent.
+/// Tracks recent latencies and the remaining budget for hedged requests.
 ///
 /// The lock guards the latency samples and the budget, and is never held across an await.
 #[derive(Debug)]
@@ -40,8 +40,9 @@ impl Default for Hedger {
 }
 
 impl Hedger {
-    /// The answer of `first`, or of `second`, which is asked if the first one takes long. The other is dropped. An error of the
-    /// first before that is the answer; later the other may still save it.
+    /// Awaits `first`, and also starts `second` if `first` is slow. Returns the first success, and drops the other future.
+    ///
+    /// An error of `first` before `second` has started is returned at once. After that, an error is returned only if both fail.
     pub(crate) async fn race<T, E, S: Future<Output = Result<T, E>>>(
         &self,
         first: impl Future<Output = Result<T, E>>,
@@ -65,12 +66,12 @@ impl Hedger {
         answer
     }
 
-    /// Requests that were sent twice.
+    /// Returns the number of requests that were hedged.
     pub(crate) fn sent(&self) -> u64 {
         self.state().sent
     }
 
-    /// Counts a request; tells how long it may take.
+    /// Adds one request's credit to the budget, and returns the delay after which the request is hedged.
     fn begin(&self) -> Duration {
         let mut state = self.state();
         state.tokens = (state.tokens + SHARE).min(BURST);

@@ -32,7 +32,8 @@
 //! # }
 //! ```
 //!
-//! Reading order: [`client`], [`scan`], [`shards`], [`put`], [`exchange`] (many small requests), [`routes`], [`connect`] (TLS, and who asks), [`receive`].
+//! Reading order: [`client`], [`scan`], [`shards`], [`put`], [`exchange`] (many small requests), [`routes`], [`connect`] (TLS and
+//! credentials), [`receive`].
 
 mod c_stream;
 pub mod client;

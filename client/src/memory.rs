@@ -2,15 +2,16 @@
 
 use std::any::Any;
 
-/// Accounts for what answers hold before their reader has it: chunk sets as they are put together, and the rows that are decoded of them.
+/// Accounts for the memory that responses hold before their reader takes it: chunk sets that are being assembled, and the rows
+/// that are decoded from them.
 pub trait ReceiveMemory: std::fmt::Debug + Send + Sync {
-    /// Bytes of the largest chunk set that is taken of an answer that begins now. It holds up to
-    /// [`SETS_AHEAD`](crate::receive::SETS_AHEAD) of them.
+    /// Returns the maximum bytes of a chunk set for a response that starts now. A response holds up to
+    /// [`SETS_AHEAD`](crate::receive::SETS_AHEAD) chunk sets.
     fn max_set_bytes(&self) -> u64;
 
-    /// Counts bytes until what it returns is dropped.
+    /// Accounts for `bytes` until the returned guard is dropped.
     fn hold(&self, bytes: u64) -> HeldBytes;
 }
 
-/// Keeps bytes accounted.
+/// A guard that keeps bytes accounted for until it is dropped.
 pub type HeldBytes = Box<dyn Any + Send + Sync>;

@@ -1,4 +1,4 @@
-//! A server of a cluster, as the others ask it.
+//! The client with which the servers of a cluster call each other.
 
 use std::sync::{Arc, Mutex};
 
@@ -18,14 +18,14 @@ use crate::retry::from_status;
 use crate::routes::{MapSource, Routes};
 use crate::share::{self, ShareRequest};
 
-/// Calls of any gRPC service, which say who asks.
+/// A channel for any gRPC service, which adds the caller's credentials to each call.
 pub type PeerChannel = tower::util::BoxCloneSyncService<
     http::Request<tonic::body::Body>,
     http::Response<tonic::body::Body>,
     tonic::transport::Error,
 >;
 
-/// A way to a server. Cheap to clone; it connects when it is first used.
+/// A connection to another server of the cluster. Cheap to clone; it connects when it is first used.
 #[derive(Clone, Debug)]
 pub struct Peer {
     connection: Connection,
@@ -33,7 +33,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// The server at a location such as `grpc+tls://10.0.0.7:50051`.
+    /// Creates a peer for the server at a location such as `grpc+tls://10.0.0.7:50051`.
     pub fn at(location: &str, options: &ConnectOptions) -> Result<Self> {
         Ok(Self {
             connection: Connection::new(&Location::parse(location)?, options, CONNECT_TIMEOUT)?,
@@ -41,30 +41,30 @@ impl Peer {
         })
     }
 
-    /// The same server, for requests that belong to a trace, if there is one.
+    /// Makes this peer's requests a part of the trace of `span`, if there is a span.
     #[must_use]
     pub fn within(self, span: Option<SpanContext>) -> Self {
         Self { context: CallContext { span, ..self.context }, ..self }
     }
 
-    /// The same server, for requests with this value of [`flightcache_proto::route::USER_HEADER`].
+    /// Sends `user` as the value of [`flightcache_proto::route::USER_HEADER`] with this peer's requests.
     #[must_use]
     pub fn on_behalf_of(mut self, user: Option<&str>) -> Self {
         self.context.user = user.and_then(|user| user.parse().ok());
         self
     }
 
-    /// The way itself, for calls of other services than Flight's.
+    /// Returns the underlying channel, for gRPC services other than Flight.
     pub fn channel(&self) -> PeerChannel {
         PeerChannel::new(self.connection.any_channel().within(&self.context))
     }
 
-    /// Asks for the column chunks of a share of one row group, as they rest there.
+    /// Requests the column chunks of a share of one row group, in the encoding in which the peer caches them.
     pub async fn chunks(&self, ticket: Bytes, kind: PeerRequestKind) -> Result<PeerChunkStream> {
         receive::pull(&self.connection, &self.context, ticket, kind).await
     }
 
-    /// Sends an action, once; its results.
+    /// Sends an action without retries, and returns the bodies of its results.
     pub async fn act(&self, name: &str, body: Vec<u8>) -> Result<Vec<Bytes>> {
         let results = flight(self.flight_channel()).do_action(Action::new(name, body)).await.map_err(|e| from_status(&e))?;
         results.into_inner().map_ok(|result| result.body).try_collect().await.map_err(|e| from_status(&e))
@@ -74,7 +74,8 @@ impl Peer {
         self.connection.channel().within(&self.context)
     }
 
-    /// Asks for a footer that is resident there: what is told of it, and its bytes, which are the ones that were told, and not too many.
+    /// Fetches a footer that the peer has cached, and returns its description and its bytes. Fails if the bytes are too many, or
+    /// do not match the description.
     pub async fn footer(&self, request: &FooterRequest) -> Result<(FooterAnswerHead, Bytes)> {
         let body = serde_json::to_vec(request).map_err(|e| Error::internal(e.to_string()))?;
         let results =
@@ -96,12 +97,13 @@ impl Peer {
     }
 }
 
-/// Reads shares at their owners, for users of a server that is none of them. Cheap to clone.
+/// Reads shares from their owners, for a server that does not own the shares itself. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct OwnerReader(Client);
 
 impl OwnerReader {
-    /// For the server at a location, which knows the slot map and accounts for what it receives.
+    /// Creates a reader for the server at `location`. `map` returns that server's current slot map, and `memory` accounts for the
+    /// received data.
     pub fn new(
         location: &str,
         options: &ConnectOptions,
@@ -121,7 +123,8 @@ impl OwnerReader {
         self
     }
 
-    /// Keeps the largest demand that a response reports in `demand`. A [`Frame`] has no field for it.
+    /// Stores in `demand` the largest demand that a response reports, which is what the response would have read from the store
+    /// without a cache. A [`Frame`] has no field for the demand.
     #[doc(hidden)]
     #[must_use]
     pub fn reporting_demand(mut self, demand: Arc<Mutex<StoreReads>>) -> Self {
@@ -129,7 +132,8 @@ impl OwnerReader {
         self
     }
 
-    /// What an owner of the slot answers, as a part of `span`; another where that one fails, and on from where it broke off.
+    /// Reads a ticket from an owner of `slot`, as a part of `span`. If that owner fails, the read resumes at another server from
+    /// where it broke off.
     pub fn read(
         &self,
         ticket: &Ticket,

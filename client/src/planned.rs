@@ -1,4 +1,5 @@
-//! A scan in two steps: planned once, its shares read from their owners concurrently, delivered in order.
+//! A scan in two steps: the scan is planned once, and then its shares are read concurrently from their owners and delivered in
+//! order.
 
 use std::iter;
 use std::pin::pin;
@@ -24,7 +25,8 @@ struct EndpointRoute {
     epoch: u64,
 }
 
-/// Asks an owner of the URL's slot; where it cannot be reached, another, whom the slot goes to next, or in the end anyone.
+/// Requests the plan of a scan from an owner of the URL's slot. If the owners are unavailable, tries the slot's next owner, and
+/// then any server.
 pub(crate) async fn plan(client: &Client, request: &ScanRequest) -> Result<FlightInfo> {
     let (routes, slot) = (&client.routes, Slot::of(&request.url, Part::Footer));
     let owners = routes.owners(slot).await?.connections.into_iter();
@@ -47,7 +49,7 @@ pub(crate) async fn plan(client: &Client, request: &ScanRequest) -> Result<Fligh
         deadline.note(&error);
         routes.learn_from(&error);
         routes.turn_from(&server, &error);
-        // Two that say that they cannot reach the store are enough.
+        // Stop once two servers in a row have reported that they cannot reach the store.
         let is_enough = error.is_stated && failed.is_some_and(|failed| failed.is_stated);
         if error.kind != ErrorKind::Unavailable || is_enough || deadline.has_passed() {
             return Err(error);
@@ -59,13 +61,13 @@ pub(crate) async fn plan(client: &Client, request: &ScanRequest) -> Result<Fligh
     Err(failed.unwrap_or_else(|| Error::internal("there is nobody to plan a scan")))
 }
 
-/// The error of a scan whose object has another schema now.
+/// Returns the error for a scan whose object was overwritten with another schema.
 pub(crate) fn overwritten(request: &ScanRequest) -> Error {
     Error::new(ErrorKind::Changed, format!("{}: overwritten with another schema", request.url))
 }
 
 pub(crate) fn schema_of(info: &FlightInfo) -> Result<Schema> {
-    // The converter trusts its input to have fields, and of types it knows.
+    // Arrow's converter panics on a schema without fields or with unknown types.
     let schema = std::panic::catch_unwind(|| Schema::try_from(info.clone()).map_err(|e| e.to_string()));
     let schema = schema.unwrap_or_else(|_| Err("it has unknown types, or no fields".to_owned()));
     schema.map_err(|e| Error::internal(format!("the server's schema cannot be read: {e}")))
@@ -89,7 +91,7 @@ pub(crate) fn shares(client: &Client, info: &FlightInfo, is_of_rows: bool) -> Re
     info.endpoint.iter().enumerate().map(share).collect()
 }
 
-/// Reads all shares in order. When an object turns out overwritten before anything was delivered, plans anew.
+/// Reads all shares in order. Plans the scan again if an object turns out to be overwritten before any batch was delivered.
 pub(crate) fn read(
     client: Client,
     request: ScanRequest,
@@ -112,7 +114,7 @@ pub(crate) fn read(
                         yield batch;
                         continue;
                     }
-                    // What holds all of an object may follow it to a newer version.
+                    // A share that covers a whole object may read a newer version of that object, with another schema.
                     Ok(Payload::Schema(now)) if now.fields() != schema.fields() => {
                         Error::new(ErrorKind::Changed, "a share has another schema than its scan")
                     }
@@ -128,7 +130,7 @@ pub(crate) fn read(
                 if schema_of(&info)?.fields() != schema.fields() {
                     Err(overwritten(&request))?;
                 }
-                // Ends what was read ahead of the old plan, and with it the figures it tells.
+                // Dropping `payloads` cancels the prefetched shares of the old plan, so they report no more statistics.
                 continue 'plan;
             }
             break;

@@ -4,8 +4,9 @@
 //!  reader or stream --input.rs--> batches --messages.rs--> messages of about 1 MiB --upload.rs--> DoPut, then the commit
 //! ```
 //!
-//! The server commits only on a last message that says so, and that is sent only after the input has ended without an error. So an input
-//! that fails or panics writes nothing, and neither does a future that is dropped before then. There are no locks and no deadline.
+//! The server commits only when it receives a final commit message, which is sent only after the input has ended without an
+//! error. So an input that fails or panics writes nothing, and neither does a future that is dropped before then. There are no
+//! locks and no deadline.
 
 mod input;
 mod messages;
@@ -52,7 +53,8 @@ impl Client {
 
     /// Writes the rows of a stream, such as a scan or a `DataFusion` query. Each batch must have the columns of `schema`.
     ///
-    /// If the stream fails, the put returns its error: as it is if its source is a [`struct@crate::Error`], or else as an invalid request.
+    /// If the stream fails, the put fails too. An error whose source is a [`struct@crate::Error`] is returned as that error, and
+    /// any other error as an invalid request.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
@@ -76,19 +78,19 @@ impl Client {
 }
 
 impl PutBuilder {
-    /// Says what happens if the destination exists. By default it is replaced.
+    /// Sets what happens if the destination exists. By default the destination is replaced.
     pub fn mode(mut self, mode: PutMode) -> Self {
         self.request.mode = mode;
         self
     }
 
-    /// Says how long a scratch dataset lives. By default the server decides.
+    /// Sets how long a scratch dataset lives. By default the server decides.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.request.ttl = Some(ttl);
         self
     }
 
-    /// Says how a scratch dataset is stored. By default it survives one lost node, if there are several.
+    /// Sets how a scratch dataset is stored. By default the dataset survives the loss of one node, if there are several nodes.
     pub fn redundancy(mut self, redundancy: Redundancy) -> Self {
         self.request.redundancy = Some(redundancy);
         self

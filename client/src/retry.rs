@@ -1,4 +1,4 @@
-//! When to try again, and the errors that decide it.
+//! The retry policy, and the conversion of gRPC statuses into the errors that it acts on.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -8,13 +8,14 @@ use flightcache_proto::{Error, ErrorKind};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-/// Times a request is sent at most.
+/// Maximum number of times that a request is sent.
 pub(crate) const MAX_ATTEMPTS: u32 = 3;
 
-/// A request for which a server could not reach the store fails this long after it began. Each further server would wait for the store anew.
+/// Maximum total time of a request once a server has reported that it cannot reach the store. Without this limit, each further
+/// server would wait for the store again.
 const OUTAGE_DEADLINE: Duration = Duration::from_secs(27);
 
-/// Bounds the attempts that follow a server's own `Unavailable`.
+/// A deadline for the attempts that follow after a server has itself reported `Unavailable`.
 pub(crate) struct OutageDeadline {
     began: Instant,
     failure: Option<Error>,
@@ -35,12 +36,12 @@ impl OutageDeadline {
         self.failure.is_some() && self.began.elapsed() >= OUTAGE_DEADLINE
     }
 
-    /// Runs a step of an attempt. At the deadline it fails with the error that was noted.
+    /// Runs a step of an attempt. If an outage was noted, the step fails with the noted error at the deadline.
     pub(crate) fn bound<T, E: From<Error>>(
         &self,
         step: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        // Otherwise the futures of all callers would hold the step twice.
+        // Without the box, the futures of all callers would hold the step twice.
         let step = Box::pin(step);
         async move {
             let Some(failure) = &self.failure else { return step.await };
@@ -49,9 +50,9 @@ impl OutageDeadline {
     }
 }
 
-/// The error a status stands for: by the kind the server states, or else by its code.
+/// Converts a gRPC status into an error. The kind is the one that the server states, or else follows from the status code.
 ///
-/// A status with a source was made here, not by the server: the connection broke.
+/// A status with a source was created by the local transport, and means that the connection broke.
 pub(crate) fn from_status(status: &Status) -> Error {
     if let Some(kind) = stated_kind(status) {
         return Error::new(kind, status.message()).stated();
@@ -63,12 +64,13 @@ pub(crate) fn from_status(status: &Status) -> Error {
     Error::new(kind, status.message())
 }
 
-/// Whether a server is too old for an action. Released servers say that only by the first words of their message.
+/// Returns whether the error means that the server is too old for an action. Released servers show that only by the first words
+/// of their message.
 pub(crate) fn is_unknown_action(error: &Error) -> bool {
     error.kind == ErrorKind::InvalidRequest && error.message.starts_with("unknown action \"")
 }
 
-/// The kind of error that a server of ours states.
+/// Returns the error kind that a Flightcache server has put into the status's metadata.
 fn stated_kind(status: &Status) -> Option<ErrorKind> {
     let stated = status.metadata().get(ERROR_KIND_METADATA)?.to_str().ok()?;
     ErrorKind::ALL.into_iter().find(|kind| kind.as_str() == stated)
@@ -80,7 +82,7 @@ pub(crate) async fn back_off(attempt: u32) {
     tokio::time::sleep(Duration::from_millis(rand::random_range(0..bound_ms))).await;
 }
 
-/// Sends a request that can safely be repeated, again where its error kind allows.
+/// Sends an idempotent request, and retries it with back-off while its error kind is retryable.
 pub(crate) async fn retrying<T, F: Future<Output = Result<T, Error>>>(mut send: impl FnMut() -> F) -> Result<T, Error> {
     let mut attempt = 1;
     let mut deadline = OutageDeadline::start();

@@ -1,6 +1,7 @@
-//! Who owns which slot, and the connections to them.
+//! The cached slot map, and the connections to the nodes that it names.
 //!
-//! In a cluster with zones, the map is that of the client's zone, whichever server was asked for it. Other zones serve as a last resort.
+//! In a cluster with zones, the client uses the map of its own zone, whichever server sent the map. Other zones serve as a last
+//! resort.
 
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
@@ -23,39 +24,43 @@ use crate::health::{PeerHealth, SetAside, TICK};
 use crate::hedge::Hedger;
 use crate::retry::from_status;
 
-/// How long one server may take to tell the slot map before another is asked too.
+/// Time to wait for one server's slot map before the map is also requested from the next server.
 const NEXT_CONTACT_AFTER: Duration = Duration::from_millis(500);
-/// How often a client whose zone has no active node looks whether that has changed.
+/// Interval at which a client whose zone has no active node fetches the slot map again.
 const ZONE_RECHECK: Duration = Duration::from_secs(10);
-/// How often the others are asked whether they have lost a silent server.
+/// Interval between checks whether the cluster has removed a silent server from its slot map.
 const LOSS_RECHECK: Duration = Duration::from_secs(1);
-/// Nodes of the client's zone that are tried before the seed. A client may be unable to reach any of them directly.
+/// Maximum number of nodes in the client's zone that are tried before the seed. A client may be unable to reach any node
+/// directly.
 const CONTACTS_IN_ZONE: usize = 2;
 
-/// The slot map and the channels, cached.
+/// A cache of the slot map and of the connections to its nodes.
 ///
-/// The locks guard memory and files that are read at once, never the network; but for `refreshing`, under which the map is asked for.
+/// Only the lock `refreshing` is held across network requests, while the map is fetched. The other locks guard memory and brief
+/// file reads.
 #[derive(Debug)]
 pub struct Routes {
-    /// How the seed's cluster is reached.
+    /// The options for connections to all servers of the seed's cluster.
     options: ConnectOptions,
     seed: Connection,
-    /// Tells the slot map, if it need not be asked for.
+    /// A local source of the slot map. If set, the map is never fetched from a server.
     told: Option<MapSource>,
-    /// The seed is a Unix socket, which no slot map names.
+    /// Whether the seed is a Unix socket, which no slot map names.
     is_local: bool,
-    /// A map has named it: it is not merely an address by which some server of the cluster is reached.
+    /// Whether a slot map has named the seed as a node. Otherwise the seed may be an address that leads to any server, such as a
+    /// load balancer's.
     seed_is_named: AtomicBool,
     /// The lock is held to read, replace or mark the map, never while it is fetched.
     map: Mutex<Option<CachedMap>>,
     connections: Mutex<HashMap<Location, Connection>>,
     lookups: AtomicU64,
-    /// Held while the map is asked for, by all who need it: once for all of them. Who failed to tell it, and when.
+    /// The server that last failed to send the map, and when. The lock is held while the map is fetched, so that concurrent
+    /// callers share one fetch.
     refreshing: tokio::sync::Mutex<Option<(Connection, Instant)>>,
     failed: AtomicU64,
-    /// Of those who may be asked what any server can tell: the one that answers, as far as is known.
+    /// Index in `contacts()` of the server that receives the requests that any server can handle.
     contact: AtomicUsize,
-    /// The zone that the client named, or else that of the first server with one.
+    /// The client's configured zone, or else the zone of the first server that reported one.
     zone: OnceLock<String>,
     /// A random number, which spreads clients over the nodes of their zone.
     first_in_zone: usize,
@@ -63,7 +68,7 @@ pub struct Routes {
     pub(crate) hedges: Hedger,
 }
 
-/// Tells the slot map as of now.
+/// A function that returns the current slot map.
 #[derive(Clone)]
 pub(crate) struct MapSource(pub(crate) Arc<dyn Fn() -> Arc<SlotMap> + Send + Sync>);
 
@@ -77,9 +82,9 @@ impl std::fmt::Debug for MapSource {
 #[derive(Clone, Debug)]
 pub(crate) struct Owners {
     pub(crate) connections: Vec<Connection>,
-    /// Of the map that says so; `None` where nothing is known of owners.
+    /// Epoch of the map that names these owners. `None` if they were not chosen as the slot's owners.
     pub(crate) epoch: Option<u64>,
-    /// There are others, which may own the slot once this map is out of date.
+    /// Whether the cluster has other nodes, which may own the slot once this map is out of date.
     pub(crate) are_of_many: bool,
 }
 
@@ -90,13 +95,14 @@ pub(crate) struct Owners {
 #[derive(Debug)]
 struct CachedMap {
     map: Arc<SlotMap>,
-    /// It may be out of date: ask before it is used again. It is kept, for an answer may be older still.
+    /// Whether the map must be fetched again before its next use. A stale map is kept, because a server may send an even older
+    /// map.
     is_stale: bool,
-    /// A server that it names could not be reached.
+    /// Whether a server in the map could not be reached.
     names_suspect: bool,
     /// `None` in a cluster without zones.
     zones: Option<Arc<Zones>>,
-    /// Set if the map is that of another zone than the client's.
+    /// When the map must be fetched again. Set only if the map belongs to another zone than the client's.
     expires_at: Option<Instant>,
 }
 
@@ -111,7 +117,7 @@ impl CachedMap {
 }
 
 impl Routes {
-    /// Routes learned from the server at `location`.
+    /// Creates routes that fetch the slot map from the seed, which is the server at `location`.
     pub(crate) fn new(location: &str, options: &ConnectOptions) -> Result<Self> {
         let location = Location::parse(location)?;
         let options = options.within(&location);
@@ -122,7 +128,7 @@ impl Routes {
             first_in_zone: rand::random::<u16>().into(),
             options,
             is_local: matches!(location, Location::Unix(_)),
-            // A map that names the seed is served over the connection there is.
+            // If a map names the seed, the seed's existing connection is reused.
             connections: Mutex::new(HashMap::from([(location, seed.clone())])),
             seed,
             told: None,
@@ -136,17 +142,17 @@ impl Routes {
         })
     }
 
-    /// The same for who is told the slot map.
+    /// Makes these routes take the slot map from `source` instead of fetching it.
     pub(crate) fn told_by(self, source: MapSource) -> Self {
         Self { told: Some(source), ..self }
     }
 
-    /// The server the map comes from.
+    /// Returns the connection to the seed, which is the location that the client was created with.
     pub(crate) fn seed(&self) -> Connection {
         self.seed.clone()
     }
 
-    /// Who is asked what any server can tell: the seed, or another once that one does not answer.
+    /// Returns the server for requests that any server can handle: the seed, or another server once the seed stops responding.
     pub(crate) fn contact(&self) -> Connection {
         let mut contacts = self.contacts();
         let first = self.contact.load(Ordering::Relaxed) % contacts.len();
@@ -155,7 +161,8 @@ impl Routes {
         contacts.swap_remove(at)
     }
 
-    /// Like [`Routes::contact`], for requests that carry rows: a node of the client's zone, as the seed may lead to any zone.
+    /// Like [`Routes::contact`], for requests that carry rows. Prefers a node of the client's zone, because the seed may lead to
+    /// any zone.
     pub(crate) async fn contact_in_zone(&self) -> Connection {
         let may_leave_seed = self.zone.get().is_some() && (!self.is_local || self.options.zone.is_some());
         let map = if may_leave_seed { self.map().await.ok() } else { None };
@@ -167,12 +174,12 @@ impl Routes {
         nodes.into_iter().take(CONTACTS_IN_ZONE).find(|node| !self.is_set_aside(node)).unwrap_or_else(|| self.contact())
     }
 
-    /// The zones as of the cached map, if the cluster has any.
+    /// Returns the zones of the cached map, if the cluster has any.
     pub(crate) fn zones(&self) -> Option<Arc<Zones>> {
         lock(&self.map).as_ref()?.zones.clone()
     }
 
-    /// The seed, the servers that the map names, and then those of other zones.
+    /// Returns the seed, then the servers that the map names, and then the servers of other zones.
     fn contacts(&self) -> Vec<Connection> {
         let map = lock(&self.map).as_ref().map(|known| Arc::clone(&known.map));
         let mut contacts = vec![self.seed()];
@@ -186,7 +193,7 @@ impl Routes {
         contacts
     }
 
-    /// The slot map: the cached one, or else the server's.
+    /// Returns the cached slot map, or fetches the map if the cached one is missing or stale.
     pub async fn map(&self) -> Result<Arc<SlotMap>> {
         if let Some(map) = self.told_map() {
             return Ok(map);
@@ -195,15 +202,17 @@ impl Routes {
             return Ok(Arc::clone(&known.map));
         }
         let _one = self.refreshing.lock().await;
-        // Many wait for it at once where many shares are read.
+        // Another task may have fetched the map while this task waited for the lock.
         if let Some(known) = lock(&self.map).as_ref().filter(|known| known.is_fresh()) {
             return Ok(Arc::clone(&known.map));
         }
         self.refresh().await
     }
 
-    /// The map of a server that says that a slot has moved since that of `epoch`, unless a newer one has come meanwhile. One that does
-    /// not tell it is left to say nothing: others wait for the map as well.
+    /// Fetches the slot map from a server that has reported a slot as moved, unless a map newer than `epoch` has arrived
+    /// meanwhile.
+    ///
+    /// The fetch has a timeout, and its failure is shared with the waiting callers, because they all wait for the same lock.
     pub(crate) async fn follow(&self, server: &Connection, epoch: Option<u64>) -> Result<()> {
         let asked_at = Instant::now();
         let mut failed = self.refreshing.lock().await;
@@ -220,7 +229,8 @@ impl Routes {
         refreshed.map(drop)
     }
 
-    /// The slot map, which replaces an older one, of the first server that tells it. One that takes its time is not waited for alone.
+    /// Fetches the slot map from the first server that responds, and caches it if it is not older than the cached map. If a
+    /// server is slow, the next server is queried too.
     pub async fn refresh(&self) -> Result<Arc<SlotMap>> {
         if let Some(map) = self.told_map() {
             return Ok(map);
@@ -235,7 +245,7 @@ impl Routes {
             asked.extend(next.map(|at| self.refresh_from(&contacts[at]).map(move |refreshed| (at, refreshed))));
             let patience = if next.is_some() { NEXT_CONTACT_AFTER } else { Duration::MAX };
             match tokio::time::timeout(patience, asked.next()).await {
-                // The next one is asked as well.
+                // After a timeout, the next iteration queries another server too.
                 Err(_) => {}
                 Ok(Some((_, Err(error)))) if error.kind == ErrorKind::Unavailable => failed = failed.or(Some(error)),
                 Ok(Some((at, refreshed))) => {
@@ -247,14 +257,14 @@ impl Routes {
         }
     }
 
-    /// The slot map of those who need not ask for it.
+    /// Returns and caches the slot map of the local source, if these routes have such a source.
     fn told_map(&self) -> Option<Arc<SlotMap>> {
         let map = (self.told.as_ref()?.0)();
         *lock(&self.map) = Some(CachedMap::new(Arc::clone(&map)));
         Some(map)
     }
 
-    /// A server's slot map, which replaces an older one.
+    /// Fetches the slot map from `server`, and caches it if it is not older than the cached map.
     pub(crate) async fn refresh_from(&self, server: &Connection) -> Result<Arc<SlotMap>> {
         if let Some(map) = self.told_map() {
             return Ok(map);
@@ -270,7 +280,8 @@ impl Routes {
         let told = self.read_map(&body).map_err(|e| Error::internal(format!("the server's slot map cannot be read: {e}")))?;
         let mut cached = lock(&self.map);
         let newest = match cached.take() {
-            // One that names a server which cannot be reached may be of a part of the cluster that is gone: nobody will tell a newer one.
+            // A cached map with a higher epoch is kept, unless it names an unreachable server. Such a map may come from a lost
+            // partition of the cluster, whose epoch no remaining server would exceed.
             Some(known) if known.map.epoch() > told.map.epoch() && !known.names_suspect => {
                 CachedMap { is_stale: false, expires_at: known.expires_at.map(|_| Instant::now() + ZONE_RECHECK), ..known }
             }
@@ -283,7 +294,8 @@ impl Routes {
         Ok(Arc::clone(map))
     }
 
-    /// The map of the client's zone in a server's response. If that zone has no active node, it is the server's own map.
+    /// Parses a server's response, and returns the map of the client's zone. If that zone has no active node, returns the
+    /// server's own map.
     fn read_map(&self, body: &[u8]) -> serde_json::Result<CachedMap> {
         let mut told = CachedMap::new(serde_json::from_slice(body)?);
         let ZoneFields { zone, zones } = serde_json::from_slice(body)?;
@@ -297,14 +309,14 @@ impl Routes {
         Ok(CachedMap { zones, ..told })
     }
 
-    /// Distrusts a map older than `epoch`: an answer was made with a newer one.
+    /// Marks the cached map as stale if it is older than `epoch`, which a server's response has named.
     pub(crate) fn expect_epoch(&self, epoch: u64) {
         if let Some(known) = lock(&self.map).as_mut().filter(|known| known.map.epoch() < epoch) {
             known.is_stale = true;
         }
     }
 
-    /// Distrusts the map if an error says that it is, or may be, out of date.
+    /// Marks the cached map as stale if `error` suggests that the map is out of date. Also counts `Unavailable` errors.
     pub(crate) fn learn_from(&self, error: &Error) {
         if error.kind == ErrorKind::Unavailable {
             self.failed.fetch_add(1, Ordering::Relaxed);
@@ -317,14 +329,14 @@ impl Routes {
         }
     }
 
-    /// Asks another from now on what any server can tell, if the one that was asked could not be reached.
+    /// Switches to another contact server if `error` means that `contact` could not be reached.
     pub(crate) fn turn_from(&self, contact: &Connection, error: &Error) {
         if error.is_unreached() {
             self.leave(contact);
         }
     }
 
-    /// Asks another from now on what any server can tell.
+    /// Stops using `contact` for the requests that any server can handle.
     pub(crate) fn leave(&self, contact: &Connection) {
         if self.contact().is(contact) {
             self.contact.fetch_add(1, Ordering::Relaxed);
@@ -335,20 +347,21 @@ impl Routes {
         }
     }
 
-    /// The owners of a slot, over kept connections.
+    /// Returns cached connections to the owners of a slot.
     pub(crate) async fn owners(&self, slot: Slot) -> Result<Owners> {
         let map = self.map().await?;
         let connections = map.owners(slot).map(|node| self.connection(&map, node)).collect::<Result<_>>()?;
         Ok(Owners { connections, epoch: Some(map.epoch()), are_of_many: map.nodes().len() > 1 || self.zones().is_some() })
     }
 
-    /// Someone who answers what no slot is known of.
+    /// Returns the contact server as the owner for a request that has no slot.
     pub(crate) fn anyone(&self) -> Owners {
         Owners { connections: vec![self.contact()], epoch: None, are_of_many: self.contacts().len() > 1 }
     }
 
-    /// Who can answer any scan whole without asking others: the preferred owner of every slot, if there is one. While nothing is
-    /// known of owners, the seed, which answers in any case.
+    /// Returns the server that can serve any whole scan alone: the preferred owner of every slot, if there is such a server.
+    ///
+    /// Before the first slot map is known, returns the seed, which serves a scan in any case.
     pub(crate) async fn sole_owner(&self) -> Result<Option<Connection>> {
         if lock(&self.map).is_none() {
             return Ok(Some(self.seed()));
@@ -357,11 +370,11 @@ impl Routes {
         map.sole_owner().map(|node| self.connection(&map, node)).transpose()
     }
 
-    /// The way to a node of a map.
+    /// Returns the connection to a node of `map`, and creates the connection if needed.
     pub(crate) fn connection(&self, map: &SlotMap, node: &Node) -> Result<Connection> {
         let zones = self.zones();
         let map = zones.as_ref().map_or(map, |zones| &zones.all);
-        // The map of a server that is alone names that server, by an address that its Unix socket saves us.
+        // The map of a single server names its network address, but the seed's Unix socket leads to the same server.
         let is_seed = self.is_local && map.nodes().len() == 1;
         let Some(uri) = node.uri.as_deref().filter(|_| !is_seed) else { return Ok(self.seed()) };
         let location = Location::parse(uri)?;
@@ -372,7 +385,7 @@ impl Routes {
             }
             return Ok(connection.clone());
         }
-        // Nodes that are gone are not kept in mind.
+        // Drops the connections to nodes that have left the map.
         let named = map.nodes().iter().filter_map(|node| Location::parse(node.uri.as_deref()?).ok());
         let named: HashSet<Location> = named.collect();
         connections.retain(|location, known| known.is(&self.seed) || named.contains(location));
@@ -381,8 +394,8 @@ impl Routes {
         Ok(connection)
     }
 
-    /// Who may answer in place of servers that cannot: whom the slot goes to if its owners are gone, or else anyone. Not one that failed
-    /// just now itself.
+    /// Returns a fallback server: a node that takes over `slot` if its owners are gone, or else any server. Skips `failed` and
+    /// the servers that are set aside.
     pub(crate) fn next(&self, slot: Option<Slot>, failed: Option<&Connection>) -> Option<Connection> {
         let map = lock(&self.map).as_ref().map(|known| Arc::clone(&known.map));
         let successors = slot.zip(map).map(|(slot, map)| {
@@ -402,7 +415,7 @@ impl Routes {
         self.health.sickness_at(&server.location).is_some_and(Sickness::is_lag)
     }
 
-    /// Sets a server aside that a request could not reach. One that has said that it is unavailable is probed.
+    /// Sets a server aside if a request could not reach it. A server that has itself reported `Unavailable` is only probed.
     pub(crate) fn note_failure(&self, server: &Connection, error: &Error) {
         if error.is_unreached() {
             self.health.note_unreachable(&server.location);
@@ -411,13 +424,13 @@ impl Routes {
         }
     }
 
-    /// Waits for a server's response, however long that takes. A stopped server does not say that it is gone, so a silent one is
-    /// given up when the others no longer have it on their slot map.
+    /// Waits for a server's response without a timeout. Fails if the server is silent and the other servers have removed it from
+    /// their slot map, because a stopped server reports no error itself.
     pub(crate) async fn unless_lost<T>(&self, server: &Connection, answer: impl Future<Output = Result<T>>) -> Result<T> {
         self.unless_lost_while(server, || true, answer).await
     }
 
-    /// The same, as long as there is something that the server has to say.
+    /// Like `unless_lost`, but checks the server only while `is_awaited` returns true.
     pub(crate) async fn unless_lost_while<T>(
         &self,
         server: &Connection,
@@ -439,8 +452,8 @@ impl Routes {
         }
     }
 
-    /// Like [`Routes::unless_lost`], for a request that another server can take over if `may_leave`. It also gives up a server
-    /// that lags, unless all others are set aside too.
+    /// Like [`Routes::unless_lost`], for a request that another server can take over if `may_leave` is set. Such a request also
+    /// fails if its server lags, unless all other servers are set aside too.
     pub(crate) async fn unless_sick<T>(
         &self,
         server: &Connection,
@@ -451,7 +464,7 @@ impl Routes {
             loop {
                 let sickness = self.health.sickness_at(&server.location).filter(|sickness| may_leave && sickness.is_lag());
                 if let Some(sickness) = sickness.filter(|_| self.next(None, Some(server)).is_some()) {
-                    // Its connections may stay stuck after its cure.
+                    // Drops the server's connections, which may stay stuck after the server has recovered.
                     lock(&self.connections).retain(|_, known| !known.is(server) || known.is(&self.seed));
                     return Error::new(ErrorKind::Unavailable, format!("{} {}", server.location, sickness.symptom()));
                 }
@@ -461,7 +474,7 @@ impl Routes {
         unless(sick, pin!(unless(self.until_lost(server, || true), pin!(answer)))).await
     }
 
-    /// Whether a server that slot maps named is in the newest one no more.
+    /// Returns whether a server that an earlier slot map named is missing from a freshly fetched map.
     async fn has_lost(&self, server: &Connection) -> bool {
         let was_named = !server.is(&self.seed) || self.seed_is_named.load(Ordering::Relaxed);
         let Some(map) = (if was_named { self.refresh().await.ok() } else { None }) else { return false };
@@ -469,23 +482,23 @@ impl Routes {
         !map.nodes().iter().any(|node| self.connection(&map, node).is_ok_and(|named| named.is(server)))
     }
 
-    /// How the seed's cluster is reached.
+    /// Returns the options for connections to all servers of the seed's cluster.
     pub(crate) fn options(&self) -> &ConnectOptions {
         &self.options
     }
 
-    /// Requests that failed for want of their server.
+    /// Returns the number of requests that failed with `Unavailable`.
     pub(crate) fn failed(&self) -> u64 {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// Times the slot map was asked for.
+    /// Returns the number of times that the slot map was requested.
     pub fn lookups(&self) -> u64 {
         self.lookups.load(Ordering::Relaxed)
     }
 }
 
-/// The answer, unless the error comes first.
+/// Returns the result of `answer`, unless `error` completes first.
 async fn unless<T>(error: impl Future<Output = Error>, answer: impl Future<Output = Result<T>> + Unpin) -> Result<T> {
     match select(answer, pin!(error)).await {
         Either::Left((answer, _)) => answer,
@@ -493,7 +506,8 @@ async fn unless<T>(error: impl Future<Output = Error>, answer: impl Future<Outpu
     }
 }
 
-/// The nodes that a server's slot map sets aside. A later release may have reasons that this one cannot read.
+/// Returns the nodes that a server's slot map sets aside. Returns no nodes if the field is unreadable, as a later release may add
+/// new reasons.
 fn set_aside_in(slot_map: &[u8]) -> SetAside {
     #[derive(serde::Deserialize)]
     struct Fields {
@@ -513,7 +527,7 @@ mod tests {
 
     use super::*;
 
-    /// Routes that know of a server that takes connections and says nothing.
+    /// Returns routes whose map names a server that accepts connections but never responds.
     async fn mute() -> ((TcpListener, TcpSocket), Routes, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("grpc://{}", listener.local_addr().unwrap());
@@ -535,7 +549,7 @@ mod tests {
         assert!(refreshed.into_iter().all(|refreshed| refreshed.is_err_and(|error| error.is_unreached())));
         assert!(began.elapsed() <= SILENCE + Duration::from_millis(100), "{:?}", began.elapsed());
         assert_eq!(routes.lookups(), 1);
-        // Who is told later asks again.
+        // A caller that arrives after the failure fetches the map again.
         tokio::time::advance(Duration::from_millis(1)).await;
         assert!(routes.follow(&server, Some(1)).await.is_err());
         assert_eq!(routes.lookups(), 2);

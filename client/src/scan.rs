@@ -1,4 +1,4 @@
-//! Scans as they are asked for, and the batches that come of them.
+//! The builder of a scan, and the stream of its batches.
 
 use std::fmt::Display;
 use std::pin::Pin;
@@ -34,13 +34,13 @@ pub struct ScanStream {
     pub(crate) schema: SchemaRef,
     pub(crate) stats: Arc<Mutex<Vec<ScanStats>>>,
     pub(crate) batches: BoxStream<'static, Result<RecordBatch>>,
-    /// The flight's metadata says `stale`. Its shares need not.
+    /// Whether the flight's metadata reports `stale`. The statistics of the shares may not repeat that flag.
     pub(crate) is_planned_stale: bool,
     pub(crate) warnings: Warnings,
 }
 
 impl Client {
-    /// A scan of an object, a prefix ending in `/`, a glob, or a table by its name.
+    /// Returns a builder for a scan of an object, a prefix ending in `/`, a glob, or a named table.
     pub fn scan(&self, url: impl Into<String>) -> ScanBuilder {
         ScanBuilder { client: self.clone(), request: ScanRequest::new(url), transfer: Transfer::Chunks, is_direct: false }
     }
@@ -87,8 +87,9 @@ impl ScanBuilder {
         self
     }
 
-    /// Returns only rows for which this encoded [`flightcache_proto::predicate::Predicate`] is true, and the filter too if there is one.
-    /// Programs build it from values, where a filter would need them quoted.
+    /// Returns only rows that match this encoded [`flightcache_proto::predicate::Predicate`], and the filter too if there is one.
+    ///
+    /// A program can build a predicate directly from values, which a SQL filter would need quoted.
     pub fn predicate(mut self, encoded: Vec<u8>) -> Self {
         self.request.predicate = Some(encoded);
         self
@@ -100,33 +101,35 @@ impl ScanBuilder {
         self
     }
 
-    /// Returns the rows with these numbers, in this order. They count from 0 through all files of the table, without deleted rows.
+    /// Returns the rows with these numbers, in this order. Row numbers count from 0 through all files of the table, and skip
+    /// deleted rows.
     pub fn rows(mut self, rows: impl IntoIterator<Item = u64>) -> Self {
         self.request.rows = Some(rows.into_iter().collect());
         self
     }
 
-    /// Says whether what is read may stay in the cache.
+    /// Sets whether the data that the scan reads may stay in the cache.
     pub fn populate(mut self, populate: Populate) -> Self {
         self.request.populate = populate;
         self
     }
 
-    /// Says how the rows travel.
+    /// Sets the format in which the rows are transferred.
     pub fn transfer(mut self, transfer: Transfer) -> Self {
         self.transfer = transfer;
         self
     }
 
-    /// Plans and reads in one request where one server owns everything; elsewhere in two, as it is done otherwise.
+    /// Plans and reads the scan in one request if one server owns all slots. Otherwise the scan is planned first, as usual.
     ///
-    /// Saves a round trip, which is most of a small answer's time. A large one is better read in shares, several at a time.
+    /// This saves a round trip, which is most of the time of a small scan. A large scan is faster when its shares are read
+    /// concurrently.
     pub fn in_one_request(mut self) -> Self {
         self.is_direct = true;
         self
     }
 
-    /// What will be asked.
+    /// Returns the request that this builder will send.
     pub fn request(&self) -> &ScanRequest {
         &self.request
     }
@@ -150,23 +153,23 @@ impl ScanBuilder {
 }
 
 impl ScanStream {
-    /// The schema of the batches.
+    /// Returns the schema of the batches.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }
 
-    /// What serving the scan took so far, all shares together.
+    /// Returns the server's statistics of the scan so far, summed over all shares.
     pub fn stats(&self) -> ScanStats {
         let shares: ScanStats = self.stats.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().sum();
         ScanStats { stale: shares.stale || self.is_planned_stale, ..shares }
     }
 
-    /// The server's warnings. All of them are known once the first batch has come, or the stream has ended.
+    /// Returns the server's warnings. The list is complete once the first batch has arrived, or the stream has ended.
     pub fn warnings(&self) -> Vec<Warning> {
         self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// All batches.
+    /// Collects all remaining batches in memory.
     pub async fn collect(mut self) -> Result<Vec<RecordBatch>> {
         let mut batches = Vec::new();
         while let Some(batch) = self.try_next().await? {

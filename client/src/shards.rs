@@ -37,14 +37,14 @@ use crate::planned::schema_of;
 use crate::retry::is_unknown_action;
 use crate::scan::ScanBuilder;
 
-/// The version of a serialised [`ShardState`], which includes the order that a seed gives.
+/// Format version of a serialised [`ShardState`]. The format includes the row order that a seed produces.
 const FORMAT: u32 = 1;
 const MAX_SHARDS: usize = 100_000;
 const MAX_BATCH_ROWS: u64 = 1 << 24;
-/// A batch has so many rows by default, or fewer if they would take more than so many bytes.
+/// Default number of rows in a batch. A batch has fewer rows if they would exceed `BATCH_BYTES`.
 const BATCH_ROWS: u64 = 1_024;
 const BATCH_BYTES: u64 = 16 << 20;
-/// The rows that are shuffled together keep within both bounds, unless one batch is larger.
+/// Maximum number of rows in a shuffle buffer. The buffer also stays within `BUFFER_BYTES`, but always holds at least one batch.
 const BUFFER_ROWS: u64 = 1 << 20;
 const BUFFER_BYTES: u64 = 32 << 20;
 
@@ -62,7 +62,8 @@ impl ShardOptions {
         Self { seed: Some(seed), ..self }
     }
 
-    /// Sets the rows of a batch, which by default are 1,024, or about 16 MiB. A shard's last two batches may have fewer.
+    /// Sets the number of rows in a batch. The default is 1,024 rows, or fewer if those would exceed about 16 MiB. A shard's last
+    /// two batches may have fewer rows.
     pub fn batch_rows(self, rows: u64) -> Self {
         Self { batch_rows: Some(rows), ..self }
     }
@@ -70,16 +71,16 @@ impl ShardOptions {
 
 /// A part of one snapshot's rows, for [`Client::read_shard`](crate::Client::read_shard).
 ///
-/// It can be serialised for another process. It carries no rights: the client that reads it needs its own.
+/// A shard can be serialised for another process. It grants no access: the client that reads it needs its own rights.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
     header: LayoutHeader,
     /// The URL and the version of each object that `runs` name.
     objects: Vec<(String, Option<String>)>,
     runs: Vec<Run>,
-    /// `None` if a filter decides.
+    /// Number of batches in the shard. `None` if the scan has a filter, which makes the number unknown.
     batches: Option<u64>,
-    /// A reading begins here.
+    /// The state from which a read of this shard starts.
     start: ShardState,
 }
 
@@ -96,16 +97,18 @@ pub struct ShardState {
     index: usize,
     seed: Option<u64>,
     batch_rows: u64,
-    /// So many batches are shuffled together. It follows from estimates, so a state's value holds over a new shard's.
+    /// Number of batches that are shuffled together. It depends on size estimates, so a resumed shard keeps the value of the
+    /// saved state.
     buffer_batches: u64,
     progress: Progress,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Progress {
-    /// So many batches were delivered.
+    /// Number of batches that have been delivered.
     batches: u64,
-    /// The buffer of the next batch begins in this run, after so many of the rows that the run yields.
+    /// Index of the run in which the shuffle buffer of the next batch starts. `row` is the offset among the rows that this run
+    /// yields.
     run: usize,
     row: u64,
 }
@@ -113,8 +116,8 @@ struct Progress {
 impl ScanBuilder {
     /// Cuts the scan into `n` shards of one snapshot, which together have each row once. [The module](crate::shards) has an example.
     ///
-    /// Without a filter, their rows differ by at most one, and all have the same number of batches. A view, a limit and row
-    /// numbers are refused.
+    /// Without a filter, the shards' row counts differ by at most one, and all shards have the same number of batches. A view, a
+    /// limit and row numbers are refused.
     pub async fn shards(self, n: usize, options: ShardOptions) -> Result<Vec<Shard>> {
         if !(1..=MAX_SHARDS).contains(&n) {
             return Err(Error::invalid(format!("the number of shards is from 1 to {MAX_SHARDS}, not {n}")));
@@ -163,37 +166,37 @@ impl ScanBuilder {
 }
 
 impl Shard {
-    /// The schema of its batches.
+    /// Returns the schema of the shard's batches.
     pub fn schema(&self) -> Result<SchemaRef> {
         schema_of(&FlightInfo { schema: self.header.schema.clone().into(), ..FlightInfo::default() }).map(SchemaRef::new)
     }
 
-    /// The number of its rows, from its first one on; `None` with a filter.
+    /// Returns the number of rows in the whole shard, even if it was resumed. Returns `None` if the scan has a filter.
     pub fn num_rows(&self) -> Option<u64> {
         self.batches.map(|_| self.unfiltered_rows())
     }
 
-    /// The number of its batches, from its first one on; `None` with a filter.
+    /// Returns the number of batches in the whole shard, even if it was resumed. Returns `None` if the scan has a filter.
     pub fn num_batches(&self) -> Option<u64> {
         self.batches
     }
 
-    /// Its row groups, and the estimated bytes of their rows as Arrow.
+    /// Returns the number of row groups that the shard reads, and the estimated bytes of its rows as Arrow.
     #[doc(hidden)]
     pub fn size(&self) -> (u64, u64) {
         let bytes = self.runs.iter().map(|run| run.len().saturating_mul(run.row_bytes));
         (self.runs.len() as u64, bytes.fold(0, u64::saturating_add))
     }
 
-    /// The state in which a reading begins.
+    /// Returns the state from which a read of this shard starts.
     pub fn state(&self) -> ShardState {
         self.start.clone()
     }
 
-    /// The same shard, whose readings begin after the batches that were delivered in that state.
+    /// Returns a copy of this shard that starts after the batches that `state` records as delivered.
     ///
-    /// It fails with [`ErrorKind::Changed`] if the state is of other files or versions, and with [`ErrorKind::InvalidRequest`] if it
-    /// is of another shard, seed, filter or size of batches.
+    /// Fails with [`ErrorKind::Changed`] if the state belongs to other files or versions, and with [`ErrorKind::InvalidRequest`]
+    /// if it belongs to another shard, seed, filter or batch size.
     pub fn resumed(&self, state: &ShardState) -> Result<Self> {
         if state.format != FORMAT {
             return Err(Error::new(
@@ -225,7 +228,7 @@ impl Shard {
         Ok(resumed)
     }
 
-    /// Refuses what no cut and no reading has made.
+    /// Validates a shard and its state, which may have been deserialised from damaged data.
     fn check(&self) -> Result<()> {
         let ShardState { batch_rows, buffer_batches, progress, .. } = self.start;
         let is_sound = (1..=MAX_BATCH_ROWS).contains(&batch_rows)

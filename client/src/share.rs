@@ -1,7 +1,8 @@
-//! A share as it is read: from an owner of its slot, from another where that one fails, and on from where it broke off.
+//! Reads a share from an owner of its slot. If that owner fails, the read resumes at another server from where it broke off.
 //!
-//! The rows of a share come in the same order whoever is asked, of the same versions of its objects. So what breaks off is asked for
-//! again, and what was delivered already is passed over, as long as the versions are the same ([`ScanStats::versions`]).
+//! Every server returns the rows of a share in the same order, given the same versions of the share's objects. So a broken
+//! response is requested again, and the rows that were already delivered are skipped, as long as the versions are the same
+//! ([`ScanStats::versions`]).
 //!
 //! Tests: `client/tests/client/owners.rs`.
 
@@ -26,24 +27,26 @@ use crate::receive::{self, AnswerStream, Frame, Payload, Transfer};
 use crate::retry::{MAX_ATTEMPTS, OutageDeadline, back_off};
 use crate::routes::Owners;
 
-/// Shares read at a time, of each owner: where one has much of what comes next, the others go on with what comes later.
+/// Number of shares that are read concurrently for each node. If one node owns many of the next shares, the other nodes can then
+/// work on later shares.
 const SHARES_AN_OWNER: usize = 3;
-/// And in all, of one owner and of many.
+/// Minimum and maximum total number of shares that are read concurrently.
 const SHARES_AT_A_TIME: std::ops::RangeInclusive<usize> = 4..=12;
-/// Batches of one share that wait for the reader.
+/// Maximum number of batches of one share that wait for the reader.
 const BATCHES_BUFFERED: usize = 4;
-/// How long to wait for the rest of a cluster to notice that a server is gone: several times what it takes.
+/// Time for which a share is retried while the cluster notices that a server is gone. Noticing usually takes a fraction of this
+/// time.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Times a share is asked for where it is said to be; then anyone may answer it.
+/// Maximum number of `Moved` redirects that a share follows. After that, any server may serve the share.
 const MAX_MOVES: u32 = 2;
 
-/// What to ask for.
+/// A request for one share of a scan.
 #[derive(Clone, Debug)]
 pub(crate) struct ShareRequest {
     pub(crate) ticket: Bytes,
-    /// Of its first row group; without one, anyone answers it.
+    /// The slot of the share's first row group. If `None`, any server may serve the share.
     pub(crate) slot: Option<Slot>,
-    /// It is answered with rows, whose order is known.
+    /// Whether the response consists of rows in a deterministic order, so that it can be resumed.
     pub(crate) is_of_rows: bool,
     /// Whether the slot's preferred owner is chosen even if another owner is less busy.
     pub(crate) needs_preferred_owner: bool,
@@ -56,10 +59,10 @@ impl ShareRequest {
     }
 }
 
-/// The figures of several shares.
+/// The statistics of each share of a scan, by the share's index.
 pub(crate) type StatsByShare = Arc<Mutex<Vec<ScanStats>>>;
 
-/// An answer of which something came.
+/// A response whose first frames have been received.
 struct StartedAnswer {
     answer: AnswerStream,
     /// The frames up to the first batch or note, in reverse order.
@@ -67,21 +70,22 @@ struct StartedAnswer {
     has_ended: bool,
 }
 
-/// What was delivered.
+/// The rows of a share that have been delivered so far.
 #[derive(Default)]
 struct DeliveredRows {
     rows: u64,
-    /// Of the objects they are of; zero where the server does not tell.
+    /// Fingerprint of the object versions that the rows came from. Zero if the server does not report it.
     versions: u64,
 }
 
-/// What went wrong, and at whom.
+/// The error of a failed attempt, and the server at which it occurred.
 struct FailedAttempt {
     error: CausedError,
     at: Option<Connection>,
 }
 
-/// What comes of shares, in their order. Several are read at a time, unless few rows are wanted; dropping the stream ends them all.
+/// Returns the payloads of `shares` in order. Several shares are read concurrently, unless `has_limit` is set. Dropping the
+/// stream cancels all shares.
 pub(crate) fn in_order(
     client: Client,
     shares: Vec<ShareRequest>,
@@ -101,8 +105,9 @@ pub(crate) fn in_order(
     }
 }
 
-/// Reads so many shares at a time, and yields their payloads in order. Each comes with its share's number, which also is its
-/// place in `figures`, if that is long enough.
+/// Reads `at_a_time` shares concurrently, and yields their payloads in order, each with the index of its share.
+///
+/// A share's statistics are stored at that index in `figures`, if `figures` is long enough.
 pub(crate) fn read_ahead(
     client: Client,
     mut shares: impl Iterator<Item = (usize, ShareRequest)> + Send,
@@ -122,7 +127,7 @@ pub(crate) fn read_ahead(
             while let Some(payload) = payloads.recv().await {
                 yield (index, payload?);
             }
-            // The channel closes when the task ends; that must have been an orderly end.
+            // The channel also closes if the task panics, so the task's result is checked.
             task.await.map_err(|e| Error::internal(format!("reading a share panicked: {e}")))?;
         }
     }
@@ -154,7 +159,7 @@ async fn send_all(
 }
 
 impl DeliveredRows {
-    /// Whether another answer can go on from here.
+    /// Returns whether a new response can continue after the rows that were delivered.
     fn may_resume(&self, share: &ShareRequest) -> bool {
         self.rows == 0 || share.is_of_rows && self.versions != 0
     }
@@ -177,14 +182,14 @@ pub(crate) fn read(
         let (mut attempt, mut moves) = (1, 0);
         let mut since = Instant::now();
         let mut deadline = OutageDeadline::start();
-        // The server that was unavailable last.
+        // The server that was unavailable in the last attempt.
         let mut avoid: Option<Connection> = None;
         loop {
             let mut owners = match share.slot {
                 Some(slot) => client.routes.owners(slot).await,
                 None => Ok(client.routes.anyone()),
             };
-            // Another server answers in place of owners that are set aside, or have just failed.
+            // If all owners are set aside or have just failed, another server serves the share.
             let is_out = |owner: &Connection| client.routes.is_set_aside(owner) || avoid.as_ref().is_some_and(|at| owner.is(at));
             if let Ok(owners) = &mut owners
                 && owners.connections.iter().all(is_out)
@@ -213,7 +218,7 @@ pub(crate) fn read(
                     }
                     versions = stats.map_or(versions, |stats| stats.versions);
                     if passed_over >= known {
-                        // An answer may follow an object of which it sent nothing to a newer version.
+                        // A response may switch to a newer version of an object from which it has sent no rows yet.
                         delivered.versions = versions;
                     } else if matches!(payload, Payload::Batch(_)) && versions != delivered.versions {
                         break overwritten().into();
@@ -237,13 +242,14 @@ pub(crate) fn read(
             let may_retry = delivered.may_resume(&share) && is_passing;
             let is_unavailable = error.kind == ErrorKind::Unavailable;
             let lacks_store = is_unavailable && error.is_stated;
-            // The cluster notices that a server is gone, and not that the store is.
+            // Waiting helps if a server is gone, because the cluster reassigns its slots. It does not help if the store is down.
             let is_patient =
                 owners.as_ref().map_or(true, |owners| owners.are_of_many) && since.elapsed() < PATIENCE && !lacks_store;
             match (&at, error.kind) {
                 (Some(at), ErrorKind::Moved) => {
                     moves += 1;
-                    // Who says so knows better. What it does not tell, the next answer will.
+                    // The server that reported the move has a newer map. If fetching that map fails, the cached map is marked as
+                    // stale.
                     if client.routes.follow(at, epoch).await.is_err() {
                         client.routes.learn_from(&error);
                     }
@@ -260,7 +266,7 @@ pub(crate) fn read(
                 Err(error)?;
                 return;
             }
-            // Another server may be asked at once.
+            // A retry at another server needs no back-off.
             let has_other = owners.is_ok_and(|owners| owners.are_of_many) && avoid.is_none();
             avoid = at.filter(|_| is_unavailable);
             attempt += 1;
@@ -271,7 +277,7 @@ pub(crate) fn read(
     }
 }
 
-/// Asks the owner that has least to do; another one too if that takes long.
+/// Requests the share from the least busy owner, and hedges the request to a second owner if the first is slow.
 async fn open(
     client: &Client,
     share: &ShareRequest,
@@ -289,7 +295,7 @@ async fn open(
     if share.needs_preferred_owner {
         candidates.truncate(1);
     }
-    // Whoever is asked for a slot's share is to read it, and not to ask the owners in turn.
+    // The epoch header makes the server read the share itself, instead of forwarding the request to the owners.
     let epoch = epoch.or(share.slot.map(|_| NO_EPOCH));
     let begin = |connection: &Connection| {
         let (connection, ticket) = (connection.clone(), share.ticket.clone());
@@ -339,7 +345,7 @@ impl StartedAnswer {
     }
 }
 
-/// The rows of a batch that are new.
+/// Returns the batch without its first `known` rows, which were already delivered.
 fn rest(batch: &RecordBatch, known: u64) -> RecordBatch {
     if known == 0 { batch.clone() } else { batch.slice(known as usize, batch.num_rows() - known as usize) }
 }

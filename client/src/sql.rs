@@ -1,4 +1,4 @@
-//! SQL statements: planned and run by the server that is asked, over Flight SQL.
+//! SQL statements over Flight SQL. The server that receives a statement plans and runs it.
 
 mod parameters;
 
@@ -55,7 +55,8 @@ impl SessionCookie {
 }
 
 impl Client {
-    /// The same connection with a session of its own, in which nothing is set. `SET` changes the session of a client and of its clones.
+    /// Returns a clone of this client with a new session, in which nothing is set. `SET` changes the session of a client and of
+    /// its clones.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
@@ -70,7 +71,7 @@ impl Client {
         Self { session: Arc::default(), ..self.clone() }
     }
 
-    /// The same connection, whose scans of views have the settings that its session has now.
+    /// Makes this client's scans of views use the settings that its SQL session has now.
     #[doc(hidden)]
     #[must_use]
     pub fn scanning_in_session(mut self) -> Self {
@@ -79,7 +80,7 @@ impl Client {
     }
 
     /// Runs a SQL statement on the server, over named tables and quoted URLs: `SELECT … FROM 's3://lake/trips/'`. The stream is
-    /// empty for statements that answer nothing.
+    /// empty for statements that have no result.
     ///
     /// In a cluster, a statement that only scans, filters and projects much of a table is read from all nodes at once.
     pub async fn sql(&self, statement: impl Into<String>) -> Result<ScanStream> {
@@ -102,7 +103,7 @@ impl Client {
             stats.lock().unwrap_or_else(PoisonError::into_inner).clear();
             info = retrying(|| plan(&client, command, &[EXACT_TYPES])).await?;
         }
-        // A prepared statement that answers nothing has no schema.
+        // A prepared statement without a result has no schema.
         let schema = Arc::new(if info.schema.is_empty() { Schema::empty() } else { schema_of(&info)? });
         let ticket = info.endpoint.pop().and_then(|endpoint| endpoint.ticket);
         let ticket = ticket.ok_or_else(|| Error::internal("the statement's flight has no ticket"))?.ticket;
@@ -111,7 +112,8 @@ impl Client {
     }
 }
 
-/// Without [`EXACT_TYPES`] among what is `accepted`, the server sends only the types that all drivers know.
+/// Requests the flight of a statement. Unless `accepted` has [`EXACT_TYPES`], the server sends only the types that all drivers
+/// know.
 async fn plan(client: &Client, command: &[u8], accepted: &[&'static str]) -> Result<FlightInfo> {
     let mut request = tonic::Request::new(FlightDescriptor::new_cmd(command.to_vec()));
     for form in accepted {
@@ -125,14 +127,14 @@ async fn plan(client: &Client, command: &[u8], accepted: &[&'static str]) -> Res
     let info = client.routes.unless_sick(&server, true, asked).await;
     let info = info.inspect(|response| client.session.update(response.metadata()));
     info.map(tonic::Response::into_inner).inspect_err(|error| {
-        // Another one may have the source that this one lacks, or reach the store.
+        // Another server may have the source that this server lacks, or may reach the store.
         if error.kind == ErrorKind::Unavailable {
             client.routes.leave(&server);
         }
     })
 }
 
-/// The batches of all partitions as they come. Returns once each owner has accepted its ticket.
+/// Returns the batches of all partitions in the order of their arrival. Waits until each owner has accepted its ticket.
 async fn read_partitions(client: &Client, info: &FlightInfo, schema: &SchemaRef, stats: &StatsByShare) -> Result<Batches> {
     let start = |(index, share): (usize, ShareRequest)| async move {
         let owner = match share.slot {
@@ -148,7 +150,8 @@ async fn read_partitions(client: &Client, info: &FlightInfo, schema: &SchemaRef,
     Ok(select_all(partitions).boxed())
 }
 
-/// Redeems a ticket when its first batch is asked for. A statement may change something: it is not sent again.
+/// Returns a stream that redeems the ticket when it is first polled. The request is never retried, because a statement may have
+/// side effects.
 fn read(client: Client, server: Connection, ticket: Bytes, schema: SchemaRef, stats: StatsByShare) -> Batches {
     let opened = async move {
         let answer = open(&client, &server, ticket).await?;
@@ -162,7 +165,7 @@ async fn open(client: &Client, server: &Connection, ticket: Bytes) -> Result<Ans
     client.routes.unless_lost(server, asked).await.inspect_err(|error| client.routes.turn_from(server, error))
 }
 
-/// The rows of the endpoint with this index.
+/// Returns the batches of a response, and stores its statistics at the endpoint's `index` in `stats`.
 fn batches(
     client: Client,
     server: Connection,

@@ -7,7 +7,8 @@ use crate::client::Client;
 use crate::retry::is_unknown_action;
 
 impl Client {
-    /// Has the cluster keep a table warm, and returns without waiting for it. The rule replaces a created one of the same name.
+    /// Creates a rule that keeps a table warm in the cluster, and returns without waiting for the table to load. The rule
+    /// replaces any created rule of the same name.
     ///
     /// ```no_run
     /// # async fn example(cache: flightcache::Client) -> flightcache::Result<()> {
@@ -31,7 +32,7 @@ impl Client {
         Ok(self.change_rule(WarmRulesRequest { follow: None, unfollow: Some(name.to_owned()) }).await?.rule)
     }
 
-    /// The rules on tables that the caller may read, with the figures of all nodes.
+    /// Returns the rules on the tables that the caller may read, with the statistics of all nodes.
     pub async fn warm_rules(&self) -> Result<Vec<WarmRuleStatus>> {
         self.ask_rules(&WarmRulesRequest::default()).await
     }

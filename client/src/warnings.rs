@@ -8,7 +8,7 @@ use http::HeaderMap;
 
 use crate::client::Client;
 
-/// A stream keeps no more, whatever a server sends.
+/// Maximum number of warnings that a stream keeps.
 const MAX_WARNINGS: usize = 64;
 
 /// The distinct warnings of one scan or statement. The lock guards the list only.
@@ -45,7 +45,8 @@ impl Client {
         self
     }
 
-    /// A client for one scan or statement, whose requests repeat its warnings. The handler gets each once.
+    /// Returns a client for one scan or statement, and the list in which it collects warnings. Several responses may repeat a
+    /// warning, but the list and the handler get each warning once.
     pub(crate) fn collecting_warnings(self) -> (Self, Warnings) {
         let warnings = Warnings::default();
         let collected = Arc::clone(&warnings);

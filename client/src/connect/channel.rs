@@ -1,4 +1,4 @@
-//! A channel that tells its server who asks, with every call, and which trace the call belongs to.
+//! A channel that adds the caller's credentials and trace context to every call.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use tower::Service;
 
 use super::credentials::Credentials;
 
-/// Calls of this service have one request each, but for exchanges and puts.
+/// Path prefix of the Flight service. Its calls send one request message each, except for `DoExchange` and `DoPut`.
 const FLIGHT_PATH: &str = "/arrow.flight.protocol.FlightService/";
-/// A call of many requests.
+/// Path of `DoExchange`, a call that streams many request messages.
 pub(crate) const DO_EXCHANGE_PATH: &str = "/arrow.flight.protocol.FlightService/DoExchange";
 const DO_PUT_PATH: &str = "/arrow.flight.protocol.FlightService/DoPut";
 
-/// The status of gRPC, as headers have it.
+/// The gRPC status code `UNAUTHENTICATED`, as it appears in the `grpc-status` header.
 const UNAUTHENTICATED: &str = "16";
 
-/// A channel that tells its server who asks, with every call. Cheap to clone.
+/// A channel that adds the caller's credentials to every call. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthorizedChannel {
     channel: Channel,
@@ -38,20 +38,21 @@ pub(crate) struct AuthorizedChannel {
     context: CallContext,
 }
 
-/// What a call says of the request that it is a part of.
+/// The context that a call inherits from the request that it is a part of.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CallContext {
-    /// Takes what another node's responses would have read without a cache. The lock guards the value only.
+    /// Receives the demand that another node's responses report: what they would have read from the store without a cache. The
+    /// lock guards the value only.
     pub(crate) demand: Option<std::sync::Arc<std::sync::Mutex<flightcache_proto::action::StoreReads>>>,
     pub(crate) span: Option<SpanContext>,
-    /// Whom a server asks for.
+    /// The user on whose behalf a server makes the call.
     pub(crate) user: Option<HeaderValue>,
-    /// The session that a scan runs in.
+    /// The cookie of the SQL session that a scan runs in.
     pub(crate) cookie: Option<HeaderValue>,
     pub(crate) on_warning: Option<crate::warnings::WarningHandler>,
 }
 
-/// Who asks, as one server is told.
+/// The caller's credentials, and the location of the server that receives them.
 #[derive(Debug)]
 struct Identity {
     credentials: Arc<dyn Credentials>,
@@ -59,7 +60,7 @@ struct Identity {
 }
 
 impl AuthorizedChannel {
-    /// `server` is its location. Whether credentials may go there is up to the caller.
+    /// Wraps a channel to the location `server`. The caller must have checked that credentials may be sent there.
     pub(super) fn new(channel: Channel, credentials: Option<Arc<dyn Credentials>>, server: String, zone: Option<&str>) -> Self {
         let identity = credentials.map(|credentials| Arc::new(Identity { credentials, server }));
         Self { channel, identity, zone: zone.and_then(|zone| zone.parse().ok()), context: CallContext::default() }
@@ -89,7 +90,7 @@ impl Service<Request<Body>> for AuthorizedChannel {
         request.headers_mut().extend(self.context.cookie.clone().map(|cookie| (http::header::COOKIE, cookie)));
         request.headers_mut().extend(self.zone.clone().map(|zone| (HeaderName::from_static(ZONE_HEADER), zone)));
         let response = if let Some(identity) = self.identity.clone() {
-            // It is this one that is ready, not its clone.
+            // `poll_ready` was called on `self.channel`, so the call must use that instance and leave the clone behind.
             let next = self.channel.clone();
             identity.send(std::mem::replace(&mut self.channel, next), request).boxed()
         } else {
@@ -101,7 +102,8 @@ impl Service<Request<Body>> for AuthorizedChannel {
 }
 
 impl Identity {
-    /// Sends a request. If the server does not know the credentials, and there are others by now, sends it once more.
+    /// Sends a request with credentials. If the server rejects them and fresh credentials are available, sends the request once
+    /// more.
     async fn send(self: Arc<Self>, mut channel: Channel, request: Request<Body>) -> Result<Response<Body>, Error> {
         let (mut head, body) = request.into_parts();
         let told = match self.authorization() {
@@ -111,7 +113,7 @@ impl Identity {
         head.headers.extend(told.clone().map(|told| (AUTHORIZATION, told)));
         let path = head.uri.path();
         if path == DO_EXCHANGE_PATH || path == DO_PUT_PATH || !path.starts_with(FLIGHT_PATH) {
-            // Requests that come one after the other cannot be sent again from here.
+            // A streaming request cannot be replayed from here.
             return channel.call(Request::from_parts(head, body)).await;
         }
         let body = match body.collect().await {
@@ -138,7 +140,7 @@ impl Identity {
     fn authorization(&self) -> Result<Option<HeaderValue>, Status> {
         let mut told = self.credentials.authorization(&self.server);
         if let Ok(Some(told)) = &mut told {
-            // Logs do not show it.
+            // Keeps the header's value out of logs.
             told.set_sensitive(true);
         }
         told.map_err(|error| Status::new(Code::from_i32(error.kind.grpc_code()), error.message))

@@ -1,4 +1,4 @@
-//! What tells a server who asks.
+//! Credentials that authenticate the client to a server.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,20 +8,22 @@ use http::HeaderValue;
 
 use super::files::FileCache;
 
-/// What tells a server who asks.
+/// A source of credentials that authenticate the client to a server.
 pub trait Credentials: fmt::Debug + Send + Sync {
-    /// The value of the `authorization` header, asked for before each call. `server` is a location such as `grpc+tls://host:50051`.
+    /// Returns the value of the `authorization` header. The client calls this before each request. `server` is a location such as
+    /// `grpc+tls://host:50051`.
     fn authorization(&self, server: &str) -> Result<Option<HeaderValue>>;
 
-    /// A server refused the last value: what is kept of it may be out of date. If there is another one now, the call is sent again.
+    /// Invalidates any cached value after a server has refused it. If `authorization` then returns a different value, the client
+    /// sends the request again.
     fn expire(&self) {}
 }
 
-/// A secret that stays as it is.
+/// A fixed bearer token.
 #[derive(Debug)]
 pub(super) struct Token(Result<HeaderValue>);
 
-/// A file with a secret.
+/// A bearer token that is read from a file.
 #[derive(Debug)]
 pub(super) struct TokenFile {
     path: PathBuf,
@@ -62,7 +64,7 @@ impl Credentials for TokenFile {
     }
 }
 
-/// The header for a secret, which is not shown where headers are.
+/// Returns the `authorization` header for a secret, marked as sensitive so that logs omit it.
 fn bearer(secret: &str) -> Result<HeaderValue> {
     let secret = secret.trim();
     let is_word = !secret.is_empty() && secret.bytes().all(|byte| byte.is_ascii_graphic());
@@ -93,11 +95,11 @@ mod tests {
         assert_eq!(header(&file).unwrap(), "Bearer first");
         write(&path, "another").unwrap();
         assert_eq!(header(&file).unwrap(), "Bearer another");
-        // While it is written.
+        // The file is empty while it is being rewritten, so the previous token is kept.
         write(&path, "").unwrap();
         assert_eq!(header(&file).unwrap(), "Bearer another");
 
-        // As long, and written at the same time as far as the clock of the file system can tell.
+        // A token with the same length and modification time is noticed only after `expire`.
         write(&path, "1234567").unwrap();
         assert_eq!(header(&file).unwrap(), "Bearer 1234567");
         let written_at = path.metadata().unwrap().modified().unwrap();

@@ -19,7 +19,7 @@ use super::location::{Location, host};
 use super::tls::{HANDSHAKE_FAILED, USE_FLIGHT_PORT};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// With an empty SETTINGS frame (RFC 9113, 3.4).
+/// The HTTP/2 connection preface, followed by an empty SETTINGS frame (RFC 9113, 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// What a probe found at a host and port.
@@ -35,7 +35,8 @@ enum Listener {
     Unknown,
 }
 
-/// Adds the fix to the error of a first request. Where something other than the wanted server replied, the error counts as stated.
+/// Adds the fix to the error of a first request. If something other than the intended server replied, the error is marked as
+/// stated, like an error that a server has sent.
 pub(crate) async fn explain(location: &str, error: Error) -> Error {
     if error.is_stated || !matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Internal | ErrorKind::ResourceExhausted) {
         return error;

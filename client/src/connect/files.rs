@@ -1,4 +1,5 @@
-//! Files that are read again when they change: tokens and certificates are replaced under way.
+//! A cache of values that are read from files and reloaded when the files change, because tokens and certificates are rotated at
+//! run time.
 
 use std::fmt;
 use std::path::Path;
@@ -7,14 +8,15 @@ use std::time::SystemTime;
 
 use flightcache_proto::Result;
 
-/// When each file was written, and its length. None for one that is not there.
+/// The modification time and length of each file. `None` for a missing file.
 type Versions = Vec<Option<(SystemTime, u64)>>;
 
-/// What was made of some files.
+/// A value that was built from some files, with the versions of those files.
 pub(super) struct FileCache<T>(Mutex<Option<(Versions, T)>>);
 
 impl<T: Clone> FileCache<T> {
-    /// What `make` makes of `files` as they are now. While it fails, for they may be half written, what it made before.
+    /// Returns the cached value, and first rebuilds it with `make` if `files` have changed. If `make` fails, returns the previous
+    /// value, because the files may be half written.
     pub(super) fn get(&self, files: &[&Path], make: impl FnOnce() -> Result<T>) -> Result<T> {
         let version = |file: &&Path| file.metadata().and_then(|file| Ok((file.modified()?, file.len()))).ok();
         let versions: Versions = files.iter().map(version).collect();
@@ -32,7 +34,7 @@ impl<T: Clone> FileCache<T> {
         }
     }
 
-    /// Has the files read again, whether or not they seem to have changed.
+    /// Forces the next `get` to read the files again, even if they seem unchanged.
     pub(super) fn expire(&self) {
         if let Some((versions, _)) = &mut *self.lock() {
             versions.clear();
@@ -50,7 +52,7 @@ impl<T> Default for FileCache<T> {
     }
 }
 
-/// Without what was made: it is secret.
+/// Omits the cached value, which is secret.
 impl<T> fmt::Debug for FileCache<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("_")

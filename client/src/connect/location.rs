@@ -1,4 +1,4 @@
-//! Where a server is, and who may listen on the way there.
+//! The location of a server, and whether traffic to it can be intercepted.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use flightcache_proto::{Error, Result};
 use http::uri::Authority;
 
-/// The place that a location such as `grpc://host:50051` names. Two spellings of one scheme are the same.
+/// A parsed location such as `grpc://host:50051`. Locations that differ only in the spelling of their scheme are equal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Location {
     /// Host and port.
     Tcp(Authority),
-    /// The same, within TLS.
+    /// Host and port, reached over TLS.
     Tls(Authority),
     /// A Unix socket.
     Unix(PathBuf),
@@ -39,7 +39,7 @@ impl Location {
         }
     }
 
-    /// Whether others may read what is sent there, and pretend to be there.
+    /// Returns whether others could read the traffic to this location or impersonate the server.
     pub(super) fn is_exposed(&self) -> bool {
         match self {
             Self::Tcp(authority) => {
@@ -61,12 +61,12 @@ impl fmt::Display for Location {
     }
 }
 
-/// Whether a text is such as `localhost:50051` or `[::1]:50051`.
+/// Returns whether `text` is a host and port without a scheme, such as `localhost:50051` or `[::1]:50051`.
 fn is_host_and_port(text: &str) -> bool {
     !text.contains('@') && text.parse::<Authority>().is_ok_and(|parsed| !parsed.host().is_empty() && parsed.port_u16().is_some())
 }
 
-/// A name, or an IP address without brackets.
+/// Returns the host name, or the IP address without brackets.
 pub(super) fn host(authority: &Authority) -> &str {
     let host = authority.host();
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)

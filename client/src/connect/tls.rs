@@ -1,4 +1,4 @@
-//! Connections within TLS, to servers whose certificates name them.
+//! TLS connections, which verify that the server's certificate matches its host name.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,19 +22,19 @@ use tower::BoxError;
 use super::files::FileCache;
 use super::location::host;
 
-/// rustls asks for 4 KiB at a time: not of the kernel.
+/// Size of the socket's read buffer. Without the buffer, rustls would make a system call for every 4 KiB.
 const READ_BUFFER_BYTES: usize = 256 << 10;
-/// Begins the message of a handshake that failed.
+/// Prefix of the error message of a failed handshake.
 pub(super) const HANDSHAKE_FAILED: &str = "TLS: ";
 /// The fix for a connection to the admin port.
 pub(super) const USE_FLIGHT_PORT: &str = "use the Flight port, which is 50051 by default";
 
-/// Whom to trust, and what to show.
+/// The files that configure TLS: the trusted certificate authorities and the client certificate.
 #[derive(Debug, Default)]
 pub(super) struct TlsFiles {
-    /// Without one, those whom the system trusts.
+    /// PEM file of the trusted certificate authorities. If `None`, the system's authorities are trusted.
     pub(super) ca: Option<PathBuf>,
-    /// A certificate, and its key.
+    /// PEM files of the client certificate and its private key.
     pub(super) certificate: Option<(PathBuf, PathBuf)>,
     config: FileCache<Arc<ClientConfig>>,
 }
@@ -44,7 +44,7 @@ impl TlsFiles {
         Self { ca, certificate, config: FileCache::default() }
     }
 
-    /// As the files are now.
+    /// Returns the TLS configuration, which is rebuilt if the files have changed.
     fn config(&self) -> Result<Arc<ClientConfig>> {
         let pair = self.certificate.iter().flat_map(|(certificate, key)| [certificate, key]);
         let files: Vec<&Path> = self.ca.iter().chain(pair).map(PathBuf::as_path).collect();
@@ -59,21 +59,21 @@ impl TlsFiles {
                     roots.add(certificate).map_err(|e| invalid(ca, &e))?;
                 }
             }
-            // Some of a system's may be older than what rustls takes.
+            // Skips system certificates that are too old for rustls to parse.
             None => drop(roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),
         }
         if roots.is_empty() {
             return Err(Error::invalid("TLS: this system trusts nobody, and there is no `ca`"));
         }
         let mut provider = rustls::crypto::ring::default_provider();
-        // The one that takes least time. Servers follow their clients' order.
+        // Prefers the fastest cipher suite. Servers follow the client's order.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         let config = ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
         let config = config.map_err(|e| Error::internal(e.to_string()))?.with_root_certificates(roots);
         let mut config = match &self.certificate {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
-                // The cause may quote the key.
+                // The parser's error is dropped, because it may quote the key.
                 let private = PrivateKeyDer::from_pem_slice(pem(key)?.as_bytes());
                 let private = private.map_err(|_| invalid(key, &"there is no private key in it"))?;
                 config.with_client_auth_cert(certificates(certificate)?, private).map_err(|e| invalid(certificate, &e))?
@@ -83,11 +83,11 @@ impl TlsFiles {
         Ok(config)
     }
 
-    /// Why a handshake failed, with the fix if one is known.
+    /// Returns a message that says why a handshake failed, with the fix if one is known.
     fn explain(&self, error: &std::io::Error) -> String {
         let fix = match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
             Some(rustls::Error::InvalidCertificate(cause)) => match cause {
-                // The second is that of another CA with the same name.
+                // `BadSignature` means that another CA with the same name has signed the certificate.
                 CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                     let trusted =
                         self.ca.as_ref().map_or("that this system trusts".to_owned(), |ca| format!("in {}", ca.display()));
@@ -130,7 +130,7 @@ fn invalid(path: &Path, why: &dyn std::fmt::Display) -> Error {
     Error::invalid(format!("TLS: {}: {why}", path.display()))
 }
 
-/// Connects by TCP, and then shakes hands.
+/// Opens a TCP connection, and then performs the TLS handshake.
 #[derive(Clone, Debug)]
 pub(super) struct TlsConnector {
     tcp: HttpConnector,
@@ -139,7 +139,7 @@ pub(super) struct TlsConnector {
 }
 
 impl TlsConnector {
-    /// Says at once what is wrong with the files.
+    /// Creates a connector. Reads the TLS files now, so that an invalid file is reported before the first connection.
     pub(super) fn new(tcp: HttpConnector, files: Arc<TlsFiles>, server: &Authority) -> Result<Self> {
         files.config()?;
         let name = ServerName::try_from(host(server).to_owned());

@@ -1,4 +1,4 @@
-//! One stream: what is asked, who waits, and the two ends of the connection.
+//! The state of one exchange stream: its queued requests, their waiting callers, and the sending and receiving halves.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::convert::Infallible;
@@ -25,12 +25,11 @@ use crate::connection::Connection;
 use crate::receive::{AnswerStream, Decoder, Message, Payload};
 use crate::routes::Routes;
 
-/// Bytes of requests that are gathered for one message, unless a single one takes more.
+/// Maximum bytes of requests in one message, unless a single request is larger.
 const TARGET_MESSAGE_BYTES: usize = 1 << 20;
-/// Bytes of a message for its descriptor, and for what is given up and closed beside its requests.
+/// Bytes of a message that are reserved for its descriptor, its cancelled tags and its closed templates.
 const MAX_BESIDE_BYTES: usize = 64 << 10;
 
-/// One request.
 pub(super) enum SessionRequest {
     Rows { template: RowTemplate, rows: Arc<[u64]> },
     Scan { ticket: Vec<u8> },
@@ -40,17 +39,17 @@ pub(super) enum SessionRequest {
 struct QueuedRequest {
     tag: u64,
     request: SessionRequest,
-    /// In a message, without its template.
+    /// Bytes that the request takes in a message, without its template.
     bytes: usize,
 }
 
-/// An answer: all of it in `last`, unless there are parts before.
+/// The batches of one response. `parts` holds the batches before `last`, and is empty if the response came in one message.
 pub(super) struct Reply {
     pub(super) parts: Vec<RecordBatch>,
     pub(super) last: RecordBatch,
 }
 
-/// A stream, as those know it who ask.
+/// The state of one stream, shared by all tasks that submit requests.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     state: Mutex<State>,
@@ -63,16 +62,16 @@ struct State {
     queued: VecDeque<QueuedRequest>,
     cancelled: Vec<u64>,
     closed_templates: Vec<u32>,
-    /// Templates that the server knows.
+    /// Numbers of the templates that have been sent to the server and are not closed.
     open_templates: HashSet<u32>,
     waiting: HashMap<u64, ReplyWaiter>,
-    /// Of the connection, which waits for something to send.
+    /// Wakes the request body when there is something to send.
     sender: Option<Waker>,
-    /// Nothing is asked any more.
+    /// Whether the stream has ended, and so accepts no more requests.
     is_over: bool,
 }
 
-/// Who waits for an answer, and what came of it.
+/// The channel to a caller that waits for a response, and the batches received so far.
 struct ReplyWaiter {
     reply: oneshot::Sender<Result<Reply>>,
     parts: Vec<RecordBatch>,
@@ -87,12 +86,12 @@ pub(super) struct PendingReply {
     has_ended: bool,
 }
 
-/// The requests of a stream, as the connection takes them.
+/// The HTTP body of a stream, which packs queued requests into a message whenever the connection polls it.
 pub(super) struct RequestBody {
     session: Arc<Session>,
     max_batch: Arc<AtomicUsize>,
     has_begun: bool,
-    /// Others had a chance to ask since the last message.
+    /// Whether the body has yielded since the last message, so that other tasks could queue requests.
     has_yielded: bool,
 }
 
@@ -103,7 +102,7 @@ impl std::fmt::Debug for State {
 }
 
 impl SessionRequest {
-    /// Bytes it takes in a message; an error if no message may hold it.
+    /// Returns the bytes that the request takes in a message. Fails if the request is too large for any message.
     fn bytes(&self) -> Result<usize> {
         let (bytes, of_template) = match self {
             Self::Rows { template, rows } => (RowReads::encoded_bytes(rows), template.encoded_bytes()),
@@ -125,14 +124,14 @@ impl State {
         }
     }
 
-    /// What is sent in one message.
+    /// Removes and returns the requests, cancellations and template changes for the next message.
     fn take(&mut self, max_batch: usize) -> ExchangeRequests {
         let mut requests = ExchangeRequests { cancel: some_of(&mut self.cancelled), ..ExchangeRequests::default() };
         requests.close = some_of(&mut self.closed_templates);
         let (mut taken, mut taken_bytes) = (0, 0);
         while taken < max_batch {
             let Some(next) = self.queued.front() else { break };
-            // If not, it was given up before it was sent.
+            // A request without a waiter was cancelled before it was sent.
             let is_wanted = self.waiting.contains_key(&next.tag);
             if is_wanted {
                 let mut bytes = next.bytes;
@@ -140,7 +139,8 @@ impl State {
                     && !self.open_templates.contains(&template.number())
                 {
                     bytes += template.encoded_bytes();
-                    // The server closes templates after it has opened others.
+                    // The server opens a message's templates before it closes any, so a template that is being closed still
+                    // counts against the limit.
                     let closing = requests.close.len() + self.closed_templates.len();
                     if closing > 0 && self.open_templates.len() + closing >= MAX_TEMPLATES {
                         break;
@@ -162,7 +162,7 @@ impl State {
                 {
                     let message = format!("exchange: more than {MAX_TEMPLATES} templates are in use");
                     if let Some(waiting) = self.waiting.remove(&tag) {
-                        // Nobody is there if it was given up just now.
+                        // The receiver is gone if the request was cancelled just now.
                         let _ = waiting.reply.send(Err(Error::new(ErrorKind::ResourceExhausted, message)));
                     }
                     self.release_template(template);
@@ -180,7 +180,7 @@ impl State {
                     reads.tags.push(tag);
                     reads.counts.push(rows.len() as u32);
                     reads.rows.extend_from_slice(&rows);
-                    // Its drop may want the state, which is locked.
+                    // A plain drop of the template could lock the state, which is already locked.
                     self.release_template(template);
                 }
             }
@@ -188,10 +188,10 @@ impl State {
         requests
     }
 
-    /// Lets a template go, and tells the server if nobody else has it.
+    /// Drops a reference to a template. If that was the last reference, queues the template to be closed on the server.
     fn release_template(&mut self, template: RowTemplate) {
         let number = template.number();
-        // With its own drop disarmed: that would lock the state again.
+        // Clearing `exchange` disarms the template's `Drop`, which would lock the state again.
         if let Some(mut prepared) = Arc::into_inner(template.prepared) {
             prepared.exchange = std::sync::Weak::new();
             if self.open_templates.remove(&number) {
@@ -210,14 +210,14 @@ impl Session {
         self.is_over.load(Ordering::Acquire)
     }
 
-    /// Asks; `None` if the stream is over. What no message may hold is refused.
+    /// Queues a request. Returns `None` if the stream has ended, and fails if the request is too large for any message.
     pub(super) fn ask(self: &Arc<Self>, request: SessionRequest) -> Result<Option<PendingReply>> {
         let bytes = request.bytes()?;
         let (reply, receiver) = oneshot::channel();
         let is_scan = matches!(request, SessionRequest::Scan { .. });
         let mut state = self.lock();
         if state.is_over {
-            // What is dropped may want the state.
+            // Unlock first, because dropping the request's template may lock the state.
             drop(state);
             return Ok(None);
         }
@@ -230,17 +230,16 @@ impl Session {
         Ok(Some(PendingReply { session: Arc::clone(self), tag, is_scan, reply: receiver, has_ended: false }))
     }
 
-    /// Cancels a request.
     fn cancel(&self, tag: u64, is_scan: bool) {
         let mut state = self.lock();
         if state.waiting.remove(&tag).is_some() && is_scan && !state.is_over {
-            // If it was not sent yet, the server knows no such scan, which is no error.
+            // If the scan has not been sent yet, the server ignores the unknown tag.
             state.cancelled.push(tag);
             state.wake_sender();
         }
     }
 
-    /// Nobody uses a template any more. The server hears of it with the next message.
+    /// Queues a template that is no longer used to be closed with the next message.
     pub(super) fn close_template(&self, number: u32) {
         let mut state = self.lock();
         if state.open_templates.remove(&number) {
@@ -253,7 +252,7 @@ impl Session {
         self.fail(&Error::new(ErrorKind::Unavailable, "the exchange was closed"));
     }
 
-    /// Ends the stream: whoever waits is told.
+    /// Ends the stream, and fails all waiting requests with `error`.
     fn fail(&self, error: &Error) {
         self.is_over.store(true, Ordering::Release);
         let (waiting, queued) = {
@@ -262,15 +261,15 @@ impl Session {
             state.wake_sender();
             (std::mem::take(&mut state.waiting), std::mem::take(&mut state.queued))
         };
-        // What is dropped may want the state.
+        // The requests are dropped outside the lock, because dropping a template may lock the state.
         drop(queued);
         for waiting in waiting.into_values() {
-            // Nobody is there if it was given up just now.
+            // The receiver is gone if the request was cancelled just now.
             let _ = waiting.reply.send(Err(error.clone()));
         }
     }
 
-    /// Hands a message's answers to those who wait.
+    /// Delivers the responses in a message to their waiting callers.
     fn deliver(&self, message: &Message, schemas: &mut HashMap<u32, (SchemaRef, Decoder)>) -> Result<()> {
         let ExchangeAnswers { schema: number, tags, counts, more, errors } =
             ExchangeAnswers::parse(ExchangeFormat::Protobuf, &message.app_metadata)?;
@@ -331,7 +330,7 @@ impl Session {
             let count = count as usize;
             if let Some(ReplyWaiter { reply, parts }) = waiting {
                 let last = if count == batch.num_rows() { batch.clone() } else { batch.slice(at, count) };
-                // Nobody is there if it was given up just now.
+                // The receiver is gone if the request was cancelled just now.
                 let _ = reply.send(Ok(Reply { parts, last }));
             }
             at += count;
@@ -340,11 +339,11 @@ impl Session {
     }
 }
 
-/// Receives a stream's answers until it ends.
+/// Receives a stream's responses until the stream ends.
 pub(super) async fn receive(session: Arc<Session>, mut answers: AnswerStream, routes: Arc<Routes>, server: Connection) {
     let mut schemas = HashMap::new();
     let error = loop {
-        // Of whom nothing is asked, nothing is to be heard.
+        // A silent server is suspicious only while a request waits for its response.
         let is_awaited = || !session.lock().waiting.is_empty();
         match routes.unless_lost_while(&server, is_awaited, answers.next_message()).await {
             Ok(Some(message)) => {
@@ -353,7 +352,7 @@ pub(super) async fn receive(session: Arc<Session>, mut answers: AnswerStream, ro
                 }
             }
             Ok(None) => break Error::new(ErrorKind::Unavailable, "the server ended the exchange"),
-            // It was not the callers who went away.
+            // The callers did not cancel their requests, so they get a retryable error.
             Err(error) if error.kind == ErrorKind::Cancelled => break Error { kind: ErrorKind::Unavailable, ..error },
             Err(error) => break error,
         }
@@ -371,7 +370,7 @@ impl Future for PendingReply {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = ready!(Pin::new(&mut self.reply).poll(cx));
         self.has_ended = true;
-        // Whoever drops a sender has sent.
+        // A sender is normally dropped only after it has sent a reply.
         Poll::Ready(reply.unwrap_or_else(|_| Err(Error::new(ErrorKind::Unavailable, "the exchange ended"))))
     }
 }
@@ -407,7 +406,8 @@ impl Body for RequestBody {
                 return Poll::Pending;
             }
             if state.queued.len() < max_batch && !this.has_yielded {
-                // One answer wakes many tasks, of which this one runs first: the others are about to ask.
+                // One response message wakes many tasks, which are about to queue requests. Yielding once lets those requests
+                // join this message.
                 this.has_yielded = true;
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
@@ -424,20 +424,20 @@ impl Body for RequestBody {
     }
 }
 
-/// As many as one message may hold.
+/// Removes and returns as many leading items as one message may hold.
 fn some_of<T>(all: &mut Vec<T>) -> Vec<T> {
     let rest = all.split_off(all.len().min(MAX_REQUESTS));
     std::mem::replace(all, rest)
 }
 
-/// A gRPC message of requests.
+/// Encodes requests as a length-prefixed gRPC message.
 fn message(flight_descriptor: Option<FlightDescriptor>, requests: ExchangeRequests) -> Bytes {
     let data =
         FlightData { flight_descriptor, app_metadata: requests.encode(ExchangeFormat::Protobuf).into(), ..FlightData::default() };
     let mut message = Vec::with_capacity(5 + data.encoded_len());
     message.put_u8(0);
     message.put_u32(data.encoded_len() as u32);
-    // A vector grows as it needs to.
+    // Encoding cannot fail, because a `Vec` grows as needed.
     let _ = data.encode(&mut message);
     message.into()
 }

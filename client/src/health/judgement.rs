@@ -1,12 +1,12 @@
-//! Which peers are set aside, and when each is probed. Does no I/O, and reads no clock.
+//! Decides which peers are set aside, and when each peer is probed. This module does no I/O, and reads no clock.
 //!
-//! 1. A peer's *pace* is the time that its last probe took, or that the current one has taken so far.
-//! 2. It is an *outlier* while its pace is over 100 ms, and over five times the median of its siblings. It is also one while it
-//!    reports that its store is far slower for it than for them.
-//! 3. Its *lag* grows with the time that it is an outlier, and shrinks with the time that it is none. The lag shrinks more slowly
-//!    for a peer whose link comes and goes.
-//! 4. It is set aside at a lag of 2.5 s, unless a third of the nodes are already.
-//!    For a silent peer, the limit is just under half. It returns at a lag of zero.
+//! 1. A peer's *pace* is the time that its last probe took, or that the current probe has taken so far.
+//! 2. A peer is an *outlier* while its pace is over 100 ms, and over five times the median of its siblings. A peer is also an
+//!    outlier while it reports that the store is far slower for it than for its siblings.
+//! 3. A peer's *lag* grows while the peer is an outlier, and shrinks while it is not. The lag shrinks more slowly for a peer
+//!    whose link comes and goes.
+//! 4. A peer is set aside at a lag of 2.5 s, unless a third of the nodes are set aside already. For a silent peer, the limit is
+//!    just under half of the nodes. A peer returns at a lag of zero.
 //!
 //! Example: three nodes take 2, 3 and 400 ms. The third is set aside. Then the others take 300 ms too, and it returns.
 
@@ -16,38 +16,39 @@ use flightcache_proto::Node;
 use flightcache_proto::action::Sickness;
 use tokio::time::Instant;
 
-/// No pace up to this is an outlier.
+/// A peer whose pace is at most this long is never an outlier for its pace.
 const FLOOR: Duration = Duration::from_millis(100);
 const FACTOR: u32 = 5;
-/// With the wait that leads to the first probe, a peer is set aside after about 3 s.
+/// Lag at which a peer is set aside. With the wait before the first probe, that takes about 3 s.
 const MAX_LAG: Duration = Duration::from_millis(2_500);
 /// The lag of a peer that is not set aside shrinks this many times more slowly than it grows, so repeated stalls add up.
 const DOUBT_DIVISOR: u32 = 2;
-/// If a peer is set aside again within this time after its return, …
+/// A peer that is set aside again within this time after its return has relapsed.
 const RELAPSE_WITHIN: Duration = Duration::from_mins(2);
-/// … it has to be well for this many times as long before it returns.
+/// The lag of a peer that has relapsed shrinks this many times more slowly than it grows.
 const RELAPSE_DIVISOR: u32 = 8;
-/// A probe says something about a peer for this long.
+/// Time for which the result of a probe stays valid, and for which a peer stays watched.
 const FRESH: Duration = Duration::from_secs(3);
 /// A peer that has sent no byte of a probe for this long is silent, and not just slow.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
-/// A doubted peer is compared with so many siblings at least.
+/// Number of siblings that are probed for comparison with a peer that seems slow.
 const REFERENCES: usize = 3;
-/// The pauses between two probes of a peer: while its lag changes, while others are compared with it, and while it is waited for.
+/// Pause between two probes of a peer whose lag is changing. The next two pauses apply while other peers are compared with the
+/// peer, and while a request waits for the peer.
 const LAGGING_PAUSE: Duration = Duration::from_millis(200);
 const REFERENCE_PAUSE: Duration = Duration::from_secs(1);
 const WATCHED_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 
-/// A record holds the probes of one peer, and the verdict on it.
+/// The probe results of one peer, and the verdict on that peer.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(super) struct Record {
     /// `None` for an address that the slot map does not name, such as a load balancer's.
     pub(super) node: Option<Node>,
-    /// The node is in this process's zone, so others are compared with it.
+    /// Whether the node is in this process's zone, so that other peers are compared with it.
     pub(super) is_sibling: bool,
-    /// When a request last waited for it, or failed.
+    /// When a request last waited for the peer, or failed there.
     pub(super) watched_at: Option<Instant>,
     /// When the probe in flight was sent.
     pub(super) sent_at: Option<Instant>,
@@ -60,10 +61,10 @@ pub(super) struct Record {
     lag: Duration,
     /// When the peer last returned after it was set aside for its lag.
     returned_at: Option<Instant>,
-    /// `None` while its pace, or that of its siblings, is unknown.
+    /// Whether the peer is an outlier. `None` while the pace of the peer, or of its siblings, is unknown.
     is_outlier: Option<bool>,
     is_reference: bool,
-    /// Why it is set aside, and since when.
+    /// Why the peer is set aside, and since when.
     aside: Option<(Sickness, Instant)>,
 }
 
@@ -133,12 +134,12 @@ impl Record {
         }
     }
 
-    /// Whether the peer seems slow, and is not set aside yet.
+    /// Returns whether the peer seems slow, but is not set aside yet.
     pub(super) fn is_doubted(&self) -> bool {
         self.aside.is_none() && self.lag < MAX_LAG && self.is_outlier == Some(true)
     }
 
-    /// When the next probe is due; `None` while nobody needs one.
+    /// Returns when the next probe is due, or `None` if a probe is in flight or no probe is needed.
     pub(super) fn probe_at(&self, now: Instant) -> Option<Instant> {
         let ended_at = self.last.map(|(ended_at, _)| ended_at);
         let pause = match self.aside {
@@ -159,7 +160,8 @@ impl Record {
         Some(ended_at.map_or(now, |ended_at| ended_at + pause))
     }
 
-    /// False while a probe is due or in flight that may yet have the peer set aside.
+    /// Returns whether the verdict on the peer is settled, which means that no probe that could set the peer aside is due or in
+    /// flight.
     pub(super) fn is_vetted(&self, now: Instant) -> bool {
         let is_judged = match self.sent_at {
             Some(_) => self.is_outlier == Some(false),
@@ -247,7 +249,7 @@ mod tests {
     const STEP: Duration = Duration::from_millis(50);
     const NEVER: u64 = u64::MAX;
 
-    /// Peers whose probes take given times, on a clock of its own.
+    /// Simulates peers whose probes take given times, on a virtual clock.
     struct Simulation {
         records: Vec<Record>,
         probes: Vec<u32>,
@@ -262,7 +264,7 @@ mod tests {
             Self { records, probes: vec![0; nodes], slow_store: None, now: Instant::now() }
         }
 
-        /// Lets seconds pass in which the first `watched` peers are waited for. Returns the verdicts at their end.
+        /// Advances the clock by `seconds`, while requests wait for the first `watched` peers. Returns the final verdicts.
         fn run(&mut self, seconds: u32, watched: usize, took_ms: &[u64]) -> Vec<Option<Sickness>> {
             for _ in 0..seconds * 20 {
                 self.now += STEP;

@@ -1,13 +1,14 @@
-//! The input of a put: blocking readers as streams, and their errors.
+//! Adapts the input of a put: turns a blocking reader into a stream, and converts the input's errors.
 
 use arrow::array::{RecordBatch, RecordBatchReader};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
-/// Reads one batch ahead, from the first poll on. If the stream is dropped, the thread ends after the read in progress.
+/// Returns a stream that runs `reader` on its own thread, one batch ahead, from the first poll on. If the stream is dropped, the
+/// thread ends after the read in progress.
 ///
-/// The thread is not the runtime's, whose shutdown would wait for a reader that is stuck on a pipe.
+/// The thread does not belong to the runtime, because the runtime's shutdown would wait for a reader that is stuck on a pipe.
 pub(super) fn read_on_thread(mut reader: Box<dyn RecordBatchReader + Send>) -> BoxStream<'static, Result<RecordBatch>> {
     async_stream::try_stream! {
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
@@ -24,7 +25,7 @@ pub(super) fn read_on_thread(mut reader: Box<dyn RecordBatchReader + Send>) -> B
         let thread = std::thread::Builder::new().name("flightcache-put".to_owned()).spawn(read);
         thread.map_err(|e| Error::new(ErrorKind::ResourceExhausted, format!("cannot start a thread for the input: {e}")))?;
         loop {
-            // The end is a message, so that a panic is not taken for it.
+            // The end of the input is sent as a message, so a closed channel means that the reader panicked.
             let next = receiver.recv().await.ok_or_else(|| Error::internal("the reader of the input panicked"))?;
             match next.map_err(|error| typed_error(&error))? {
                 Some(batch) => yield batch,
@@ -35,7 +36,7 @@ pub(super) fn read_on_thread(mut reader: Box<dyn RecordBatchReader + Send>) -> B
     .boxed()
 }
 
-/// The [`struct@Error`] that an input's error wraps, or else its text as an invalid request.
+/// Returns the [`struct@Error`] that an input's error wraps, or else an invalid-request error with the input error's text.
 pub(super) fn typed_error(error: &(dyn std::error::Error + 'static)) -> Error {
     let own = std::iter::successors(Some(error), |&error| error.source()).find_map(|error| error.downcast_ref::<Error>());
     own.cloned().unwrap_or_else(|| Error::invalid(format!("the input failed: {error}")))

@@ -1,7 +1,7 @@
-//! Batches of any size as Flight messages of bounded size.
+//! Encodes batches of any size as Flight messages of bounded size.
 //!
-//! Arrow's writer sends all buffers of a sliced view array, and the whole dictionary of any slice. So slices are measured by what their rows
-//! take, and lose what their rows do not use.
+//! Arrow's writer sends all buffers of a sliced view array, and the whole dictionary of any slice. So a slice is measured by the
+//! bytes that its rows use, and the data that its rows do not use is removed before encoding.
 
 use std::sync::Arc;
 
@@ -20,16 +20,17 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
 use crate::row_limit::check_row_limit;
-/// The rows of a message take no more, unless it has a single row.
+/// Maximum bytes of the rows in one message, unless the message has a single row.
 pub(super) const MAX_SLICE_BYTES: usize = 2 << 20;
-/// What larger batches are cut to.
+/// Target size in bytes of the slices into which a larger batch is cut.
 const TARGET_SLICE_BYTES: usize = 1 << 20;
-/// Bounds the work on a slice before it is measured.
+/// Maximum number of rows in a slice, which bounds the work that is done before the slice is measured.
 const MAX_SLICE_ROWS: usize = 128 << 10;
 /// A dictionary up to this size is not searched for unused values, unless it has more values than rows.
 const SMALL_DICTIONARY_BYTES: usize = 64 << 10;
 
-/// The command with the schema, the rows, and the commit. An error ends the stream before the commit.
+/// Returns the messages of a put: the command with the schema, then the rows, then the commit. An error ends the stream before
+/// the commit.
 pub(super) fn encode(
     request: &PutRequest,
     schema: SchemaRef,
@@ -59,7 +60,7 @@ pub(super) fn encode(
     .boxed())
 }
 
-/// A message has no types of its own: the server would read other columns as those of the schema.
+/// Checks that a batch has the columns of `schema`. A message carries no types, so the server would misread any other columns.
 fn check_columns(schema: &Schema, batch: &RecordBatch) -> Result<()> {
     if schema.fields().len() != batch.num_columns() {
         let message =
@@ -75,11 +76,11 @@ fn check_columns(schema: &Schema, batch: &RecordBatch) -> Result<()> {
     Ok(())
 }
 
-/// A stack of the rows that are left of a batch, each with how many of them to try at a time. The earliest rows are on top.
+/// A stack of the remaining parts of a batch, each with the number of rows to try per slice. The earliest rows are on top.
 struct Slices(Vec<(RecordBatch, usize)>);
 
 impl Slices {
-    /// The rows of the next message.
+    /// Removes and returns the rows of the next message.
     fn pop(&mut self) -> Result<Option<RecordBatch>> {
         while let Some((batch, step)) = self.0.pop() {
             let rows = step.min(batch.num_rows());

@@ -1,7 +1,7 @@
 //! The `DoPut` call.
 //!
-//! A put starts again only if it cannot have been committed, and all of its messages so far are still at hand. That covers a server that is
-//! gone and a token that has been rotated.
+//! A put is retried only if it cannot have been committed, and all messages sent so far are still buffered. That covers a server
+//! that is gone and a token that has been rotated.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ use crate::connect::AuthorizedChannel;
 use crate::connection::flight;
 use crate::retry::{MAX_ATTEMPTS, back_off, from_status};
 
-/// A put that has sent more does not start again.
+/// Maximum bytes of messages that are buffered for a retry. A put that has sent more is not retried.
 const MAX_REPLAY_BYTES: usize = 8 << 20;
 
 pub(super) async fn send(client: &Client, url: &str, messages: BoxStream<'static, Result<FlightData>>) -> Result<Written> {
@@ -73,7 +73,10 @@ async fn call(channel: AuthorizedChannel, body: RequestBody) -> Result<Written> 
     serde_json::from_slice(&result.app_metadata).map_err(|e| Error::internal(format!("the acknowledgement cannot be read: {e}")))
 }
 
-/// The transport may poll the body after its attempt has ended. The commit passes only while the attempt lasts, which then knows of it.
+/// The request stream of one attempt.
+///
+/// The transport may poll the body after its attempt has ended. So the commit message is passed on only while the attempt is
+/// alive to see `is_commit_sent`.
 struct RequestBody {
     messages: mpsc::Receiver<FlightData>,
     is_commit_sent: Weak<AtomicBool>,
@@ -92,16 +95,17 @@ impl Stream for RequestBody {
     }
 }
 
-/// Messages, of which the first are kept for another attempt.
+/// A stream of messages that buffers its first messages, so that a retry can replay them.
 struct Replayable {
     unread: BoxStream<'static, Result<FlightData>>,
-    /// All that were read, while `read_bytes` is within [`MAX_REPLAY_BYTES`].
+    /// All messages read so far. Empty once `read_bytes` exceeds [`MAX_REPLAY_BYTES`].
     kept: Vec<FlightData>,
     read_bytes: usize,
 }
 
 impl Replayable {
-    /// Sends all messages from the first. Returns only if the input fails: otherwise the response tells how the put ended.
+    /// Sends all messages, starting with the first. Returns only if the input fails; otherwise the server's response reports how
+    /// the put ended.
     async fn feed(&mut self, mut sender: mpsc::Sender<FlightData>) -> Error {
         for index in 0.. {
             let message = match self.get(index).await {

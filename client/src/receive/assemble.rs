@@ -1,12 +1,14 @@
-//! Messages from the pieces a connection delivers: gRPC prefixes and the fields of `FlightData`, cut anywhere.
+//! Reassembles `FlightData` messages from the pieces that a connection delivers. A piece may end anywhere in a gRPC prefix or a
+//! field.
 
 use arrow::buffer::{Buffer, MutableBuffer};
 use bytes::{Buf as _, Bytes};
 use flightcache_proto::{Error, ErrorKind, Result};
 
-/// What the widest values need: 128-bit numbers and views.
+/// Alignment that the widest Arrow values need: 128-bit numbers and views.
 const ALIGNMENT_BYTES: usize = 16;
-/// Smaller bodies are copied even when they are aligned: shared, they would keep a connection's whole read buffer.
+/// Minimum size of a body that is used without a copy. A smaller body is copied even if it is aligned, because it would keep the
+/// connection's whole read buffer alive.
 const MIN_SHARED_BYTES: usize = 256 << 10;
 
 /// One `arrow.flight.protocol.FlightData`, without its descriptor.
@@ -23,9 +25,9 @@ pub(crate) struct Message {
 #[derive(Debug)]
 pub(super) struct Assembler {
     max_message_bytes: usize,
-    /// What was delivered and not yet taken.
+    /// Received bytes that are not parsed yet.
     piece: Bytes,
-    /// Bytes of the message under way that are not yet taken.
+    /// Number of bytes of the current message that are not parsed yet.
     left: usize,
     state: ParseState,
     message: Message,
@@ -59,9 +61,9 @@ struct Varint {
 }
 
 impl Varint {
-    /// The value, with its last byte.
+    /// Adds a byte, and returns the value if that byte was the last.
     fn push(&mut self, byte: u8) -> Result<Option<u64>> {
-        // Ten bytes hold 64 bits: of the last one, only the lowest counts.
+        // A varint has at most ten bytes, and only the lowest bit of the tenth fits into 64 bits.
         if self.bits == 63 && byte > 1 {
             return Err(malformed("a number has more than 64 bits"));
         }
@@ -94,18 +96,18 @@ impl Assembler {
         Self { max_message_bytes, piece: Bytes::new(), left: 0, state: START, message: Message::default() }
     }
 
-    /// Adds what was delivered. The piece before must be used up: `next` said that there is no message.
+    /// Adds a received piece. The previous piece must be used up, which it is once `next` has returned `None`.
     pub(super) fn push(&mut self, piece: Bytes) {
         debug_assert!(self.piece.is_empty(), "messages of the piece before are left");
         self.piece = piece;
     }
 
-    /// Whether everything that was delivered belongs to a message that is complete.
+    /// Returns whether all received bytes belong to messages that have been returned.
     pub(super) fn is_complete(&self) -> bool {
         self.piece.is_empty() && matches!(self.state, ParseState::Prefix { filled: 0, .. })
     }
 
-    /// The next message, if all of it is there. Nothing can be read after an error.
+    /// Returns the next message, or `None` if more bytes are needed. The assembler is unusable after an error.
     pub(super) fn next(&mut self) -> Result<Option<Message>> {
         loop {
             if matches!(self.state, ParseState::Key(Varint { bits: 0, .. })) && self.left == 0 {
@@ -173,7 +175,7 @@ impl Assembler {
         }
     }
 
-    /// The length in a message's prefix, checked before anything is allocated for it.
+    /// Returns the length in a message's gRPC prefix. The length is checked before any memory is allocated for the message.
     fn length(&self, [flag, length @ ..]: [u8; 5]) -> Result<usize> {
         match flag {
             0 => {}
@@ -189,7 +191,7 @@ impl Assembler {
         Ok(length)
     }
 
-    /// What follows a field's key.
+    /// Returns the parser state that follows a field's key.
     fn field(&self, key: u64) -> Result<ParseState> {
         let (tag, wire_type) = (key >> 3, key & 7);
         if tag == 0 || key > u64::from(u32::MAX) {
@@ -204,13 +206,13 @@ impl Assembler {
         }
     }
 
-    /// A value's length, if the message has room for it.
+    /// Returns `length` if the rest of the message has room for a value of that length, and fails otherwise.
     fn claim(&self, length: u64) -> Result<usize> {
         let length = usize::try_from(length).ok().filter(|length| *length <= self.left);
         length.ok_or_else(|| malformed("a field is longer than its message"))
     }
 
-    /// Starts a value of which the first byte is there.
+    /// Starts to read a field's value, once its first byte has arrived.
     fn begin(&mut self, field: Field, length: usize) -> ParseState {
         let is_whole = self.piece.len() >= length;
         match field {
@@ -239,14 +241,14 @@ impl Assembler {
         NEXT_FIELD
     }
 
-    /// What is there of the next `count` bytes, which the message has room for.
+    /// Takes up to `count` bytes from the current piece. The message must have at least `count` bytes left.
     fn take(&mut self, count: usize) -> Bytes {
         let part = self.piece.split_to(count.min(self.piece.len()));
         self.left -= part.len();
         part
     }
 
-    /// The next byte, which is there and belongs to the message.
+    /// Takes the next byte. Both the current piece and the message must have a byte left.
     fn byte(&mut self) -> u8 {
         self.left -= 1;
         self.piece.get_u8()

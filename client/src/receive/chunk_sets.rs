@@ -1,4 +1,5 @@
-//! Rows that come as column chunks: put together from the parts of their set, then decoded beside the tasks that receive.
+//! Receives rows that are sent as column chunks. Each chunk set is assembled from its parts, and then decoded in a background
+//! task.
 
 #[cfg(feature = "encoded")]
 mod decoder;
@@ -18,37 +19,37 @@ use tokio_util::task::AbortOnDropHandle;
 use self::decoder::decode_set;
 use crate::memory::{HeldBytes, ReceiveMemory};
 
-/// Chunk sets that an answer holds at most: one is being read, the others are decoded until their reader comes.
+/// Maximum number of chunk sets that a response holds. One set is being read, and the other sets are decoded ahead of the reader.
 pub const SETS_AHEAD: usize = 4;
-/// Batches of a set that are being decoded, or wait for their reader.
+/// Maximum number of batches of a set that are being decoded or wait for the reader.
 const BATCHES_AHEAD: usize = 3;
 
-/// What accounts for a set, if anything does, and keeps the set's own bytes accounted.
+/// The memory account of a set, if there is one, and the guard for the set's own bytes.
 type SetAccount = Option<(Arc<dyn ReceiveMemory>, HeldBytes)>;
 
-/// Rows, and what keeps them accounted until their reader has them.
+/// A decoded batch, and the guard that accounts for its memory until the reader takes the batch.
 type HeldBatch = (RecordBatch, Option<HeldBytes>);
 
-/// The chunk sets of an answer that are not read yet.
+/// The chunk sets of a response that have not been read yet.
 #[derive(Debug, Default)]
 pub(super) struct ChunkSetQueue {
     memory: Option<Arc<dyn ReceiveMemory>>,
     partial: Option<PartialChunkSet>,
     decoding: VecDeque<DecodeTask>,
-    /// Rows of an abandoned set that have to come as record batches before anything else does.
+    /// Number of rows of an abandoned set that the server must send as record batches before anything else.
     missing_rows: u64,
 }
 
-/// A set of which parts are missing.
+/// A chunk set whose parts have not all arrived.
 #[derive(Debug)]
 struct PartialChunkSet {
-    /// What announced its first part.
+    /// The header of the set's first part.
     announced: ChunkSetPart,
     bytes: MutableBuffer,
     account: SetAccount,
 }
 
-/// A set on its way into batches. Dropped, it stops before the next one.
+/// A task that decodes a set into batches. Dropping it stops the decoding before the next batch.
 #[derive(Debug)]
 struct DecodeTask {
     batches: mpsc::Receiver<Result<HeldBatch>>,
@@ -56,27 +57,27 @@ struct DecodeTask {
 }
 
 impl ChunkSetQueue {
-    /// Of an answer for which `memory` accounts.
+    /// Creates the queue of a response whose sets are accounted for in `memory`.
     pub(super) fn new(memory: Option<Arc<dyn ReceiveMemory>>) -> Self {
         Self { memory, ..Self::default() }
     }
 
-    /// Whether all that came has been read.
+    /// Returns whether all completely received sets have been read.
     pub(super) fn is_empty(&self) -> bool {
         self.decoding.is_empty()
     }
 
-    /// Whether parts of another set may come.
+    /// Returns whether the queue can take another set.
     pub(super) fn has_room(&self) -> bool {
         self.decoding.len() < SETS_AHEAD
     }
 
-    /// Whether no set is cut off.
+    /// Returns whether no set is partly received.
     pub(super) fn is_complete(&self) -> bool {
         self.partial.is_none()
     }
 
-    /// Whether rows of an abandoned set are still to come.
+    /// Returns whether rows of an abandoned set are still to come.
     pub(super) fn awaits_rows(&self) -> bool {
         self.missing_rows > 0
     }
@@ -86,7 +87,7 @@ impl ChunkSetQueue {
         self.missing_rows = self.missing_rows.saturating_sub(rows as u64);
     }
 
-    /// Takes a part; the last one of a set starts its decoding. Runs within Tokio.
+    /// Adds a part of a set. The last part starts the set's decoding. Must be called within a Tokio runtime.
     pub(super) fn push(&mut self, part: &ChunkSetPart, body: &Buffer, schema: &SchemaRef) -> Result<()> {
         let PartialChunkSet { announced, mut bytes, account } = match self.partial.take() {
             Some(partial) => partial,
@@ -120,7 +121,7 @@ impl ChunkSetQueue {
         Ok(())
     }
 
-    /// The next batch of the oldest set; `None` once it is through. May be dropped while it waits.
+    /// Returns the next batch of the oldest set, or `None` when that set is finished. This method is cancel safe.
     pub(super) async fn next_batch(&mut self) -> Option<Result<RecordBatch>> {
         let decoding = self.decoding.front_mut()?;
         if let Some(batch) = decoding.batches.recv().await {

@@ -1,4 +1,4 @@
-//! Arrow from messages: columns are slices of the messages' bodies.
+//! Decodes messages into Arrow data. The columns are slices of the messages' bodies.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -14,34 +14,34 @@ use flightcache_proto::{Error, Result};
 use super::assemble::Message;
 use super::flat::{self, is_flat};
 
-/// What a message says.
+/// The decoded content of a message.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Payload {
     /// The schema of the batches that follow.
     Schema(SchemaRef),
     /// Rows.
     Batch(RecordBatch),
-    /// Nothing by itself: a dictionary, or figures only.
+    /// A message without a schema or rows: a dictionary, or statistics only.
     Nothing,
 }
 
-/// What is known of a stream so far.
+/// Decodes the messages of one stream, and keeps the stream's schema and dictionaries.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     schema: Option<SchemaRef>,
-    /// `flat` reads its batches.
+    /// Whether all columns have types that the `flat` module can read.
     is_flat: bool,
     dictionaries: HashMap<i64, ArrayRef>,
 }
 
 impl Decoder {
-    /// The schema that came last.
+    /// Returns the most recently received schema.
     pub(super) fn schema(&self) -> Option<&SchemaRef> {
         self.schema.as_ref()
     }
 
     pub(crate) fn decode(&mut self, message: &Message) -> Result<Payload> {
-        // The readers trust lengths and types to agree.
+        // Arrow's readers panic if lengths and types contradict each other.
         let decoded = std::panic::catch_unwind(AssertUnwindSafe(|| self.try_decode(message)));
         let decoded = decoded.unwrap_or_else(|_| Err("its lengths and types contradict each other".to_owned()));
         decoded.map_err(|e| Error::internal(format!("the server's answer cannot be decoded: {e}")))
@@ -70,7 +70,7 @@ impl Decoder {
                 let flat = if self.is_flat { flat::read(batch, body, schema).ok() } else { None };
                 let batch = match flat {
                     Some(batch) => batch,
-                    // What is refused there may still be read, or has its reason told, here.
+                    // Arrow's decoder either reads a batch that `flat` refused, or reports why the batch is invalid.
                     None => RecordBatchDecoder::try_new(body, batch, Arc::clone(schema), &self.dictionaries, &message.version())
                         .and_then(RecordBatchDecoder::read_record_batch)
                         .map_err(|e| e.to_string())?,
@@ -82,8 +82,8 @@ impl Decoder {
     }
 }
 
-/// Checks the commonest of what the readers take on trust: that what a batch shows lies within its body, and that no buffer says
-/// how long it will be once it is decompressed.
+/// Checks the most common assumptions of Arrow's readers: that all buffers of a batch lie within its body, and that the batch is
+/// not compressed, as the readers would trust a buffer's decompressed length.
 fn check(batch: ipc::RecordBatch<'_>, body_bytes: usize) -> Result<(), String> {
     if batch.compression().is_some() {
         return Err("a batch is compressed, which was not asked for".to_owned());

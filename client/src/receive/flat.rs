@@ -1,8 +1,8 @@
-//! Columns of flat types from a batch's body, where they lie.
+//! Reads columns of flat types from a batch's body without copying them.
 //!
-//! `arrow-ipc` reads every type, and checks strings with a closure and a possible error per value, which for strings takes most
-//! of a receiver's time. The arrays' own constructors check as much several times faster; for columns of which each has
-//! just a validity, offsets and values, finding these is all there is to do. What is not flat is left to `arrow-ipc`.
+//! `arrow-ipc` reads every type, but validates strings with a closure and a possible error per value, which takes most of a
+//! receiver's time. The arrays' own constructors do the same validation several times faster. A flat column has only a validity
+//! buffer, offsets and values, so reading it only means locating those buffers. All other types are left to `arrow-ipc`.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use arrow::datatypes::{
 };
 use arrow::ipc::{self, FieldNode};
 
-/// Whether all columns are of types that are read here.
+/// Returns whether this module can read all columns of `schema`.
 pub(super) fn is_flat(schema: &Schema) -> bool {
     use DataType::{Binary, BinaryView, Boolean, FixedSizeBinary, LargeBinary, LargeUtf8, Null, Utf8, Utf8View};
     let is_flat = |data_type: &DataType| {
@@ -30,8 +30,8 @@ pub(super) fn is_flat(schema: &Schema) -> bool {
     schema.fields().iter().all(|field| is_flat(field.data_type()))
 }
 
-/// The batch of a body whose metadata has been checked to lie within it. Panics, as constructors of arrays do, where lengths
-/// contradict each other.
+/// Reads a batch whose buffers have been checked to lie within `body`. Panics if lengths contradict each other, as the
+/// constructors of arrays do.
 pub(super) fn read(batch: ipc::RecordBatch<'_>, body: &Buffer, schema: &SchemaRef) -> Result<RecordBatch, String> {
     let mut columns = ColumnCursor {
         nodes: batch.nodes().into_iter().flatten(),
@@ -47,7 +47,7 @@ pub(super) fn read(batch: ipc::RecordBatch<'_>, body: &Buffer, schema: &SchemaRe
     RecordBatch::try_new_with_options(Arc::clone(schema), arrays, &options).map_err(|e| e.to_string())
 }
 
-/// What is left of a batch's columns.
+/// A cursor over the field nodes and buffers of the columns that have not been read yet.
 struct ColumnCursor<'a, N, B, V> {
     nodes: N,
     buffers: B,
@@ -100,7 +100,7 @@ where
 
     fn bytes<T: ByteArrayType>(&mut self, len: usize, nulls: Option<NullBuffer>) -> Result<ArrayRef, String> {
         let offsets = self.buffer()?;
-        // Of no values, some writers send no offsets either.
+        // Some writers send no offsets for an empty array.
         let offsets = if len == 0 && offsets.is_empty() {
             OffsetBuffer::new_empty()
         } else {
@@ -137,7 +137,7 @@ where
     }
 }
 
-/// The first `len` values, copied only if they are not aligned.
+/// Returns the first `len` values of `buffer`, which are copied only if they are not aligned.
 fn scalars<T: ArrowNativeType>(buffer: Buffer, len: usize) -> ScalarBuffer<T> {
     let is_aligned = buffer.as_ptr().align_offset(align_of::<T>()) == 0;
     ScalarBuffer::new(if is_aligned { buffer } else { Buffer::from(buffer.as_slice()) }, 0, len)

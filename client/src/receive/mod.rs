@@ -1,12 +1,12 @@
-//! `DoGet` as it is received: one request, and its answer as Arrow.
+//! The receiving side of `DoGet`: sends one request, and decodes its response into Arrow data.
 //!
 //! ```text
 //!  HTTP/2 DATA, cut anywhere --assemble--> FlightData, its body aligned --decode--> batches that are slices of the body
 //!                                               \--chunk_sets--> rows as column chunks --> batches
 //! ```
 //!
-//! tonic would copy every byte into a buffer of its own, from which the Flight decoder copies it again to align it; here a body
-//! that comes whole and aligned stays where it is, and any other is copied once, to where its columns stay.
+//! tonic would copy every byte into its own buffer, and the Flight decoder would copy it again to align it. Here, a body that
+//! arrives whole and aligned is not copied. Any other body is copied once, into the buffer that its columns then use.
 
 mod assemble;
 mod chunk_sets;
@@ -52,58 +52,58 @@ use crate::retry::from_status;
 
 const DO_GET_PATH: &str = "/arrow.flight.protocol.FlightService/DoGet";
 
-/// How the rows of a scan travel. They are the same in either form.
+/// The format in which the rows of a scan are transferred. Both formats yield the same rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Transfer {
-    /// As column chunks where the server can: several times fewer bytes, which are decoded here.
+    /// Column chunks, where the server can send them. They take several times fewer bytes, and the client decodes them.
     ///
     /// Without the cargo feature `encoded`, rows travel as with [`Transfer::Arrow`].
     #[default]
     Chunks,
-    /// As Arrow, ready to be used.
+    /// Arrow record batches, which need no decoding.
     Arrow,
 }
 
-/// An answer that is being received. Dropping it cancels the call.
+/// A response that is being received. Dropping it cancels the call.
 #[derive(Debug)]
 pub struct AnswerStream {
     messages: MessageStream,
     decoder: Decoder,
-    /// Chunks were asked for.
+    /// Whether the request accepted column chunks.
     takes_chunks: bool,
     chunks: ChunkSetQueue,
-    /// What came behind chunks that are still to be read.
+    /// An event that arrived after chunk sets that have not been read yet. It is delivered after their rows.
     ahead: Option<Result<StreamEvent>>,
-    /// Figures that came with chunks.
+    /// Statistics that came with chunks. They are delivered with the next decoded batch.
     stats: Option<ScanStats>,
     /// The note that came with the last frame. The released type [`Frame`] has no field for it.
     note: Option<Note>,
 }
 
-/// The messages of an answer.
+/// The undecoded messages of a response.
 #[derive(Debug)]
 struct MessageStream {
     /// The cause that the server stated for the error with which the response ended.
     cause: Option<Cause>,
-    /// `None` after its end, or an error.
+    /// The HTTP body. `None` after the end of the response, or after an error.
     body: Option<Body>,
     assembler: Assembler,
-    /// The status came in the headers, and is good: there are neither messages nor trailers.
+    /// Whether an OK status came in the headers, in which case neither messages nor trailers follow.
     is_status_known: bool,
-    /// The lane it comes over, where there are several.
+    /// The pooled connection that the response uses, if it was requested through a pool.
     lane: Option<LaneGuard>,
-    /// Other answers that the server sends, where it says so.
+    /// Number of other responses that the server is sending, if the server reports it.
     beside: Option<u64>,
     /// See [`CallContext::demand`].
     demand: Option<Arc<Mutex<StoreReads>>>,
 }
 
-/// One message of an answer.
+/// One decoded message of a response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
-    /// What it says.
+    /// The content of the message.
     pub payload: Payload,
-    /// What serving took so far, where the server says it.
+    /// The statistics of the scan so far, if the server reports them.
     pub stats: Option<ScanStats>,
 }
 
@@ -111,37 +111,37 @@ pub struct Frame {
 #[derive(Debug)]
 pub struct PeerChunkStream(AnswerStream);
 
-/// One message of them.
+/// One message of a response with column chunks from another server.
 #[derive(Debug)]
 pub struct PeerFrame {
-    /// What it says.
+    /// The content of the message.
     pub payload: PeerPayload,
-    /// Bytes that came with it.
+    /// Size of the message's body, in bytes.
     pub bytes: u64,
-    /// What answering took so far, where the server says it.
+    /// The statistics of the request so far, if the server reports them.
     pub stats: Option<ScanStats>,
 }
 
-/// What such a message says.
+/// The content of a `PeerFrame`.
 #[derive(Debug)]
 pub enum PeerPayload {
-    /// Which columns come.
+    /// The schema of the columns that follow.
     Schema(SchemaRef),
-    /// A part of a set of their chunks.
+    /// One part of a chunk set: its header and its bytes.
     Chunks(ChunkSetPart, Buffer),
-    /// Figures only.
+    /// A message with statistics only.
     Nothing,
 }
 
-/// What came.
+/// The next message of a response, or the response's end.
 #[derive(Debug)]
 enum StreamEvent {
     Message(Message),
-    /// The good end, with the last figures.
+    /// A successful end, with the final statistics if the trailers have them.
     End(Option<Frame>),
 }
 
-/// Sends a ticket. The service is a channel, or something like one.
+/// Sends a `DoGet` request for `ticket` over any gRPC service, such as a channel.
 pub async fn do_get<S>(service: S, ticket: Bytes) -> Result<AnswerStream>
 where
     S: GrpcService<Body, ResponseBody = Body>,
@@ -149,7 +149,8 @@ where
     get_with(service, ticket, None, Transfer::Arrow, None).await
 }
 
-/// Sends a ticket over a connection, as a part of `context`, and the epoch by which it is sent there.
+/// Sends a `DoGet` request over `connection`, as a part of `context`. `epoch` is the epoch of the slot map by which the server
+/// was chosen.
 pub(crate) async fn get(
     connection: &Connection,
     context: &CallContext,
@@ -167,7 +168,7 @@ pub(crate) async fn get(
     Ok(answer)
 }
 
-/// Sends a ticket, and whether the answer may hold chunks. `memory` accounts for those.
+/// Sends a `DoGet` request that accepts column chunks if `transfer` allows them. `memory` accounts for the received chunks.
 async fn get_with<S>(
     service: S,
     ticket: Bytes,
@@ -192,7 +193,7 @@ where
     Ok(AnswerStream { takes_chunks, chunks: ChunkSetQueue::new(memory), ..call(service, request).await? })
 }
 
-/// Sends a ticket as one server to another, as a part of `context`.
+/// Requests column chunks from another server of the cluster, as a part of `context`.
 pub(crate) async fn pull(
     connection: &Connection,
     context: &CallContext,
@@ -208,7 +209,7 @@ pub(crate) async fn pull(
     Ok(PeerChunkStream(answer))
 }
 
-/// Sends requests, whose answers are [`AnswerStream::next_message`]s.
+/// Starts a `DoExchange` call. Read its responses with [`AnswerStream::next_message`].
 pub(crate) async fn do_exchange<S>(service: S, requests: Body) -> Result<AnswerStream>
 where
     S: GrpcService<Body, ResponseBody = Body>,
@@ -271,20 +272,20 @@ fn request(path: &'static str, body: Body) -> Request<Body> {
     request
 }
 
-/// The error of a call that had no answer.
+/// Converts the transport error of a call that got no response.
 fn broken<S: GrpcService<Body>>(error: S::Error) -> Error {
     from_status(&Status::from_error(error.into()))
 }
 
-/// The status among headers or trailers.
+/// Returns the gRPC status in headers or trailers, if they have one.
 fn status(headers: &HeaderMap) -> Option<Status> {
-    // Details are none of ours, and reading ones that are not base64 panics.
+    // Flightcache uses no status details, and tonic panics on details that are not base64.
     let mut headers = headers.clone();
     headers.remove("grpc-status-details-bin");
     Status::from_header_map(&headers)
 }
 
-/// What an HTTP status means where gRPC's is missing:
+/// Returns the error kind for the HTTP status of a response without a gRPC status:
 /// <https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md>.
 fn kind_of(status: StatusCode) -> ErrorKind {
     match status {
@@ -300,9 +301,9 @@ fn kind_of(status: StatusCode) -> ErrorKind {
 }
 
 impl AnswerStream {
-    /// The next message; `None` only after an end that the server declared good. May be dropped while it waits.
+    /// Returns the next frame, or `None` after the server has ended the response with an OK status. This method is cancel safe.
     ///
-    /// Of rows that come as chunks, batches in their order; meanwhile the next ones are received.
+    /// Rows that come as column chunks are returned as batches, in order. Later chunks are received meanwhile.
     pub async fn next(&mut self) -> Result<Option<Frame>> {
         let next = self.next_frame().await;
         if next.is_err() {
@@ -322,7 +323,7 @@ impl AnswerStream {
         error.because(self.messages.cause)
     }
 
-    /// The same as it came.
+    /// Returns the next message without decoding it.
     pub(crate) async fn next_message(&mut self) -> Result<Option<Message>> {
         match self.messages.receive().await {
             Ok(StreamEvent::Message(message)) => Ok(Some(message)),
@@ -360,7 +361,7 @@ impl AnswerStream {
         }
     }
 
-    /// Takes what came as chunks; `None` if that was all.
+    /// Queues the event if it is a part of a chunk set, and returns `None`. Returns any other event unchanged.
     fn without_chunks(&mut self, received: StreamEvent) -> Result<Option<StreamEvent>> {
         let part = match &received {
             StreamEvent::Message(message) if self.takes_chunks => ChunkSetPart::parse(&message.header)?,
@@ -398,7 +399,7 @@ impl AnswerStream {
 }
 
 impl PeerChunkStream {
-    /// The next message; `None` only after an end that the server declared good.
+    /// Returns the next frame, or `None` after the server has ended the response with an OK status.
     pub async fn next(&mut self) -> Result<Option<PeerFrame>> {
         let AnswerStream { messages, decoder, .. } = &mut self.0;
         let received = messages.receive().await;
@@ -455,14 +456,14 @@ impl MessageStream {
         }
     }
 
-    /// Ends the answer, telling the last figures.
+    /// Checks the status at the end of the response, and returns a frame with the final statistics if the trailers have them.
     fn end(&mut self, trailers: Option<&HeaderMap>) -> Result<Option<Frame>> {
         match trailers.and_then(status) {
             Some(status) if status.code() != Code::Ok => {
                 self.cause = status.metadata().get(CAUSE_METADATA).and_then(|cause| Cause::parse(cause.to_str().ok()?));
                 return Err(from_status(&status));
             }
-            // What resets a stream without a reason, as some proxies do, ends it like this: with no trailers at all.
+            // A stream that is reset without an error code, as some proxies do, ends without any trailers.
             None if !self.is_status_known => {
                 return Err(Error::new(ErrorKind::Unavailable, "the server's answer ended without its status"));
             }

@@ -9,13 +9,14 @@ use arrow::error::ArrowError;
 
 use super::cut::shuffle;
 
-/// A column whose values take so many bytes on average is not joined before it is shuffled, as the copy would be most of the work.
+/// Minimum mean size of a value at which a column's parts are not concatenated before the shuffle, because that copy would be
+/// most of the work.
 const MIN_WIDE_BYTES: usize = 256;
 
 pub(super) struct Buffer {
     schema: SchemaRef,
     columns: Vec<Column>,
-    /// Each part begins with this row.
+    /// Index of the first row of each part.
     starts: Vec<usize>,
     rows: usize,
     order: Option<UInt32Array>,
@@ -27,7 +28,7 @@ enum Column {
 }
 
 impl Buffer {
-    /// Holds the rows of the parts, in the order that the seeds give, or else in their own.
+    /// Creates a buffer with the rows of `parts`. The rows are shuffled if there are `seeds`, and keep their order otherwise.
     pub(super) fn new(schema: &SchemaRef, parts: Vec<RecordBatch>, seeds: Option<[u64; 3]>) -> Result<Self, ArrowError> {
         let (mut starts, mut rows) = (Vec::with_capacity(parts.len()), 0);
         let mut by_column = vec![Vec::with_capacity(parts.len()); schema.fields().len()];
@@ -61,9 +62,10 @@ impl Buffer {
         self.rows
     }
 
-    /// Makes a batch of each range of rows. A batch holds no other rows, as loaders copy all that it holds between processes.
+    /// Returns one batch for each range of rows. A batch's buffers hold no other rows, because data loaders copy whole buffers
+    /// between processes.
     ///
-    /// It goes column by column, since one column fits a core's cache, and the whole buffer does not.
+    /// The batches are built column by column, because one column fits a core's cache, and the whole buffer does not.
     pub(super) fn batches(&self, ranges: &[Range<usize>]) -> Result<Vec<RecordBatch>, ArrowError> {
         let mut batches = vec![Vec::new(); ranges.len()];
         for column in &self.columns {

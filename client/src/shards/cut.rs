@@ -1,10 +1,10 @@
-//! Which rows a shard has, in which order, and in which batches. All of it is pure.
+//! Pure functions that decide which rows a shard has, in which order, and in which batches.
 //!
 //! Row groups of 4, 4 and 3 rows become two shards of 5 and 6 rows:
 //!
 //! 1. A seed shuffles the row groups.
 //! 2. Their rows are cut into ranges. The first shard has the first row group, and one row of the second.
-//! 3. With a filter, a row group stays whole: nobody knows how many of its rows match.
+//! 3. With a filter, a row group stays whole, because the number of its matching rows is unknown.
 //!
 //! Stored states rely on this order. So the random numbers are our own, and no release may change them.
 
@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Run {
     pub(super) object: usize,
     pub(super) row_group: u32,
-    /// The live rows of the whole row group, as the object numbers them.
+    /// The live rows of the whole row group, as row numbers within the object.
     pub(super) group_rows: Range<u64>,
     pub(super) rows: Range<u64>,
-    /// The estimated size of a row as Arrow.
+    /// Estimated bytes of one row as Arrow.
     pub(super) row_bytes: u64,
 }
 
@@ -31,7 +31,7 @@ impl Run {
     }
 }
 
-/// The runs of each of `n` shards.
+/// Distributes the rows of `objects` over `n` shards, and returns the runs of each shard.
 pub(super) fn cut(objects: &[LayoutObject], n: usize, seed: Option<u64>, keeps_row_groups: bool) -> Vec<Vec<Run>> {
     let mut groups = Vec::new();
     for (object, layout) in objects.iter().enumerate() {
@@ -71,13 +71,15 @@ pub(super) fn cut(objects: &[LayoutObject], n: usize, seed: Option<u64>, keeps_r
 #[derive(Clone, Copy)]
 pub(super) struct BatchSizes {
     pub(super) batch_rows: u64,
-    /// `None` if a filter decides.
+    /// The shard's total numbers of rows and batches. `None` if the scan has a filter, which makes them unknown.
     pub(super) rows_and_batches: Option<(u64, u64)>,
 }
 
 impl BatchSizes {
-    /// The rows of the first so many batches. All shards have as many batches as the largest needs, and a smaller one keeps a row
-    /// for its last batch: 8 rows in three batches of 4 are 4, 3 and 1.
+    /// Returns the total number of rows in the first `batches` batches.
+    ///
+    /// All shards have as many batches as the largest shard needs, so a smaller shard keeps a row for its last batch. For
+    /// example, 8 rows in three batches of at most 4 rows are split as 4, 3 and 1.
     pub(super) fn rows_of(self, batches: u64) -> u64 {
         let full = batches.saturating_mul(self.batch_rows);
         match self.rows_and_batches {
@@ -100,7 +102,7 @@ fn hash(words: impl IntoIterator<Item = u64>) -> u64 {
     words.into_iter().fold(0, |hash, word| mix(mix(hash) ^ word))
 }
 
-/// Shuffles by Fisher and Yates, with random numbers that follow from the key.
+/// Applies a Fisher-Yates shuffle, with random numbers that are derived from `key`.
 pub(super) fn shuffle<T>(items: &mut [T], key: &[u64]) {
     let key = hash(key.iter().copied());
     for last in 1..items.len() {
@@ -109,7 +111,8 @@ pub(super) fn shuffle<T>(items: &mut [T], key: &[u64]) {
     }
 }
 
-/// A hash of what decides the rows of all shards, apart from the arguments that a state names. Estimates are no part of it.
+/// Returns a hash of the inputs that determine the rows of all shards, except for the arguments that a state stores itself. Size
+/// estimates are not hashed.
 pub(super) fn digest(objects: &[LayoutObject], predicate: &[u8]) -> u64 {
     let of_bytes = |bytes: &[u8]| hash(bytes.iter().copied().map(u64::from));
     let of_object = |object: &LayoutObject| {

@@ -1,11 +1,12 @@
 //! Reading a shard.
 //!
-//! 1. Each run becomes a share, which an owner of its row group is asked for. Several are read ahead.
-//! 2. A task collects their rows in a buffer, shuffles it, and cuts it into batches. Without a seed, a buffer is one batch.
-//! 3. A buffer's worth of batches waits for the reader, while the task fills the next one.
+//! 1. Each run becomes a share, which is requested from an owner of its row group. Several shares are prefetched.
+//! 2. A task collects the shares' rows in a buffer, shuffles the buffer, and cuts it into batches. Without a seed, a buffer is
+//!    one batch.
+//! 3. A buffer's worth of batches waits for the reader, while the task fills the next buffer.
 //!
-//! A resumed reading begins with the buffer of its first batch. Dropping the stream ends the task, and with it the shares. An error
-//! or a panic of the task is the stream's last item.
+//! A resumed read starts with the buffer that holds its first batch. Dropping the stream ends the task, and with it the shares.
+//! An error or a panic of the task is the stream's last item.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -27,12 +28,13 @@ use crate::client::Client;
 use crate::receive::{Payload, Transfer};
 use crate::share::{self, ShareRequest};
 
-/// As many shares are read at a time as a buffer would hold, within these bounds.
+/// Lower bound on the number of shares that are read concurrently. Between this bound and the next, the number is as many shares
+/// as a buffer holds.
 const MIN_SHARES_AHEAD: u64 = 4;
 const MAX_SHARES_AHEAD: u64 = 32;
 const MAX_BATCHES_AHEAD: u64 = 1_024;
 const BATCHES_CUT_TOGETHER: u64 = 128;
-/// One share names no more row numbers than this.
+/// Maximum number of row numbers in one share.
 const MAX_ROW_NUMBERS: u64 = 65_536;
 
 /// The batches of a [`Shard`]. Dropping it stops the work on both sides.
@@ -43,12 +45,12 @@ pub struct ShardStream {
 }
 
 impl ShardStream {
-    /// The schema of the batches.
+    /// Returns the schema of the batches.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }
 
-    /// The state after the batches that the stream has yielded.
+    /// Returns the state after the batches that the stream has yielded so far.
     pub fn state(&self) -> ShardState {
         self.state.clone()
     }
@@ -93,19 +95,19 @@ impl Client {
     }
 }
 
-/// Rows of a run, which has yielded `row` others before them.
+/// A batch of rows from the run with index `run`. `row` is the number of rows that the run has yielded before this batch.
 struct RunRows {
     run: usize,
     row: u64,
     rows: RecordBatch,
 }
 
-/// The shard's rows in the order of its runs, from the buffer on in which a reading begins.
+/// Reads the shard's rows in the order of its runs, starting at the shuffle buffer that the shard's state points to.
 fn rows(client: Client, shard: Shard, template: Share) -> impl Stream<Item = Result<RunRows>> + Send {
     let Progress { run: first_run, row: first_row, .. } = shard.start.progress;
     let (row_groups, bytes) = shard.size();
     let ahead = (BUFFER_BYTES.saturating_mul(row_groups) / bytes.max(1)).clamp(MIN_SHARES_AHEAD, MAX_SHARES_AHEAD);
-    // Nobody knows where the rows that match a filter lie, so those that were delivered come again.
+    // With a filter, the positions of the matching rows are unknown, so the delivered rows are read again and skipped.
     let left_out = if shard.batches.is_some() { first_row } else { 0 };
     let requests = shard.runs.into_iter().enumerate().skip(first_run).flat_map(move |(at, mut run)| {
         run.rows.start += if at == first_run { left_out } else { 0 };
@@ -134,8 +136,9 @@ fn rows(client: Client, shard: Shard, template: Share) -> impl Stream<Item = Res
 
 type Requests = Box<dyn Iterator<Item = (usize, ShareRequest)> + Send>;
 
-/// The shares that have the rows of a run, of which `whole` has the row group. Rows in its middle are asked for by their numbers,
-/// so that the earlier ones are not read.
+/// Returns the shares that read the rows of a run. `whole` is the share of the run's whole row group.
+///
+/// A run that starts in the middle of its row group is requested by row numbers, so that the earlier rows are not read.
 fn shares(whole: Share, run: Run) -> impl Iterator<Item = Share> {
     let is_from_start = run.rows.start == run.group_rows.start;
     let step = if is_from_start { run.len().max(1) } else { (BATCH_BYTES / run.row_bytes.max(1)).clamp(1, MAX_ROW_NUMBERS) };

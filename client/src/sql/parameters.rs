@@ -1,4 +1,5 @@
-//! Statements with parameters. They are prepared and bound by Flight SQL; the handle holds both, so the server keeps nothing.
+//! Statements with parameters, which are prepared and bound over Flight SQL. The handle holds both the statement and its
+//! parameters, so the server keeps no state.
 
 use arrow::array::RecordBatch;
 use arrow_flight::sql::{
@@ -18,8 +19,10 @@ use crate::retry::{from_status, retrying};
 use crate::scan::ScanStream;
 
 impl Client {
-    /// Like [`Client::sql`], with values for `?` or `$1`, `$2` and so on: one row, with a column for each. Columns that are all
-    /// named like `$name` are matched by name.
+    /// Like [`Client::sql`], with values for `?` or `$1`, `$2` and so on.
+    ///
+    /// `parameters` has one row, with a column for each parameter. If all columns are named like `$name`, they are matched by
+    /// name.
     ///
     /// ```no_run
     /// # use std::sync::Arc;

@@ -17,11 +17,11 @@ use tokio::task::JoinError;
 use super::{BATCHES_AHEAD, HeldBatch, SetAccount, malformed, what};
 use crate::row_limit::check_row_limit;
 
-/// Batches aim at this many bytes.
+/// Target size of a decoded batch, in bytes.
 const TARGET_BATCH_BYTES: u64 = 1 << 20;
-/// And have so many rows, whatever these take, …
+/// Minimum and maximum number of rows in a batch. These bounds override the target size.
 const BATCH_ROWS: std::ops::RangeInclusive<u64> = 8_192..=65_536;
-/// … unless they could take more than this. A single row may.
+/// Maximum estimated bytes of a batch, which overrides the minimum number of rows. A batch of a single row may be larger.
 const MAX_BATCH_BYTES: u64 = 64 << 20;
 
 /// A set that is being decoded.
@@ -31,18 +31,18 @@ struct ChunkSetDecoder {
     rows: Selection,
     batch_rows: usize,
     what: String,
-    /// Dropped last: the columns share the set's memory.
+    /// The set's memory account. It is dropped last, because the columns share the set's memory.
     account: SetAccount,
 }
 
 enum ColumnDecoder {
-    /// Any rows can be decoded at any time.
+    /// Pieces, whose rows can be decoded in any order.
     Pieces(PieceList),
-    /// Batches are decoded one after the other, so nobody waits for the lock.
+    /// A Parquet reader. Its batches are decoded one after the other, so the lock is never contended.
     Parquet(Mutex<ColumnReader>),
 }
 
-/// Sends the batches of a set in their order, or those up to an error.
+/// Decodes a set and sends its batches in order. Stops after the first error.
 pub(super) async fn decode_set(
     announced: ChunkSetPart,
     set: Buffer,
@@ -58,7 +58,7 @@ pub(super) async fn decode_set(
     }
 }
 
-/// The error of a decoder that panicked.
+/// Converts a decoder's panic into an error.
 fn panicked(what: &str, panic: JoinError) -> Error {
     let why = panic.try_into_panic().ok().and_then(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
@@ -92,7 +92,7 @@ impl ChunkSetDecoder {
         Ok(Self { columns, schema, rows, batch_rows, what, account })
     }
 
-    /// Sends all batches in their order, or those up to an error. A batch is decoded once the channel has room for it.
+    /// Sends all batches in order, and stops after the first error. A batch is decoded once the channel has room for it.
     async fn send_batches(self: Arc<Self>, sender: &mpsc::Sender<Result<HeldBatch>>) {
         let is_sequential = self.columns.iter().any(|column| matches!(column, ColumnDecoder::Parquet(_)));
         let mut left = self.rows.clone();
@@ -100,12 +100,12 @@ impl ChunkSetDecoder {
         let decode = |rows: Selection| {
             let decoder = Arc::clone(&self);
             async move {
-                // The reader is awaited here, not by a thread that decodes: there are only so many of those.
+                // Waits for the reader here and not on a blocking thread, because the number of blocking threads is limited.
                 let room = sender.reserve().await.ok()?;
                 Some((room, tokio::task::spawn_blocking(move || decoder.decode(&rows)).await))
             }
         };
-        // No more than the channel holds, so that later batches leave room for the first.
+        // At most the channel's capacity is decoded concurrently, so that later batches cannot take the room of the first batch.
         let mut batches = stream::iter(selections).map(decode).buffered(if is_sequential { 1 } else { BATCHES_AHEAD });
         while let Some(Some((room, decoded))) = batches.next().await {
             let batch = decoded.unwrap_or_else(|panic| Err(panicked(&self.what, panic)));
