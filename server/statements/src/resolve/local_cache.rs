@@ -1,4 +1,4 @@
-//! The cache as the tables of one statement see it: in this process, without a network and without an encoding.
+//! The in-process `Cache` through which one statement reads its tables, without a network hop or serialisation.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -31,23 +31,23 @@ use super::lookups::TableLookups;
 use super::snapshots::Snapshots;
 use crate::lock;
 
-/// Rows that operators are given at a time.
+/// Maximum number of rows in a batch that is passed to operators.
 const SLICE_ROWS: usize = 8_192;
 
-/// What one statement reads. Each URL is looked up once, and URLs that overlap have to agree: all mentions of an object are of one
-/// version.
+/// One statement's view of the cache. Each URL is looked up once, and overlapping URLs must agree, so the statement sees one
+/// version of each object.
 #[derive(Clone)]
 pub(crate) struct LocalCache {
     engine: Arc<Engine>,
     caller: Caller,
-    /// Where reading, decoding and filtering go on: not on the threads that operators keep busy.
+    /// The runtime for reading, decoding and filtering, which is separate from the threads that operators keep busy.
     io: Handle,
-    /// What all of it takes.
+    /// Collects the statistics of all reads of the statement.
     meter: Arc<ScanMeter>,
-    /// The lock guards map operations and comparisons of versions only.
+    /// The tables that the statement has looked up. The lock guards map operations and comparisons of versions only.
     lookups: Arc<Mutex<TableLookups>>,
     files: Arc<OpenFiles>,
-    /// When the statement arrived. Its tables are as fresh as their sources ask at that time.
+    /// When the statement arrived. The freshness that a source requires of its tables is measured from this time.
     arrived_at: Instant,
     /// The text that names the snapshot to read, if the statement has one table and must not read its newest.
     pinned: Option<Arc<str>>,
@@ -71,7 +71,7 @@ impl LocalCache {
         Self { arrived_at, pinned: pinned.map(Arc::from), ..self }
     }
 
-    /// The same open tables, of which nothing is described yet.
+    /// Returns a cache that keeps the open tables but none of their descriptions, and selects their files by `choice`.
     pub(crate) fn with_files(&self, choice: FileChoice) -> Self {
         let lookups = Arc::new(Mutex::new(self.lookups().only_open()));
         Self { lookups, files: Arc::new(OpenFiles::new(choice)), ..self.clone() }
@@ -97,9 +97,11 @@ impl LocalCache {
         &self.meter
     }
 
-    /// The cache for the same statement with other rights. It shares no look-ups, as those are not checked again.
+    /// Returns a cache for the same statement with another caller's rights. The new cache shares no look-ups, because access to a
+    /// table is not checked again after its look-up.
     ///
-    /// It opens all files of its tables. Otherwise a granted view's types would tell of partitions whose rows it hides.
+    /// The new cache opens all files of its tables. Otherwise a granted view's types would reveal partitions whose rows the view
+    /// hides.
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
         Self { caller, lookups: Arc::default(), files: Arc::default(), pinned: None, ..self.clone() }
     }
@@ -108,13 +110,15 @@ impl LocalCache {
         lock(&self.lookups)
     }
 
-    /// Invalidates what was looked up, some of which turned out overwritten; the next statement asks the store.
+    /// Invalidates all objects that the statement has looked up, after one of them turned out to be overwritten. The next
+    /// statement revalidates them with the store.
     pub(crate) fn invalidate(&self) {
         let lookups = std::mem::take(&mut *self.lookups());
         flightcache_guard::exempt(|| self.engine.catalog().invalidate_objects(lookups.object_urls().map(|url| &**url)));
     }
 
-    /// Fails with `Changed` if a scan would find that out only after rows have left. See [`Engine::confirm`].
+    /// Checks object versions in advance, and fails with `Changed` if the scan would detect an overwrite only after it has sent
+    /// rows. See [`Engine::confirm`].
     pub(crate) async fn confirm(
         &self,
         scan: ScanRequest,
@@ -131,7 +135,7 @@ impl LocalCache {
             let Some(table) = self.lookups().with_objects(&scan.url, objects) else { return Ok(()) };
             let plan = match self.engine.catalog().plan_to_confirm(&open, &table, scan, objects, since).await {
                 Err(error) if error.kind == ErrorKind::Changed => return Err(error),
-                // What else is wrong with the scan is for the scan itself to report.
+                // Any other error is left for the scan itself to report.
                 Err(_) => return Ok(()),
                 Ok(plan) => plan,
             };
@@ -144,7 +148,8 @@ impl LocalCache {
         .await
     }
 
-    /// Polls work in the current task, as a hop to another thread would cost more than most of it. See [`poll_at`].
+    /// Polls `work` in the current task, within the context of the I/O runtime. A hop to another thread would usually cost more
+    /// than the work. See [`poll_at`].
     pub(crate) async fn at_io<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = Box::pin(work);
         std::future::poll_fn(|cx| poll_at(&self.io, || work.as_mut().poll(cx))).await
@@ -179,8 +184,8 @@ impl LocalCache {
         let unreadable = |error: DataFusionError| Error::internal(error.strip_backtrace());
         let need = self.files.need(url, &open);
         let definition = open.table().definition();
-        // A definition is opened by its schema, since it may declare columns. This one is described as its URL would be, if that
-        // works.
+        // A defined table is opened by its schema alone, because its definition may declare columns. If it declares none, the
+        // table is described in full as its URL would be, unless that fails.
         let is_like_url =
             part == TablePart::Schema && definition.full_schema && !definition.is_declared() && !open.table().is_versioned();
         let whole = if is_like_url { catalog.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
@@ -243,7 +248,8 @@ impl LocalCache {
         Ok(table)
     }
 
-    /// Plans a share from the statement's description of its table. The tasks of another node's statement have none.
+    /// Plans a share from the statement's description of its table. A task of another node's statement has no description, and
+    /// plans the share like a ticket.
     async fn plan(&self, share: Share, typed: Option<TypedPredicate>, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
         let catalog = self.engine.catalog();
         let Some(table) = self.lookups().covering(&share) else {
@@ -273,8 +279,8 @@ impl LocalCache {
     }
 }
 
-/// Runs a poll so that the loads which it starts run at `io`. It is exempt from the statement's guard, since it changes caches
-/// that all requests share.
+/// Runs `poll` so that the loads which it starts run on the runtime `io`. The poll is exempt from the statement's guard, because
+/// it changes caches that all requests share.
 fn poll_at<T>(io: &Handle, poll: impl FnOnce() -> T) -> T {
     let _entered = io.enter();
     flightcache_guard::exempt(poll)
@@ -385,10 +391,11 @@ impl Cache for LocalCache {
                 None => cache.engine.scanner().execute_caused(plan, meter, ReadAt::Owners).boxed(),
             };
             while let Some(batch) = batches.next().await {
-                // What a batch shows stays accounted until the next is asked for; operators that keep it account for it themselves.
+                // A batch's memory stays accounted for until the next batch is requested. An operator that keeps the batch
+                // accounts for it itself.
                 let Batch { rows, held: _held } = batch?;
                 counted.show(&figures);
-                // Few rows at a time stay in the processor's caches from one operator to the next.
+                // Small slices stay in the processor's caches from one operator to the next.
                 for start in (0..rows.num_rows()).step_by(SLICE_ROWS) {
                     yield rows.slice(start, SLICE_ROWS.min(rows.num_rows() - start));
                 }
@@ -401,7 +408,7 @@ impl Cache for LocalCache {
     }
 }
 
-/// Adds a read's figures to its statement's as it goes on, and when it ends, however it does.
+/// Adds a read's statistics to those of its statement, both during the read and when the read is dropped.
 struct ReadMeter {
     meter: Arc<ScanMeter>,
     added: RawStats,

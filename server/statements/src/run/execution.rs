@@ -1,4 +1,4 @@
-//! One attempt at a statement: its answer comes from the cache or from its operators, and goes to its reader.
+//! One attempt at a statement: takes the result from the result cache or computes it, and sends it to the reader.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -39,10 +39,11 @@ use crate::plan::{Operators, PhysicalPlan, PlannedStatement, Spilling};
 use crate::request::{from_datafusion, is_between_nodes};
 use crate::stages::{ReadyPlan, analyze, with_our_algorithms};
 
-/// Rows that the reader is given at a time, and about their bytes. What waits for a paused reader cannot be taken back.
+/// Maximum number of rows in a batch for the reader; `SLICE_BYTES` is the approximate limit in bytes. Batches are kept small
+/// because the memory of those that wait for a paused reader cannot be reclaimed.
 const SLICE_ROWS: usize = 8_192;
 const SLICE_BYTES: usize = 16 << 20;
-/// The rows of a plan whose versions are not confirmed are held back until they take this many bytes.
+/// Maximum bytes of rows that are held back before the object versions of their plan must be confirmed.
 const HELD_BYTES: usize = 256 << 10;
 
 type Batches = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
@@ -54,12 +55,12 @@ pub(super) struct Execution<'a> {
     pub(super) guard: Arc<Guard>,
     pub(super) attempt: Attempt,
     pub(super) began_at: Instant,
-    /// The nodes that run it, once it is known not to be this one alone.
+    /// Ids of the nodes that run the statement. Empty until the plan is distributed, and if only this node runs it.
     pub(super) nodes: Vec<String>,
 }
 
 impl Execution<'_> {
-    /// Sends the whole answer, or finds out what a further attempt would have to know.
+    /// Sends the whole result. On an error, returns a `Failure` with the suspected cause, which the next attempt can avoid.
     pub(super) async fn run(mut self, planned: PlannedStatement) -> Result<(), Failure> {
         let scope = Arc::clone(&planned.scope);
         let Err(mut error) = Box::pin(self.answer(planned)).await else { return Ok(()) };
@@ -74,7 +75,7 @@ impl Execution<'_> {
                 let lost = stages.lost(&self.nodes).await;
                 let node = lost.first().map_or(String::new(), |node| format!("node {node} was lost: "));
                 error = Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message)).into();
-                // If all are there, the next attempt does without them.
+                // If no node was lost, the next attempt excludes all of these nodes, and so runs locally.
                 Suspect::Nodes(if lost.is_empty() { self.nodes } else { lost })
             }
             _ => Suspect::Nothing,
@@ -116,7 +117,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Runs a query of one row for the statement itself, and gives that row to `collector` too.
+    /// Runs a query whose single row the statement itself needs, and returns that row. The row also goes to `collector`.
     pub(super) async fn only_row(
         &mut self,
         planned: &PlannedStatement,
@@ -140,10 +141,12 @@ impl Execution<'_> {
         Ok(row)
     }
 
-    /// Decides what is executed and where. It notes what the next attempt would depend on.
+    /// Finalises the plan and decides which nodes run it. Records those nodes, and whether the plan has a hash join, for the next
+    /// attempt.
     ///
-    /// Operators have tasks of their own, so their joins end when the job is stopped, or the returned guard is dropped. The last
-    /// result is the plan whose versions still have to be confirmed if its answer turns out long.
+    /// Operators run in their own tasks, so the plan's joins are made to end when the job is stopped or the returned guard is
+    /// dropped. The last element of the result is the plan whose object versions must still be confirmed if its output turns out
+    /// to be long.
     async fn ready(
         &mut self,
         planned: &PlannedStatement,
@@ -167,13 +170,15 @@ impl Execution<'_> {
             (Some(stages), ..) => stages.ready(plan, &state, &self.excluded_nodes(), planned.scope.tables.cache.meter()).await?,
         };
         let is_here = ready.nodes.is_empty();
-        // A generic plan has few rows. In a cluster, a confirmation costs a further request to each owner.
+        // Deferring the confirmation pays off for a generic plan, which returns few rows, and in a cluster, where a confirmation
+        // costs a further request to each owner.
         let may_defer = is_generic || is_here && stages.is_some() && self.runner.engine.slot_map().nodes().len() > 1;
         if let Some(plan) = unconfirmed.take_if(|_| !may_defer) {
             self.confirm(planned, &plan).await?;
         }
         let mut plan = if is_here { object_runs::pack(ready.plan)? } else { ready.plan };
-        // A statement that has run out of memory leaves all of it to the algorithms that spill.
+        // A statement that has run out of memory keeps `DataFusion`'s operators, so that all its memory goes to algorithms that
+        // spill.
         if self.attempt.spilling() == Spilling::AsEstimated {
             plan = with_our_algorithms(if is_here { sort_once(plan)? } else { plan })?;
         }
@@ -191,7 +196,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Holds back the first batches of a plan that is not confirmed yet. If they are all, it need never be.
+    /// Holds back the first batches of a plan whose object versions are not confirmed yet. Confirms the versions only if the
+    /// output exceeds `HELD_BYTES`.
     async fn confirmed_if_long(
         &self,
         planned: &PlannedStatement,
@@ -211,8 +217,8 @@ impl Execution<'_> {
         Ok(futures::stream::iter(held).boxed())
     }
 
-    /// The engine needs all its nodes until the end. One that lags is given up only while the statement can start over without
-    /// it.
+    /// Waits until one of `nodes` fails, because a distributed plan needs all its nodes until the end. A lagging node counts as
+    /// failed only while the statement can restart without it.
     async fn until_a_node_fails(&self, nodes: &[String]) -> Error {
         let engine = &self.runner.engine;
         let sick = async {
@@ -265,13 +271,13 @@ impl Execution<'_> {
             self.check_running()?;
             let Some(batch) = batch else { break };
             let batch = batch.map_err(|error| from_datafusion(&error))?;
-            // Some operators make one batch of all they have.
+            // Some operators emit their whole output as one batch.
             for slice in slices(conform(&batch, schema)?) {
                 if collector.as_mut().is_some_and(|collector| collector.push(&slice)) {
                     continue;
                 }
                 let earlier = exempt(|| collector.take().map(AnswerCollector::give_up)).unwrap_or_default();
-                // A reader may be slow: what waits for it must not keep chunks that the cache has evicted.
+                // The rows are copied, so that batches waiting for a slow reader do not keep evicted chunks alive.
                 let rows = own(&slice).map_err(|e| Error::internal(format!("the answer cannot be copied: {e}")))?;
                 self.send_all(earlier.into_iter().chain([rows])).await?;
             }
@@ -290,20 +296,22 @@ impl Execution<'_> {
     }
 
     fn send(&self, permit: mpsc::Permit<'_, RecordBatch>, batch: RecordBatch) -> Result<()> {
-        // In this order: the supervisor stops a job, and then asks whether it has sent.
+        // The flag must be set before the check, because the supervisor first stops a job and then reads `has_sent`.
         self.channel.has_sent.store(true, Ordering::SeqCst);
         self.check_running()?;
         exempt(|| permit.send(batch));
         Ok(())
     }
 
-    /// The tasks of a stopped job vanish. What their consumers make after that may lack rows, and must be neither sent nor cached.
+    /// Fails if the job has been stopped. The tasks of a stopped job vanish, so any later output may lack rows, and must be
+    /// neither sent nor cached.
     fn check_running(&self) -> Result<()> {
         self.guard.cause().map_or(Ok(()), |cause| Err(guard::stopped("the statement", cause)))
     }
 }
 
-/// A statement whose rows all come at its end can still start over when it meets an overwrite, so it needs no confirmation.
+/// Returns whether the plan may emit rows before it has read all input. Any other plan can still restart when it meets an
+/// overwritten object, so it needs no confirmation.
 fn emits_early(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.properties().emission_type != EmissionType::Final
 }
@@ -314,7 +322,7 @@ pub(crate) fn slices(batch: RecordBatch) -> impl Iterator<Item = RecordBatch> {
     (0..batch.num_rows()).step_by(rows).map(move |start| batch.slice(start, rows.min(batch.num_rows() - start)))
 }
 
-/// The batch in the announced types.
+/// Casts the batch's columns to the types of the announced schema.
 fn conform(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let failed = |error: arrow::error::ArrowError| {
         let Error { kind, message, .. } = from_datafusion(&error.into()).error;

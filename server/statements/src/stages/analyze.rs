@@ -1,4 +1,4 @@
-//! How a statement ran on several nodes: `EXPLAIN ANALYZE`.
+//! `EXPLAIN ANALYZE` for statements that run on several nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use datafusion_distributed::{DistributedMetricsFormat, display_plan_ascii, expla
 use futures::StreamExt as _;
 use tokio::time::timeout;
 
-/// A task that never ran tells nothing of itself: nobody waits longer for it.
+/// Maximum time to wait for the metrics of all tasks. A task that never ran reports no metrics.
 const FIGURES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Which node runs which task, of stages that run on all of them.
+/// Formats which node runs each task, for the stages that run on all nodes.
 pub(super) fn nodes_of_tasks(nodes: &[String]) -> String {
     let nodes: Vec<_> = nodes.iter().enumerate().map(|(task, node)| format!("t{task}: {node}")).collect();
     format!("Nodes: {}", nodes.join(", "))
 }
 
-/// Runs a plan on some nodes, and tells of its stages instead of its rows.
+/// Runs a distributed plan, discards its rows, and returns one row that shows its stages with their metrics.
 pub(crate) fn analyze(
     plan: Arc<dyn ExecutionPlan>,
     context: Arc<TaskContext>,

@@ -1,8 +1,9 @@
-//! The way to other nodes' tasks.
+//! The channels to the tasks on other nodes.
 //!
-//! The engine asks a task for its rows when the first one is wanted. The larger side of a join is not wanted before all of the smaller one is there,
-//! and by then it may be too late: a node that drains takes no new calls, and a task that nobody has asked for in ten minutes is forgotten. So a
-//! task is asked after a minute at the latest, and at once while a node drains. Its rows wait, as far as there is room for them.
+//! `datafusion-distributed` requests a task's rows only when the first row is needed. The larger side of a join is not needed
+//! until the smaller side is complete, and by then it may be too late: a draining node accepts no new calls, and a task that is
+//! not requested within ten minutes expires. So a task's rows are requested after a minute at the latest, and at once while a
+//! node drains. The rows then wait in a bounded buffer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,20 +40,21 @@ use url::Url;
 use super::jobs::STATEMENT_HEADER;
 use crate::request::from_task;
 
-/// A node's key, in the headers of calls to it.
+/// The header that carries the key of the called node.
 pub(super) const KEY_HEADER: &str = "flightcache-node-key";
-/// How long a task waits until it is asked for its rows. Those that it reads from wait for as long again, and all are asked in time.
+/// Maximum time before a task's rows are requested. The delay adds up from stage to stage, so it is far shorter than the ten
+/// minutes after which a task expires.
 const MAX_WAIT: Duration = Duration::from_mins(1);
 
-/// Of one partition of a task.
+/// The rows of one partition of a task.
 type Rows = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
 
-/// Reaches the nodes of the cluster, and nobody else, as one node reaches another.
+/// Opens channels to the nodes of the cluster, with this node's peer credentials. No other host can be reached through it.
 #[derive(Clone)]
 pub(super) struct NodeChannels {
     pub(super) engine: Arc<Engine>,
     pub(super) io: Handle,
-    /// What tasks of other nodes say that they read is counted here.
+    /// Collects the scan statistics that tasks on other nodes report.
     pub(super) meter: Arc<ScanMeter>,
 }
 
@@ -63,7 +65,7 @@ impl NodeChannels {
         let key = HeaderValue::from_str(profile.key()).map_err(|e| Error::internal(e.to_string()))?;
         let statement = Guard::current().and_then(|guard| HeaderValue::from_str(guard.id()?).ok());
         let user = self.meter.user_header().and_then(|user| HeaderValue::from_str(&user).ok());
-        // Connections are kept up where they are made.
+        // A connection is driven by the runtime on which it was created.
         let _entered = self.io.enter();
         let channel = self.engine.peers().task_channel(node, self.meter.span())?;
         let channel = channel.map_request(move |mut request: http::Request<tonic::body::Body>| {
@@ -99,7 +101,7 @@ impl ChannelResolver for NodeChannels {
     }
 }
 
-/// What runs tasks at another node.
+/// A client that runs tasks on another node.
 struct NodeWorker {
     worker: Box<dyn WorkerChannel>,
     cluster: Arc<Cluster>,
@@ -128,12 +130,12 @@ impl WorkerChannel for NodeWorker {
     ) -> Result<Vec<Rows>, DataFusionError> {
         let partitions = self.worker.execute_task(headers, request, metrics, context).await.map_err(from_task)?;
         let mut partitions: Vec<Rows> = partitions.into_iter().map(|rows| rows.map_err(from_task).boxed()).collect();
-        // Who asks for one asks for all.
+        // All partitions share one call, so polling one partition requests them all.
         if let Some(rows) = partitions.pop() {
             let cluster = Arc::clone(&self.cluster);
             let latest = async move {
                 let drains = |map: &SlotMap| map.nodes().iter().any(|node| node.state == NodeState::Draining);
-                // Whichever is first.
+                // Waits until a node drains or the timeout expires, whichever comes first.
                 let _ = tokio::time::timeout(MAX_WAIT, cluster.until(drains)).await;
             };
             partitions.push(asked_by(latest, rows));
@@ -146,7 +148,7 @@ impl WorkerChannel for NodeWorker {
     }
 }
 
-/// The same rows. They are asked for when `latest` ends, unless they are wanted before.
+/// Wraps `rows` so that they are requested when `latest` completes, unless the reader polls them earlier.
 fn asked_by(latest: impl Future<Output = ()> + Send + 'static, rows: Rows) -> Rows {
     let (want, wanted) = oneshot::channel::<()>();
     let mut rows = rows.peekable();
@@ -160,7 +162,7 @@ fn asked_by(latest: impl Future<Output = ()> + Send + 'static, rows: Rows) -> Ro
         rows
     }));
     let rows = async move {
-        // Nobody listens if they were asked for already.
+        // The receiver is gone if the rows have already been requested.
         let _ = want.send(());
         asked.await.map_err(|e| DataFusionError::External(e.into()))
     };

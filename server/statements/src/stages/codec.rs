@@ -1,4 +1,4 @@
-//! What only this program's plans have, as bytes for other nodes; `DataFusion` says the rest.
+//! Serialises Flightcache's own plan nodes for other cluster nodes. `DataFusion` serialises the rest of a plan.
 
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use prost::Message;
 
 use super::drain::DrainExec;
 
-/// First bytes of what is said.
+/// Tags that identify the kind of plan node in the first byte of its encoding.
 const SCAN: u8 = 0;
 const COMPACT_BATCHES: u8 = 1;
 const DRAIN: u8 = 2;
 const TOP_ROWS: u8 = 3;
 
-/// A [`TopRows`].
+/// The wire format of a [`TopRows`].
 #[derive(Message)]
 struct TopRowsMessage {
     #[prost(uint32, repeated, tag = "1")]
@@ -37,7 +37,7 @@ struct TopRowsMessage {
     is_dense: bool,
 }
 
-/// Says scans of the cache, which are read at the other node through its own.
+/// Encodes and decodes Flightcache's plan nodes. A decoded scan reads through the cache of the node that decodes it.
 #[derive(Debug)]
 pub(super) struct PlanCodec(pub(super) Arc<dyn Cache>);
 

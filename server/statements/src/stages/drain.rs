@@ -42,15 +42,15 @@ pub(super) fn drain_shuffles(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exe
 #[derive(Debug)]
 pub(super) struct DrainExec {
     input: Arc<dyn ExecutionPlan>,
-    /// Locked to add a task or to count a reader out, never across an await.
+    /// The drain state of all partitions. Locked to add a task or to remove a reader, never across an await.
     drains: Arc<Mutex<Drains>>,
 }
 
 #[derive(Debug)]
 struct Drains {
-    /// Partitions whose streams have not been dropped yet, including those that have not been executed.
+    /// Number of partitions whose streams have not been dropped yet, including partitions that have not been executed.
     readers: usize,
-    /// Aborted with the last reader, or with the plan and its streams.
+    /// The drain tasks. They are aborted when the last reader is dropped, or with the plan and its streams.
     tasks: Vec<SpawnedTask<()>>,
 }
 
@@ -111,7 +111,7 @@ impl ExecutionPlan for DrainExec {
 
 /// One partition's rows.
 struct Reader {
-    /// The stream and the way to its drain. `None` once the stream has ended.
+    /// The stream, and the sender that hands it to its drain task. `None` once the stream has ended.
     unread: Option<(SendableRecordBatchStream, oneshot::Sender<SendableRecordBatchStream>)>,
     drains: Arc<Mutex<Drains>>,
 }

@@ -21,10 +21,10 @@ use tonic::body::Body;
 use crate::lock;
 use crate::request::stopped_status;
 
-/// The id of a statement's job, in the headers of calls for its tasks.
+/// The header that carries the id of a statement's job in calls for the statement's tasks.
 pub(super) const STATEMENT_HEADER: &str = "flightcache-statement";
 
-/// By id. The lock guards the map, and is held while a job's threads start.
+/// The live jobs of statements, by id. The lock guards the map, and is held while a job's threads start.
 #[derive(Debug, Default)]
 pub(crate) struct StatementJobs(Mutex<HashMap<String, Weak<Job>>>);
 
@@ -59,7 +59,7 @@ impl StatementJobs {
         jobs
     }
 
-    /// Answers a call in the job of the statement that it names. Operators begin in the call, and go on in that job.
+    /// Runs a call in the job of the statement that the call names. Operators that the call starts keep running in that job.
     pub(super) async fn answer(
         &self,
         statement: Option<String>,
@@ -81,7 +81,7 @@ fn stopped(cause: Stop) -> Status {
     stopped_status(&guard::stopped("the statement", cause))
 }
 
-/// Ends a response with an error once its job is stopped. The stream of a task that has vanished would seem complete.
+/// Ends a response with an error once its job is stopped. Otherwise the stream of a task that has vanished would seem complete.
 fn until_stopped(mut body: Body, job: Arc<Job>) -> Body {
     let frames = async_stream::stream! {
         loop {

@@ -1,13 +1,15 @@
-//! Sorted rows of all nodes, merged so that no node waits for another for ever.
+//! Merges the sorted rows of all nodes without a deadlock between the nodes.
 //!
-//! All partitions that a task sends to another one share a connection, and a bounded number of bytes may wait at its end. If a merge read several
-//! partitions from one connection, a statement could hang:
+//! All partitions that one task sends to another task share a connection, whose receive buffer is bounded. If a merge read
+//! several partitions from one connection, a statement could hang:
 //!
 //! 1. The merge needs the next row of partition 0, such as the first half of a sorted file.
-//! 2. Rows of partition 1 come in between, and fill what may wait. The merge takes none of them before it has seen the end of partition 0.
-//! 3. The connection brings nothing more until some of them are taken.
+//! 2. Rows of partition 1 arrive in between, and fill the buffer. The merge takes none of them before it has seen the end of
+//!    partition 0.
+//! 3. The connection delivers nothing more until some of the buffered rows are taken.
 //!
-//! So each node merges its own partitions, and sends one. What waits at the end of a connection is then what the merge asks it for next:
+//! So each node merges its own partitions, and sends a single partition. A connection's buffer then holds exactly the rows that
+//! the merge needs next from that connection:
 //!
 //! ```text
 //! SortPreservingMergeExec             SortPreservingMergeExec
@@ -16,9 +18,9 @@
 //!                                           SortExec
 //! ```
 //!
-//! The merge of a node waits for no connection in this way. Rows that come from other nodes have no order (`one_node.rs` sees to it). So they are
-//! sorted where they arrive, and a sort has read all of them before its first row is merged. Where that is not so, the statement runs on one node
-//! ([`merges_as_they_come`]).
+//! A node's own merge cannot deadlock in this way. Rows that are shuffled from other nodes have no order (`one_node.rs` ensures
+//! that). So they are sorted where they arrive, and a sort reads all of them before its first row is merged. If a plan has no
+//! such sort, the statement runs on one node ([`merges_as_they_come`]).
 
 use std::sync::Arc;
 
@@ -32,7 +34,9 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 use datafusion::physical_plan::union::UnionExec;
 use datafusion_distributed::{NetworkBoundary, NetworkCoalesceExec, NetworkShuffleExec, Stage};
 
-/// Whether rows of other nodes would be merged as they come. Nothing sorts them where each partition holds a single value:
+/// Returns whether the plan merges shuffled rows without sorting them first.
+///
+/// The planner omits the sort if each partition holds a single value of the sort key:
 /// `SELECT 'a' AS k … UNION ALL SELECT 'b' … ORDER BY k`.
 pub(super) fn merges_as_they_come(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     plan.exists(|plan| Ok(plan.downcast_ref::<SortPreservingMergeExec>().is_some_and(|merge| comes_from_nodes(&**merge.input()))))
@@ -42,7 +46,7 @@ fn comes_from_nodes(plan: &dyn ExecutionPlan) -> bool {
     if plan.is::<NetworkShuffleExec>() {
         return true;
     }
-    // These read all of their input first, or all partitions at once.
+    // These operators read all of their input first, or all partitions at once.
     if plan.is::<SortExec>() || plan.is::<AggregateExec>() || plan.is::<CoalescePartitionsExec>() {
         return false;
     }
@@ -52,12 +56,12 @@ fn comes_from_nodes(plan: &dyn ExecutionPlan) -> bool {
     children[from..].iter().any(|child| comes_from_nodes(&***child))
 }
 
-/// Has each node merge its sorted partitions before it sends them. `plan` is cut into stages already.
+/// Makes each node merge its sorted partitions before it sends them. `plan` is cut into stages already.
 pub(super) fn merge_on_each_node(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     plan.transform_up(merged_on_each_node).data()
 }
 
-/// If `plan` merges the rows of other nodes, the same merge, of one partition of each node.
+/// If `plan` merges the rows of other nodes, rewrites it so that each node first merges its own partitions into one.
 fn merged_on_each_node(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(merge) = plan.downcast_ref::<SortPreservingMergeExec>() else { return Ok(Transformed::no(plan)) };
     let boundary = merge.input().downcast_ref::<NetworkCoalesceExec>();
@@ -67,8 +71,8 @@ fn merged_on_each_node(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<d
     };
     let mut stage = stage.clone();
     stage.plan = merged(Arc::clone(&stage.plan));
-    // One task reads those of all nodes, as a merge has to see all rows.
+    // A single task reads the partitions of all nodes, because a merge has to see all rows.
     let boundary = NetworkCoalesceExec::try_new(Arc::clone(&stage.plan), stage.tasks, 1)?;
-    // It keeps the number by which its tasks are known.
+    // Reusing the stage keeps the stage number that identifies its tasks.
     Ok(Transformed::yes(merged(boundary.with_input_stage(Stage::Local(stage))?)))
 }

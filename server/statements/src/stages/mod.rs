@@ -8,10 +8,11 @@
 //!  plan --mod.rs--> stages --placement.rs--> a task for each node --channels.rs, codec.rs--> jobs.rs, worker.rs there --> rows, to other tasks
 //! ```
 //!
-//! The node that a user speaks to has checked what they may read, and the others do not ask again. So they take tasks from nodes only: from who
-//! shows the key that they tell by gossip ([`Profile`](flightcache_cluster::Profile)).
+//! The node that receives a statement checks what the user may read, and the other nodes do not check again. So a node accepts
+//! tasks only from other nodes: a caller must present the key that the node publishes by gossip
+//! ([`Profile`](flightcache_cluster::Profile)).
 //!
-//! Nobody keeps a task for another: what is dropped here ends its streams, and with them the tasks of all nodes.
+//! No task outlives its consumer: dropping a plan here ends its streams, and with them the tasks on all nodes.
 //!
 //! Tests: `server/tests/it/stages.rs`, `ci/tests/test_oracle.py`.
 
@@ -77,17 +78,21 @@ pub use self::plan_version::PLAN_VERSION;
 use self::task_plans::{TaskPlans, share_garbage, sweep};
 use self::worker::{CALL, TaskCall, TaskSessions};
 
-/// Where other nodes' calls arrive.
+/// Path prefix of the gRPC service that receives other nodes' calls for tasks.
 pub const PATH: &str = "/worker.WorkerService/";
-/// The call that asks a task for its rows.
+/// Path of the call that requests a task's rows.
 const READ_PATH: &str = "/worker.WorkerService/ExecuteTask";
-/// How often a node looks whether it is where it says, after it began to serve.
+/// Maximum number of times that a node tries to reach itself at its advertised location, after it has started to serve.
 const LOCATION_LOOKS: usize = 6;
 const LOCATION_PAUSE: Duration = Duration::from_secs(5);
-/// Larger plans are told to nobody: of tens of thousands of files.
+/// Maximum size of an encoded plan that is sent to other nodes. A larger plan, such as one over tens of thousands of files, runs
+/// on one node.
 const MAX_PLAN_BYTES: usize = 16 << 20;
-/// What waits for one task of what all others send: this part of a statement's share of the memory, and at most so much of each. The engine books it
-/// unasked, and readers that pause have it filled: the other statements need memory, too.
+/// Divisor of a statement's memory share that gives the total size of one task's receive buffers. `MAX_BUFFER_BYTES` limits the
+/// buffer for each sending node.
+///
+/// `datafusion-distributed` reserves this memory without checking the limit, and a paused reader lets the buffers fill. So they
+/// are kept small, to leave memory for other statements.
 const BUFFER_SHARE: usize = 2;
 const MAX_BUFFER_BYTES: usize = 2 << 20;
 
@@ -108,26 +113,30 @@ pub(crate) struct Stages {
 pub(crate) struct ReadyPlan {
     pub(crate) plan: Arc<dyn ExecutionPlan>,
     pub(crate) context: Arc<TaskContext>,
-    /// Those that run it. None if that is this one alone.
+    /// Ids of the nodes that run the plan. Empty if only this node runs it.
     pub(crate) nodes: Vec<String>,
-    /// How it ran is asked for, and not its rows.
+    /// Whether the statement is an `EXPLAIN ANALYZE` of a distributed plan, which returns metrics instead of rows.
     pub(crate) is_analyzed: bool,
 }
 
 impl ReadyPlan {
-    /// On this node alone.
+    /// Prepares a plan to run on this node alone.
     pub(crate) fn here(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Self {
         Self { plan, context: state.task_ctx(), nodes: Vec::new(), is_analyzed: false }
     }
 }
 
-/// Substitutes our algorithms in the part of a plan that runs here. The stages below it get them at their nodes.
+/// Substitutes Flightcache's own operators in the part of a plan that runs on this node. The stages below that part are rewritten
+/// on their own nodes.
 pub(crate) fn with_our_algorithms(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
     flightcache_operators::substitute(plan, &|plan| plan.is_network_boundary())
 }
 
 impl Stages {
-    /// `base` is what statements are planned in, `io` where reading goes on, `memory` a statement's share of the memory for all of them.
+    /// Creates the worker that runs tasks on this node.
+    ///
+    /// `base` is the session state in which statements are planned, `io` is the runtime for reads, and `memory` is one
+    /// statement's share of the SQL memory, in bytes.
     pub(crate) fn new(
         engine: Arc<Engine>,
         base: &SessionState,
@@ -157,7 +166,8 @@ impl Stages {
         }
     }
 
-    /// A plan as it runs: on all nodes but the lost ones, if its scans leave enough work for that. What they read is counted by `meter`.
+    /// Distributes a plan over all nodes except those in `lost`, if its scans leave enough work for that. Otherwise prepares it
+    /// to run on this node. `meter` counts what the nodes read.
     pub(crate) async fn ready(
         &self,
         plan: Arc<dyn ExecutionPlan>,
@@ -165,7 +175,7 @@ impl Stages {
         lost: &BTreeSet<String>,
         meter: &Arc<ScanMeter>,
     ) -> Result<ReadyPlan, DataFusionError> {
-        // A join hands its keys to scans within one process only.
+        // A join can push its keys down to scans only within one process.
         let here = |plan| Ok(ReadyPlan::here(JoinFilters.optimize(plan, state.config_options())?, state));
         if let Some(analyze) = plan.downcast_ref::<AnalyzeExec>() {
             let ready = Box::pin(self.ready(Arc::clone(analyze.input()), state, lost, meter)).await?;
@@ -197,7 +207,7 @@ impl Stages {
         Ok(ReadyPlan { plan, context, nodes: placement.nodes, is_analyzed: false })
     }
 
-    /// What `EXPLAIN` tells of a plan: as it would run, with its stages and their nodes if there are several.
+    /// Returns the `EXPLAIN` output for a plan as it would run, with its stages and their nodes if it is distributed.
     pub(crate) async fn explain(
         &self,
         told: &ExplainExec,
@@ -216,7 +226,7 @@ impl Stages {
             } else {
                 "this plan cannot be cut into stages".to_owned()
             };
-            // As it was told, in the format that was asked for, unless joins filter its scans.
+            // Keeps the original text, which has the requested format, unless join filters have changed the plan.
             let unchanged =
                 plans.iter().find(|told| told.plan_type == PlanType::FinalPhysicalPlan && Arc::ptr_eq(&ready.plan, &plan));
             let operators = unchanged
@@ -241,7 +251,7 @@ impl Stages {
         bytes >= self.min_bytes || plan.children().into_iter().any(|child| self.reads_much(&**child))
     }
 
-    /// What a plan is spread in, and runs in.
+    /// Returns the session state in which `plan` is cut into stages and executed.
     fn state(
         &self,
         state: &SessionState,
@@ -255,17 +265,17 @@ impl Stages {
             self.worker.to_local_worker_context(placement::url(self.engine.cluster().node_id())?),
         );
         config.set_distributed_worker_connection_buffer_budget_bytes(
-            // Of none nothing could come.
+            // With a budget of zero bytes, no rows could arrive.
             (self.buffer_bytes / placement.nodes.len()).clamp(1, MAX_BUFFER_BYTES),
         )?;
-        // Each child of a union on all nodes: so each reads its own row groups.
+        // Every child of a union runs on all nodes, so that each node reads its own row groups.
         config.set_distributed_children_isolator_unions(false)?;
         placement.place(&mut config, self.min_bytes);
         let builder = SessionStateBuilder::new_from_existing(state.clone()).with_config(config);
         Ok(builder.with_query_planner(Arc::new(Planned(plan))).with_distributed_planner().build())
     }
 
-    /// Those of some nodes that take no tasks: set aside, gone, or begun anew.
+    /// Returns the nodes among `nodes` that cannot run tasks, because they are set aside, are gone, or have restarted.
     pub(crate) async fn lost(&self, nodes: &[String]) -> Vec<String> {
         let set_aside = self.engine.peers().health().set_aside();
         let sick: Vec<String> = nodes.iter().filter(|id| set_aside.contains_key(*id)).cloned().collect();
@@ -277,7 +287,8 @@ impl Stages {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Says so if the location that this node tells the others leads to another one, or nowhere: only this one knows its key.
+    /// Logs an error if this node's advertised location leads to another node, or to none. The check is a ping with this node's
+    /// key, which no other node accepts.
     pub(crate) async fn check_location(&self) {
         let map = self.engine.slot_map();
         let me = map.nodes().iter().find(|node| node.id == self.engine.cluster().node_id());
@@ -289,7 +300,7 @@ impl Stages {
             if look == 0 {
                 flightcache_base::log!(warn, location, cause, "this node does not reach itself at its --advertise yet");
             }
-            // Names of new hosts take a while to be known.
+            // The DNS name of a new host takes a while to resolve.
             tokio::time::sleep(LOCATION_PAUSE).await;
         }
         flightcache_base::log!(
@@ -300,7 +311,7 @@ impl Stages {
         );
     }
 
-    /// Refuses calls of others than nodes.
+    /// Refuses a call unless it comes from a node of the cluster.
     fn check<B>(&self, request: &Request<B>, caller: &Caller) -> Result<()> {
         let cluster = self.engine.cluster();
         let shown = request.headers().get(KEY_HEADER).map_or(&b""[..], |key| key.as_bytes());
@@ -308,7 +319,7 @@ impl Stages {
         if is_node { caller.check_server() } else { Caller::nobody().check_server() }
     }
 
-    /// Answers a call of another node, whose work the meter among its extensions counts.
+    /// Handles a call from another node. The `ScanMeter` in the request's extensions counts the call's work.
     pub(crate) async fn answer<B>(&self, request: Request<B>, caller: &Caller) -> Result<Response<tonic::body::Body>>
     where
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
@@ -343,7 +354,7 @@ impl Stages {
     }
 }
 
-/// Tells whoever called what was read.
+/// Adds the call's scan statistics to the response's trailers.
 fn tell(meter: &ScanMeter, trailers: &mut HeaderMap) {
     let response = meter.for_response();
     let value = serde_json::to_vec(&response).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
@@ -352,7 +363,7 @@ fn tell(meter: &ScanMeter, trailers: &mut HeaderMap) {
     }
 }
 
-/// A plan that is there already.
+/// A query planner that returns an existing physical plan.
 #[derive(Debug)]
 struct Planned(Arc<dyn ExecutionPlan>);
 

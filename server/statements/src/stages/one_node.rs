@@ -14,16 +14,18 @@ use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use datafusion_distributed::NetworkBoundaryExt as _;
 use flightcache_operators::has_private_options;
 
-/// Whether a plan would answer wrongly on several nodes, or never. `is_large` says of parts whether they read much.
+/// Returns whether a plan would give a wrong result or hang on several nodes. `is_large` returns whether a subplan reads much
+/// data.
 pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&dyn ExecutionPlan) -> bool) -> bool {
-    // Rows are spread by their values and stay sorted, which something above may count on. Between nodes they would be mixed, or the nodes would
-    // wait for each other (`merge.rs`).
+    // This hash repartition preserves the sort order, which an operator above it may rely on. Across nodes, the order would be
+    // lost, or the nodes would deadlock (`merge.rs`).
     let stays_sorted = plan.downcast_ref::<RepartitionExec>().is_some_and(|spread| {
         matches!(spread.partitioning(), Partitioning::Hash(..)) && spread.properties().output_ordering().is_some()
     });
-    // Its result is known in one process.
+    // A scalar subquery's result is available in one process only.
     let has_result = plan.is::<ScalarSubqueryExec>();
-    // Its left side is held whole, and read anew if it does not fit, which rows from other nodes cannot be.
+    // These joins hold their whole left side in memory, and read it again if it does not fit. Rows from other nodes cannot be
+    // read again.
     let is_product = plan.is::<NestedLoopJoinExec>() || plan.is::<CrossJoinExec>();
     let is_held = is_product && plan.children().first().is_some_and(|left| !is_one_row(&***left) && is_large(&***left));
     stays_sorted
@@ -33,14 +35,17 @@ pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&dyn Ex
         || plan.children().into_iter().any(|child| needs_one_node(&**child, is_large))
 }
 
-/// Whether rows would arrive at another node with other types or values than they were sent with. `plan` is cut into stages already.
+/// Returns whether rows would arrive at another node with other types or values than they were sent with. `plan` is cut into
+/// stages already.
 pub(super) fn garbles_rows(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     plan.exists(|plan| Ok(plan.is_network_boundary() && !is_announced_as_it_is(&plan.schema())))
 }
 
-/// Tasks send their rows through the encoder of `arrow-flight`. It announces a `LargeList` as a `List` at any depth, but sends 64-bit offsets, so
-/// the receiver decodes other lists without an error. It also drops a union's nullability and metadata. The encoder itself is asked, so this holds
-/// for any version of it.
+/// Returns whether the encoder of `arrow-flight`, through which tasks send their rows, announces `schema` unchanged.
+///
+/// The encoder announces a `LargeList` as a `List` at any depth, but sends 64-bit offsets, so the receiver decodes wrong lists
+/// without an error. It also drops a union's nullability and metadata. This function queries the encoder itself, so it holds for
+/// any version of the encoder.
 fn is_announced_as_it_is(schema: &SchemaRef) -> bool {
     let encoder = FlightDataEncoderBuilder::new().with_dictionary_handling(DictionaryHandling::Resend);
     encoder.with_schema(Arc::clone(schema)).build(futures::stream::empty()).known_schema().as_ref() == Some(schema)
@@ -74,7 +79,7 @@ mod tests {
         for (input, partitioning, expected) in [
             (&sorted, by_value.clone(), true),
             (&rows, by_value, false),
-            // Stays on its node.
+            // A round-robin repartition keeps rows on their node.
             (&sorted, Partitioning::RoundRobinBatch(2), false),
         ] {
             let spread = RepartitionExec::try_new(Arc::clone(input), partitioning).unwrap();

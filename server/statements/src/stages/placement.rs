@@ -15,7 +15,8 @@ use flightcache_engine::engine::Engine;
 use flightcache_proto::{NodeState, Part, Slot, SlotMap};
 use url::Url;
 
-/// The nodes that run a statement, and the slot map that says what each reads. It stays the same for the whole statement.
+/// The nodes that run a statement, and the slot map that determines what each node reads. A placement stays the same for the
+/// whole statement.
 #[derive(Clone)]
 pub(super) struct Placement {
     map: Arc<SlotMap>,
@@ -23,14 +24,14 @@ pub(super) struct Placement {
     urls: Vec<Url>,
 }
 
-/// Tells a node's URL, by which tasks name it.
+/// Returns the URL by which tasks refer to a node.
 pub(super) fn url(node: &str) -> Result<Url, DataFusionError> {
     Url::parse(&format!("flightcache://{node}")).map_err(|e| DataFusionError::External(e.into()))
 }
 
 impl Placement {
-    /// On the nodes that are of this one's version, have its sources, own slots and are not set aside. `None` if there is one at
-    /// most.
+    /// Selects the active nodes that have this node's version and sources, and are neither in `lost` nor set aside. Returns
+    /// `None` if fewer than two nodes qualify.
     pub(super) fn new(engine: &Engine, lost: &BTreeSet<String>) -> Option<Self> {
         let cluster = engine.cluster();
         let map = engine.peers().serving_map();
@@ -45,7 +46,7 @@ impl Placement {
         (nodes.len() > 1 && urls.len() == nodes.len()).then_some(Self { map, nodes, urls })
     }
 
-    /// The task that reads a row group: that of its owner, if it takes part.
+    /// Returns the index of the task that reads a row group. That is the task on the row group's owner, if the owner runs one.
     fn task_of(&self, url: &str, row_group: u32, tasks: usize) -> usize {
         let slot = Slot::of(url, Part::RowGroup(row_group));
         let owner = &self.map.owner(slot).id;
@@ -53,16 +54,16 @@ impl Placement {
         at.unwrap_or(usize::from(slot.get()) % tasks)
     }
 
-    /// Has the planner place tasks so. Scans of less than `min_bytes` are of one task.
+    /// Configures the distributed planner to use this placement. A scan of fewer than `min_bytes` bytes gets a single task.
     pub(super) fn place(&self, config: &mut SessionConfig, min_bytes: u64) {
         config.set_distributed_worker_resolver(self.clone());
         let count = self.nodes.len();
         config.set_distributed_desired_task_count_handler(move |event: DesiredTaskCountEvent<'_>| {
             let size = spread::size(&**event.plan)?;
             Some(Ok(match size {
-                // Each task would have as many rows.
+                // With several tasks, each task would return up to the scan's limit of rows.
                 size if size.is_limited => DesiredTaskCountEventResponse::maximum(1),
-                // What needs all rows in one place has them there, as far as the planner knows.
+                // The planner assumes that a scan with one partition already has all rows in one place.
                 _ if event.plan.output_partitioning().partition_count() == 1 => DesiredTaskCountEventResponse::maximum(1),
                 size if size.bytes < min_bytes => DesiredTaskCountEventResponse::desired(1),
                 _ => DesiredTaskCountEventResponse::desired(count),

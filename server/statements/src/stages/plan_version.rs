@@ -24,7 +24,8 @@ pub static PLAN_VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{program}+plans.{CODEC}.{libraries}.hash-{:08x}", partition_hash())
 });
 
-/// A sample of the hash that sends equal keys to the same task. It comes from a dependency of `DataFusion` that promises no stable output.
+/// Returns a sample of the hash that sends equal keys to the same task. The hash comes from a dependency of `DataFusion` that
+/// promises no stable output.
 fn partition_hash() -> u32 {
     let keys: [ArrayRef; 2] =
         [Arc::new(Int64Array::from(vec![1])), Arc::new(StringArray::from(vec!["a key that is longer than one block"]))];
@@ -39,7 +40,7 @@ mod tests {
 
     use super::*;
 
-    /// A struct's definition in a source file.
+    /// Returns the fields of the struct `name` in the text of a source file.
     fn definition<'a>(source: &'a str, name: &str) -> &'a str {
         let (_, rest) = source.split_once(&format!("pub struct {name} {{")).unwrap();
         rest.split_once("\n}").unwrap().0

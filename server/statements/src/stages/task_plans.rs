@@ -59,20 +59,25 @@ impl Drop for CountedPlan {
     }
 }
 
-/// Installs the hook for the life of the process. Call it before a job uses the cache: a server that runs no stages does not pay for it.
+/// Installs a process-wide hook that makes the threads of jobs flush their `crossbeam-epoch` garbage before they park.
+///
+/// Call this before a job uses the plan cache. It is not called at start-up, so a server that runs no stages does not pay for it.
 pub(super) fn share_garbage() {
     // A flush may drop plans, and a panic there would end the thread.
     flightcache_guard::before_parking(|| drop(std::panic::catch_unwind(|| crossbeam_epoch::pin().flush())));
 }
 
-/// Uses the worker's cache for as long as there are plans, even after `stopped`: plans refer to the cache, so dropping the worker frees none.
+/// Runs empty tasks while any plan is alive, so that the worker's cache frees the plans that it has removed.
+///
+/// The sweep continues even after `stopped`, because plans refer to the cache, so dropping the worker frees no plan.
 pub(super) async fn sweep(plans: Arc<TaskPlans>, worker: Weak<Worker>, stopped: CancellationToken) {
     while stopped.run_until_cancelled(plans.added.notified()).await.is_some()
         && let Some(worker) = worker.upgrade()
     {
         while plans.count.get() > 0 {
             tokio::time::sleep(PAUSE).await;
-            // A task count of 0 keeps it out of the metrics and of `plans`. A plan that panics when it is dropped does not end the sweep.
+            // A task count of 0 keeps the empty task out of the metrics and of `plans`. A plan that panics when it is dropped
+            // does not end the sweep.
             if let Ok(Err(error)) = AssertUnwindSafe(run_empty_task(&worker, 0)).catch_unwind().await {
                 flightcache_base::log!(debug, %error, "plans of tasks are freed later");
             }
@@ -137,7 +142,7 @@ mod tests {
                 assert!(began.elapsed() < PATIENCE, "the plan is never freed");
                 tokio::time::sleep(PAUSE).await;
             }
-            // The sweep comes to rest, and the next plan has to wake it.
+            // The sweep becomes idle, and the next plan has to wake it.
             tokio::time::sleep(3 * PAUSE).await;
             assert_eq!(sweeping.is_finished(), stops);
         }

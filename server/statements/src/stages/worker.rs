@@ -1,4 +1,4 @@
-//! Tasks of statements that other nodes answer.
+//! The sessions in which this node runs the tasks of distributed statements.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,17 +27,18 @@ use super::{placement, with_our_algorithms};
 use crate::request::from_datafusion;
 use crate::resolve::LocalCache;
 
-/// A task groups so many rows of a partition before it may find that of no use, and send rows as they are. That is ten times `DataFusion`'s own
-/// number, whose rows cross no network.
+/// Number of rows of a partition that a task aggregates before it may skip partial aggregation as ineffective.
+///
+/// This is ten times `DataFusion`'s default, which assumes that unaggregated rows cross no network.
 const GROUPING_PROBE_ROWS: usize = 1_000_000;
-/// A node that does not answer within this time is lost.
+/// Time after which a node that has not responded to a ping counts as lost.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
     pub(super) static CALL: TaskCall;
 }
 
-/// The call of another node that brings a task. It lasts as long as the task's statement.
+/// The context of the call with which another node submits a task. The call lasts as long as the task's statement.
 #[derive(Clone)]
 pub(super) struct TaskCall {
     /// Counts what the task reads here.
@@ -45,21 +46,22 @@ pub(super) struct TaskCall {
     pub(super) ended: CancellationToken,
 }
 
-/// What tasks run in. Cheap to clone.
+/// Builds the session state in which each task runs. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct TaskSessions {
     engine: Arc<Engine>,
     io: Handle,
     plans: Arc<TaskPlans>,
     options: Arc<ExecutionOptions>,
-    /// Plans name functions, and mean those of the statement's session.
+    /// The scalar functions of a statement's session. An encoded plan refers to functions by name, so tasks need the same
+    /// functions.
     functions: Arc<[Arc<ScalarUDF>]>,
     aggregates: Arc<[Arc<AggregateUDF>]>,
     higher_order: Arc<[Arc<HigherOrderUDF>]>,
 }
 
 impl TaskSessions {
-    /// As statements have them that are planned here.
+    /// Takes the options and functions from `base`, the session state in which this node plans statements.
     pub(super) fn new(engine: Arc<Engine>, base: &SessionState, io: Handle, plans: Arc<TaskPlans>) -> Self {
         let options = Arc::new(ExecutionOptions {
             skip_partial_aggregation_probe_rows_threshold: GROUPING_PROBE_ROWS,
@@ -76,7 +78,7 @@ impl TaskSessions {
         }
     }
 
-    /// Fails with the cause unless a node takes tasks.
+    /// Checks that a node accepts tasks. The error is the text of the cause.
     pub(super) async fn ping(&self, node: &str) -> Result<(), String> {
         let asked = async {
             let mut worker = self.channels(Arc::default()).get_worker_client_for_url(&placement::url(node)?).await?;
@@ -90,7 +92,7 @@ impl TaskSessions {
         NodeChannels { engine: Arc::clone(&self.engine), io: self.io.clone(), meter }
     }
 
-    /// Has plans told to other nodes, and read from them. What they read is counted by `meter`.
+    /// Installs the plan codec and the channels to other nodes in `config`. `meter` counts what the tasks read.
     pub(super) fn connect(&self, config: &mut SessionConfig, meter: &Arc<ScanMeter>) {
         // The node that planned the statement has checked what its user may read.
         let cache = LocalCache::new(Arc::clone(&self.engine), Caller::everybody(), self.io.clone(), Arc::clone(meter));
@@ -109,7 +111,8 @@ impl WorkerSessionBuilder for TaskSessions {
             config.set_extension(Arc::new(self.plans.add()));
         }
         config.options_mut().execution = ExecutionOptions::clone(&self.options);
-        // Tasks of this node's own statements come without a call, with their meter and their token in the plan.
+        // Tasks of this node's own statements arrive without a call. Their plan already holds their meter and their cancellation
+        // token.
         let call = CALL.try_with(TaskCall::clone).ok();
         self.connect(config, &call.as_ref().map(|call| Arc::clone(&call.meter)).unwrap_or_default());
         let ended = call.map(|call| call.ended);
