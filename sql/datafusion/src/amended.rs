@@ -1,6 +1,6 @@
-//! Functions of `DataFusion` under their own names and types, whose arguments or results are amended.
+//! Wrappers that amend the arguments or results of `DataFusion` functions, and keep their names and types.
 //!
-//! Those that scans compute too are here. The others are among the corrections.
+//! This module has the functions that scans compute too. The remaining wrappers are with the other corrections of `DataFusion`.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -25,15 +25,15 @@ use crate::calendar;
 /// Computes a call with the help of `DataFusion`'s function.
 pub type Invoke = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
 
-/// `built_in`, computed by `invoke`. It is simplified only for the arguments that `may_simplify` accepts.
+/// Wraps `built_in` so that `invoke` computes its calls. A call is simplified only if `may_simplify` accepts its arguments.
 pub fn amended(built_in: Arc<ScalarUDF>, invoke: Invoke, may_simplify: fn(&[Expr]) -> bool) -> Arc<ScalarUDF> {
     Arc::new(Amended { built_in, invoke, may_simplify, more_types: None }.into())
 }
 
-/// The types to which arguments are cast that `DataFusion`'s function refuses.
+/// Maps argument types that `DataFusion`'s function rejects to the types to which the arguments are cast.
 type MoreTypes = fn(&[DataType]) -> Option<Vec<DataType>>;
 
-/// A function, amended or not, which also takes the types that `more_types` accepts.
+/// Extends a function, amended or not, to also take the argument types that `more_types` accepts.
 #[doc(hidden)]
 pub fn with_more_types(function: Arc<ScalarUDF>, more_types: MoreTypes) -> Arc<ScalarUDF> {
     let more_types = Some((Signature::user_defined(function.signature().volatility), more_types));
@@ -44,7 +44,8 @@ pub fn with_more_types(function: Arc<ScalarUDF>, more_types: MoreTypes) -> Arc<S
     Arc::new(amended.into())
 }
 
-/// Lets decimals meet floats in a function of lists. The planner has to accept the call before literals become decimals.
+/// Coerces decimals to doubles in a list function whose arguments mix decimals and floats. The planner has to accept the call
+/// before literals become decimals.
 #[doc(hidden)]
 pub fn items_as_doubles(types: &[DataType]) -> Option<Vec<DataType>> {
     let has = |is_it: fn(&DataType) -> bool| types.iter().map(item_type).any(is_it);
@@ -53,7 +54,8 @@ pub fn items_as_doubles(types: &[DataType]) -> Option<Vec<DataType>> {
         .then(|| types.iter().map(as_double).collect())
 }
 
-/// `list_contains`. `DataFusion`'s becomes `IN`, which is NULL if it finds nothing in a list with a NULL.
+/// Returns the `list_contains` function. `DataFusion` simplifies its version to `IN`, which returns NULL instead of false if the
+/// list has a NULL and no match.
 #[doc(hidden)]
 pub fn list_contains() -> Arc<ScalarUDF> {
     let has_only_values = |arguments: &[Expr]| {
@@ -63,7 +65,8 @@ pub fn list_contains() -> Arc<ScalarUDF> {
     with_more_types(amended(array_has_udf(), ScalarUDF::invoke_with_args, has_only_values), items_as_doubles)
 }
 
-/// `log`, which is whole for a power of its base. `DataFusion` divides natural logarithms, so `log(1000)` is less than 3.
+/// Returns a `log` function whose result is a whole number for a power of the base. `DataFusion` divides natural logarithms, so
+/// its `log(1000)` is less than 3.
 #[doc(hidden)]
 pub fn log() -> Arc<ScalarUDF> {
     fn logarithm(base: f64, value: f64) -> f64 {
@@ -82,7 +85,7 @@ pub fn log() -> Arc<ScalarUDF> {
     amended(math::log(), invoke, |_| true)
 }
 
-/// The amended functions that scans compute too.
+/// Returns the amended functions that scans compute too.
 pub fn functions_of_scans() -> [Arc<ScalarUDF>; 3] {
     [amended(math::round(), without_overflow, |_| true), amended(math::trunc(), without_overflow, |_| true), get_field()]
 }
@@ -91,7 +94,7 @@ pub(crate) fn get_field() -> Arc<ScalarUDF> {
     amended(datafusion::functions::core::get_field(), field_of, |_| true)
 }
 
-/// `DataFusion` panics on a map's key that is a list or a struct.
+/// Computes `get_field`, but rejects a map key that is a list or a struct, on which `DataFusion` panics.
 fn field_of(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     if call.args.iter().skip(1).any(|key| key.data_type().is_nested()) {
         return not_impl_err!("a list or a struct as the key in map[key]. Write map_extract(map, key)");
@@ -99,7 +102,8 @@ fn field_of(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarVa
     null_of_null(function, call)
 }
 
-/// Makes the result NULL where the first argument is. `DataFusion` returns what a NULL struct or map happens to hold.
+/// Calls `function`, and makes the result NULL where the first argument is NULL. `DataFusion` returns whatever value is stored
+/// under a NULL struct or map.
 pub fn null_of_null(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let Some(whole) = call.args.first().cloned() else { return function.invoke_with_args(call) };
     let part = function.invoke_with_args(call)?;
@@ -110,12 +114,13 @@ pub fn null_of_null(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<Co
     Ok(nullif(&part.to_array(whole.len())?, &is_null(&whole)?)?.into())
 }
 
-/// The function of `DataFusion` that is wrapped here or in `calendar.rs`. Any other is returned as it is.
+/// Returns the `DataFusion` function inside a wrapper from this module or `calendar.rs`. Returns any other function unchanged.
 pub fn built_in(function: &ScalarUDF) -> &ScalarUDF {
     function.inner().downcast_ref::<Amended>().map_or_else(|| calendar::built_in(function), |amended| &amended.built_in)
 }
 
-/// `DataFusion` scales a float by a power of ten, which overflows for a large value or many places.
+/// Computes `round` or `trunc`, and repairs results that overflowed. `DataFusion` scales a float by a power of ten, which
+/// overflows for a large value or many decimal places.
 fn without_overflow(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let (arguments, rows) = (call.args.clone(), call.number_rows);
     let result = function.invoke_with_args(call)?;
@@ -128,7 +133,7 @@ fn without_overflow(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<Co
     if rounded.values().iter().all(|value| value.is_finite()) {
         return Ok(result);
     }
-    // A float has no digit so far after the point, nor so far before it.
+    // The float has no digit that far from the decimal point. So it is unchanged for positive `places`, and 0 for negative.
     let unscaled = |value: f64, places: f64| if places < 0.0 && value.is_finite() { 0.0 } else { value };
     let values = doubles(values)?;
     let places = doubles(places)?;
@@ -146,7 +151,7 @@ struct Amended {
     more_types: Option<(Signature, MoreTypes)>,
 }
 
-/// No function is amended in two ways.
+/// Compares only the wrapped functions, because no function is amended in two ways.
 impl PartialEq for Amended {
     fn eq(&self, other: &Self) -> bool {
         self.built_in == other.built_in

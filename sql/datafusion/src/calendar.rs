@@ -1,7 +1,8 @@
-//! `date_trunc` and `date_bin` for times beyond the range of nanoseconds, such as 9999-12-31.
+//! Versions of `date_trunc` and `date_bin` that support timestamps outside the nanosecond range, such as 9999-12-31.
 //!
-//! `DataFusion`'s compute in nanoseconds: for such a time the former fails, and the latter returns NULL. Their buckets repeat, those of the
-//! calendar every 400 years. So a far time is moved towards 1970 by whole periods, and its result is moved back.
+//! `DataFusion` computes both functions in nanoseconds. For such a timestamp its `date_trunc` fails, and its `date_bin` returns
+//! NULL. Buckets repeat periodically, and calendar buckets repeat every 400 years. So a distant timestamp is moved towards 1970
+//! by whole periods, and the result is moved back.
 
 mod abbreviations;
 mod intervals;
@@ -28,22 +29,23 @@ const DAY_NS: i128 = 86_400_000_000_000;
 /// After 400 years, dates and their days of the week repeat.
 const CYCLE_NS: i128 = 146_097 * DAY_NS;
 const CYCLE_MONTHS: i32 = 400 * 12;
-/// Where both functions have their time.
+/// Position of the timestamp argument in both functions.
 const TIME: usize = 1;
 
-/// `date_trunc` for all years. It has the name of `DataFusion`'s, and its results wherever that has one.
+/// Returns a `date_trunc` function that supports all years. It has the same name as `DataFusion`'s function, and the same results
+/// wherever that function succeeds.
 pub fn date_trunc() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(AllYears(datetime::date_trunc()).into()));
     Arc::clone(&FUNCTION)
 }
 
-/// `date_bin` for all years, like [`date_trunc`].
+/// Returns a `date_bin` function that supports all years, like [`date_trunc`].
 pub fn date_bin() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(AllYears(datetime::date_bin()).into()));
     Arc::clone(&FUNCTION)
 }
 
-/// The function of `DataFusion` that one of these extends. Any other is returned as it is.
+/// Returns the `DataFusion` function inside a wrapper from this module. Returns any other function unchanged.
 pub(crate) fn built_in(function: &ScalarUDF) -> &ScalarUDF {
     function.inner().downcast_ref::<AllYears>().map_or(function, |extended| &extended.0)
 }
@@ -51,7 +53,7 @@ pub(crate) fn built_in(function: &ScalarUDF) -> &ScalarUDF {
 #[derive(Debug, PartialEq, Eq)]
 struct AllYears(Arc<ScalarUDF>);
 
-/// The planner hashes a call for each order that it derives, and these functions have long signatures.
+/// Hashes only the name. The planner hashes a call for each ordering that it derives, and these functions have long signatures.
 impl Hash for AllYears {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.name().hash(state);
@@ -142,7 +144,9 @@ impl AllYears {
     }
 }
 
-/// A time after which the buckets of a unit or an interval repeat, and which is a whole number of the type's units.
+/// Returns the period, in nanoseconds, after which the buckets of a unit or an interval repeat.
+///
+/// Returns `None` if there is no period that is a whole number of the timestamp type's units.
 fn period_ns(bucket: &ColumnarValue, time: &DataType) -> Option<i128> {
     let (ColumnarValue::Scalar(bucket), DataType::Timestamp(_, zone)) = (bucket, time) else { return None };
     let period_ns = match bucket {
@@ -157,7 +161,8 @@ fn period_ns(bucket: &ColumnarValue, time: &DataType) -> Option<i128> {
     (period_ns > 0 && period_ns % nanos_of_unit(time) == 0).then_some(period_ns)
 }
 
-/// Whether any time is within a day of the least that nanoseconds hold. `DataFusion` would truncate it to the year 2262.
+/// Returns whether any timestamp is within a day of the smallest nanosecond timestamp. `DataFusion` would truncate such a
+/// timestamp to the year 2262.
 fn has_first_day(times: &ColumnarValue) -> bool {
     let ColumnarValue::Array(times) = times else { return false };
     times.as_primitive_opt::<TimestampNanosecondType>().and_then(min).is_some_and(|least| least < i64::MIN + DAY_NS as i64)

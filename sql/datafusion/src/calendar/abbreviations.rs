@@ -1,4 +1,5 @@
-//! The common abbreviations of zones. Each is a fixed offset. An ambiguous one, such as `IST`, has `PostgreSQL`'s meaning.
+//! Common time zone abbreviations, each with a fixed offset. An ambiguous abbreviation, such as `IST`, has `PostgreSQL`'s
+//! meaning.
 
 const ABBREVIATIONS: [(&str, &str); 28] = [
     ("-10:00", "HST"),
@@ -31,7 +32,7 @@ const ABBREVIATIONS: [(&str, &str); 28] = [
     ("+13:00", "NZDT"),
 ];
 
-/// The offset east of UTC of an abbreviation in any letter case, such as `-08:00` for `PST`.
+/// Returns the UTC offset of a time zone abbreviation in any letter case, such as `-08:00` for `PST`.
 pub fn offset_of_abbreviation(name: &str) -> Option<&'static str> {
     let has_name = |names: &str| names.split(' ').any(|known| known.eq_ignore_ascii_case(name));
     ABBREVIATIONS.iter().find(|(_, names)| has_name(names)).map(|(offset, _)| *offset)

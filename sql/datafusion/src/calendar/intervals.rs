@@ -1,16 +1,17 @@
-//! Multiples of intervals, which both dialects compute alike.
+//! Multiplication and division of intervals, shared by both SQL dialects.
 
 use arrow::datatypes::IntervalMonthDayNano;
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
 
 use crate::error::{Because as _, Cause};
 
-/// A fraction of a month counts as that fraction of so many days.
+/// Number of days in a month, used to convert a fraction of a month to days.
 const MONTH_DAYS: f64 = 30.0;
 const DAY_SECONDS: f64 = 86_400.0;
 
-/// Months, days and nanoseconds, times `factor / divisor`. Fractions of months become days, and fractions of days become
-/// microseconds. A whole multiple is exact.
+/// Multiplies an interval of months, days and nanoseconds by `factor / divisor`.
+///
+/// Fractions of months become days, and fractions of days become microseconds. Multiplication by a whole number is exact.
 pub fn scale_interval([months, days, nanoseconds]: [i64; 3], factor: f64, divisor: f64) -> Result<IntervalMonthDayNano> {
     if divisor == 0.0 {
         return exec_err!("division by zero").because(Cause::DivisionByZero);

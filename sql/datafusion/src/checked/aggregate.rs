@@ -1,12 +1,13 @@
-//! `sum` and `avg` under their own names. For the types that cannot overflow they are `DataFusion`'s, with the same states.
+//! Checked replacements for `sum` and `avg` that keep their names. For types that cannot overflow, they use `DataFusion`'s
+//! accumulators and states.
 //!
 //! | argument | total, which is the state |
 //! |---|---|
 //! | integer, duration, `Decimal32`, `Decimal64` | `Decimal128` of 38 digits. Only the result is checked, so the order of rows does not matter |
 //! | `Decimal128` of more than 25 digits, `Decimal256`, interval | the result's type. Each addition is checked |
 //!
-//! `DataFusion`'s `avg` adds integers as floats, and decimals with 13 more digits. Only its total of durations wraps. `quotients.rs` rounds
-//! its average of decimals.
+//! `DataFusion`'s `avg` adds integers as floats, and decimals with 13 more digits, so only its total of durations can wrap
+//! around. `quotients.rs` rounds its average of decimals.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, LazyLock};
@@ -33,29 +34,30 @@ use super::Operation;
 use super::quotients::{RoundedAverage, average_type};
 use super::totals::{Accumulators, Summation};
 
-/// A sum of decimals has 10 more digits than its terms. With up to so many, it takes 10^13 rows to overflow 128 bits.
+/// Maximum precision of a `Decimal128` sum that is not checked. A sum has 10 more digits than its terms, so at this precision it
+/// takes 10^13 rows to overflow 128 bits.
 const MAX_UNCHECKED_PRECISION: u8 = 35;
 
-/// `sum`, which fails if its result does not fit its type.
+/// Returns a `sum` aggregate that fails if its result does not fit its type.
 pub fn sum_udaf() -> Arc<AggregateUDF> {
     static SUM: LazyLock<Arc<AggregateUDF>> =
         LazyLock::new(|| Arc::new(CheckedAggregate { built_in: sum::sum_udaf(), is_average: false }.into()));
     Arc::clone(&SUM)
 }
 
-/// `avg`, whose total does not wrap around.
+/// Returns an `avg` aggregate whose total does not wrap around.
 pub fn avg_udaf() -> Arc<AggregateUDF> {
     static AVG: LazyLock<Arc<AggregateUDF>> =
         LazyLock::new(|| Arc::new(CheckedAggregate { built_in: average::avg_udaf(), is_average: true }.into()));
     Arc::clone(&AVG)
 }
 
-/// `DataFusion`'s aggregate that `function` replaces, if it is [`sum_udaf`] or [`avg_udaf`].
+/// Returns the `DataFusion` aggregate that `function` replaces, if `function` is [`sum_udaf`] or [`avg_udaf`].
 pub fn built_in(function: &AggregateUDF) -> Option<&AggregateUDF> {
     function.inner().downcast_ref::<CheckedAggregate>().map(|checked| &*checked.built_in)
 }
 
-/// The name under which a server is asked for the states of an aggregate.
+/// Returns the function name with which an aggregate is requested from a server.
 pub(crate) fn wire_name(aggregate: &AggregateFunctionExpr) -> &str {
     let function = aggregate.fun();
     match function.inner().downcast_ref::<CheckedAggregate>() {
@@ -74,7 +76,8 @@ struct CheckedAggregate {
 }
 
 impl CheckedAggregate {
-    /// `None` if `DataFusion`'s accumulators will do for a result of this type.
+    /// Returns the checked accumulators for a result type, or `None` if `DataFusion`'s accumulators cannot overflow for that
+    /// type.
     fn accumulators(&self, result: &DataType) -> Option<Box<dyn Accumulators>> {
         fn limit<T: DecimalType>(precision: u8) -> Option<T::Native> {
             T::MAX_FOR_EACH_PRECISION.get(usize::from(precision)).copied()
@@ -132,7 +135,8 @@ impl CheckedAggregate {
         Some(if args.is_distinct { accumulators.distinct() } else { accumulators.single() })
     }
 
-    /// The precision and the scale of an average that is rounded. The state of `DISTINCT` has no total to round.
+    /// Returns the precision and scale of the result if it is a decimal average to round. A `DISTINCT` average is not rounded,
+    /// because its state has no total.
     fn rounded_type(&self, args: &AccumulatorArgs<'_>) -> Option<(u8, i8)> {
         match *args.return_type() {
             DataType::Decimal128(precision, scale) if self.is_average && !args.is_distinct => Some((precision, scale)),
@@ -205,7 +209,10 @@ impl AggregateUDFImpl for CheckedAggregate {
         self.built_in.documentation()
     }
 
-    /// `sum(x + 1), sum(x + 2), …` share `sum(x)` and `count(x)`. An operator is left only where `x` is narrow, so those overflow no sooner.
+    /// Rewrites `sum(x + 1), sum(x + 2), …` to share `sum(x)` and `count(x)`.
+    ///
+    /// A plain `+` remains in the plan only where `x` is a narrow type, so the rewritten expression overflows no sooner than the
+    /// original.
     fn simplify_expr_op_literal(
         &self,
         call: &AggregateFunction,

@@ -11,10 +11,10 @@ use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
 
 use super::{Operation, as_binary};
 
-/// Levels of an expression that are examined. Below them, values are known by their types only.
+/// Maximum depth to which an expression is examined. Deeper subexpressions get the bounds of their types.
 pub(super) const MAX_DEPTH: usize = 32;
 
-/// The least and the greatest of some integers or decimals, in units of `10^-scale`.
+/// The minimum and maximum of a set of integers or decimals, in units of `10^-scale`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     low: i128,
@@ -27,7 +27,7 @@ impl Bounds {
         Self { low, high, scale: 0 }
     }
 
-    /// `None` unless it is an integer, or a decimal of at most 128 bits.
+    /// Returns the range of a type, or `None` unless the type is an integer or a decimal of at most 128 bits.
     pub(super) fn of_type(data_type: &DataType) -> Option<Self> {
         if let DataType::Decimal32(precision, scale)
         | DataType::Decimal64(precision, scale)
@@ -59,7 +59,7 @@ impl Bounds {
         Some(Self { low: value, high: value, scale })
     }
 
-    /// The bounds of the same values in another type. `None` if some might not fit, or be rounded.
+    /// Returns the bounds after a cast to `data_type`, or `None` if some value might not fit or might be rounded.
     pub(super) fn cast(self, data_type: &DataType) -> Option<Self> {
         let limits = Self::of_type(data_type)?;
         self.rescaled(limits.scale).filter(|bounds| limits.low <= bounds.low && bounds.high <= limits.high)
@@ -70,7 +70,7 @@ impl Bounds {
         Some(Self { low: self.low.checked_mul(factor)?, high: self.high.checked_mul(factor)?, scale })
     }
 
-    /// The bounds of an operation that is monotone in each operand.
+    /// Returns the bounds of the result of an operation that is monotone in each operand.
     fn corners(self, other: Self, scale: i8, operation: fn(i128, i128) -> Option<i128>) -> Option<Self> {
         let corners = [
             operation(self.low, other.low)?,
@@ -87,7 +87,8 @@ impl Bounds {
 }
 
 impl Operation {
-    /// The bounds of a binary operation's result. `None` if it may fail, or differ from `DataFusion`'s operator.
+    /// Returns the bounds of a binary operation's result. Returns `None` if the operation may fail, or may give another result
+    /// than `DataFusion`'s operator.
     pub(super) fn bounds(self, left: Bounds, right: Bounds, result: &DataType) -> Option<Bounds> {
         let scale = Bounds::of_type(result)?.scale;
         let bounds = match self {
@@ -112,7 +113,7 @@ impl Operation {
     }
 }
 
-/// Whether a table's statistics show that no [`Operation`] of an expression over its columns fails.
+/// Returns whether a table's statistics prove that no [`Operation`] in an expression over its columns can fail.
 pub(crate) fn never_fails(expr: &Arc<dyn PhysicalExpr>, schema: &Schema, statistics: &Statistics) -> bool {
     let table = TableBounds { schema, statistics };
     (Operation::of_physical(expr).is_none() || table.of_operation(expr, MAX_DEPTH).is_some())

@@ -1,4 +1,4 @@
-//! The accumulator of many groups.
+//! The `GroupsAccumulator` of the checked `sum` and `avg`.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::totals::{Summation, Term};
 pub(super) struct GroupedTotals<T: ArrowPrimitiveType, S: ArrowPrimitiveType> {
     summation: Summation<T, S>,
     totals: Vec<S::Native>,
-    /// Of each group's values. Empty for a sum.
+    /// Number of values in each group. Empty for a sum.
     counts: Vec<u64>,
     nulls: NullState,
 }
@@ -26,7 +26,7 @@ impl<T: Term<S>, S: ArrowPrimitiveType + Send> GroupedTotals<T, S> {
         Self { summation, totals: Vec::new(), counts: Vec::new(), nulls: NullState::new() }
     }
 
-    /// Adds values or totals. `count` is given the group of each.
+    /// Adds values or partial totals to their groups. `count` is called with the group of each term that is added.
     fn add<V: ArrowPrimitiveType<Native: Into<S::Native>> + Send>(
         &mut self,
         terms: &PrimitiveArray<V>,

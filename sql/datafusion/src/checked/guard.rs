@@ -1,7 +1,7 @@
-//! Keeps a condition's arithmetic from the rows that an earlier operand of `AND` or `OR` has decided.
+//! Prevents a condition from evaluating arithmetic on rows that an earlier operand of `AND` or `OR` has already decided.
 //!
-//! `DataFusion` evaluates both operands for all rows, unless the first leaves very few. So `b <> 0 AND a / b > 1` would divide by zero.
-//! `CASE WHEN b <> 0 THEN a / b > 1 ELSE false END` is true for the same rows, and does not.
+//! `DataFusion` evaluates both operands for all rows, unless the first leaves very few. So `b <> 0 AND a / b > 1` would divide by
+//! zero. `CASE WHEN b <> 0 THEN a / b > 1 ELSE false END` is true for the same rows, and does not divide by zero.
 
 use std::sync::Arc;
 
@@ -23,9 +23,9 @@ use super::Operation;
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Whether an expression calls an [`Operation`], or casts a variant.
+/// Returns whether an expression calls an [`Operation`], or casts a variant.
 pub(crate) fn may_fail(expr: &Expr) -> bool {
-    // The walk fails only where the question does.
+    // `exists` fails only if the closure fails, which this closure never does.
     expr.exists(|expr| Ok(Operation::of_physical(expr).is_some() || casts_variant(expr))).unwrap_or(true)
 }
 
@@ -34,18 +34,21 @@ fn casts_variant(expr: &Expr) -> bool {
     call.is_some_and(|call| is_variant_cast(call.name(), || Some(call.args().get(1)?.downcast_ref::<Literal>()?.value())))
 }
 
-/// Whether a call of a function with this second argument takes a part of a variant, and fails for some values.
+/// Returns whether a call of `function` extracts a part of a variant in a way that fails for some values. `argument` returns the
+/// call's second argument.
 pub(super) fn is_variant_cast<'a>(function: &str, argument: impl FnOnce() -> Option<&'a ScalarValue>) -> bool {
     function == EXTRACT_FUNCTION
         && argument().and_then(|text| Extraction::parse(text.try_as_str()??)).is_some_and(|part| part.may_fail())
 }
 
-/// A condition that is true for the same rows, and evaluates checked arithmetic only for those that need it. `None` if `condition` does so.
+/// Rewrites a condition to evaluate checked arithmetic only for the rows that need it. The result is true for the same rows.
+/// Returns `None` if no rewrite is needed.
 pub fn guarded(condition: &Expr) -> Result<Option<Expr>> {
     fn logic(expr: &Expr) -> Option<&BinaryExpr> {
         expr.downcast_ref::<BinaryExpr>().filter(|binary| matches!(binary.op(), Operator::And | Operator::Or))
     }
-    // Below any other operator, false and NULL would differ.
+    // Descend only through `AND` and `OR`. The rewrite does not preserve the difference between false and NULL, which other
+    // operators can observe.
     let descend = |expr: Expr| {
         let next = if logic(&expr).is_some() { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Jump };
         Ok(Transformed::new(expr, false, next))
@@ -60,7 +63,8 @@ pub fn guarded(condition: &Expr) -> Result<Option<Expr>> {
     Ok(condition.transformed.then_some(condition.data))
 }
 
-/// Applies [`guarded`] to the conditions of filters and joins. It belongs right after `FilterPushdown`, which needs their conjuncts apart.
+/// Applies [`guarded`] to the conditions of filters and joins. This rule must run right after `FilterPushdown`, which needs the
+/// conjuncts to be separate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GuardArithmetic;
 

@@ -1,4 +1,4 @@
-//! Computes the operations. The value behind a NULL never causes an error.
+//! Kernels of the checked operations. The value stored in a NULL slot never causes an error.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::{Operation, overflow};
 
 type Kernel = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;
 
-/// Arrow's kernel that checks each row, and the one that checks none and is vectorised.
+/// Returns Arrow's checked kernel for an operation, and its vectorised wrapping kernel if there is one.
 fn arrow_kernels(operation: Operation) -> Option<(Kernel, Option<Kernel>)> {
     Some(match operation {
         Operation::Add => (numeric::add, Some(numeric::add_wrapping)),
@@ -29,7 +29,7 @@ fn arrow_kernels(operation: Operation) -> Option<(Kernel, Option<Kernel>)> {
     })
 }
 
-/// The precision and the scale that Arrow gives the result of two decimals.
+/// Returns the decimal type that Arrow gives the result of an operation on two decimals.
 pub(super) fn decimal_type(operation: Operation, left: &DataType, right: &DataType) -> Option<DataType> {
     let (kernel, _) = arrow_kernels(operation).filter(|_| left.is_decimal())?;
     Some(kernel(&new_empty_array(left), &new_empty_array(right)).ok()?.data_type().clone())
@@ -69,7 +69,8 @@ fn explained(error: DataFusionError, operation: Operation, data_type: &DataType)
     overflow(operation.noun(), value, data_type)
 }
 
-/// The least and the greatest of an array's integers, with those behind NULLs. `None` for other types, and for no rows.
+/// Returns the minimum and maximum of an integer array, including the values in NULL slots. Returns `None` for other types and
+/// for an empty array.
 fn bounds_of(array: &dyn Array) -> Option<Bounds> {
     macro_rules! extremes_of {
         ($type:ty) => {
@@ -93,7 +94,7 @@ fn extremes<T: Copy + Ord + Into<i128>>(values: &[T]) -> Option<Bounds> {
     Some(Bounds::of_integers(low.into(), high.into()))
 }
 
-/// Arrow checks that a decimal fits its bits, which hold somewhat more than its digits.
+/// Fails if a decimal exceeds its precision. Arrow checks only that the value fits the native integer, which has a larger range.
 fn check_precision(array: &ArrayRef) -> Result<(), ArrowError> {
     fn fits<T: DecimalType>(array: &ArrayRef, precision: u8) -> bool {
         let array = array.as_primitive::<T>();

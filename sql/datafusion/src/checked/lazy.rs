@@ -1,6 +1,8 @@
-//! Keeps checked arithmetic inside `CASE` and `FILTER` from the rows that do not need it. `guard.rs` does so for filters and joins.
+//! Prevents checked arithmetic inside `CASE` and `FILTER` from being evaluated for rows that do not need it. `guard.rs` does the
+//! same for filters and joins.
 //!
-//! `DataFusion` turns a boolean `CASE WHEN` into `AND` and `OR`, which evaluate their operands for all rows. It leaves `CASE true WHEN` alone.
+//! `DataFusion` turns a boolean `CASE WHEN` into `AND` and `OR`, which evaluate their operands for all rows. It leaves
+//! `CASE true WHEN` alone.
 
 use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
@@ -30,7 +32,7 @@ pub(super) fn keep_lazy(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> 
     Transformed::new_transformed(expr, is_changed)
 }
 
-/// Whether a part of a `CASE` that only some rows reach may fail.
+/// Returns whether a `CASE` has a conditionally evaluated part that may fail.
 fn has_lazy_call(case: &Case) -> bool {
     let conditions = case.when_then_expr.iter().skip(1).map(|(when, _)| when);
     conditions.chain(case.when_then_expr.iter().map(|(_, then)| then)).chain(&case.else_expr).any(|part| may_fail(part))
@@ -41,7 +43,7 @@ fn is_boolean(case: &Case, schema: &DFSchema) -> bool {
 }
 
 fn may_fail(expr: &Expr) -> bool {
-    // The walk fails only where the question does.
+    // `exists_dyn` fails only if the closure fails, which this closure never does.
     expr.exists_dyn(|expr| Ok(is_call(expr) || casts_variant(expr))).unwrap_or(true)
 }
 
@@ -49,7 +51,8 @@ pub(super) fn casts_variant(expr: &Expr) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if is_variant_cast(call.name(), || call.args.get(1)?.as_literal()))
 }
 
-/// Turns a condition's `AND` and `OR` into `CASE` where the right operand may fail. It stays true for the same rows. Returns whether it changed.
+/// Turns a condition's `AND` and `OR` into `CASE` where the right operand may fail. The condition stays true for the same rows.
+/// Returns whether the condition changed.
 fn guard(condition: &mut Expr) -> bool {
     let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) = condition else { return false };
     let is_left_changed = guard(left);

@@ -5,10 +5,12 @@
 //!  sum(a)  --aggregate.rs, by its name-->                                   a total of 128 bits, narrowed at the end
 //! ```
 //!
-//! The check is part of the expression. So it survives constant folding, pushdown and the way to another node, and it is in the key of each
-//! reused result. A session without [`register`] keeps wrapping, at the scan too.
+//! The check is part of the expression. So it survives constant folding, pushdown and serialization for another node, and it is
+//! part of the key of each cached result. In a session that has not called [`register`], arithmetic still wraps around, also in
+//! scans.
 //!
-//! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `quotients`, `guard`, `lazy`, then `aggregate` and the accumulators.
+//! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `quotients`, `guard`, `lazy`, then `aggregate` and the
+//! accumulators.
 //!
 //! A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` no longer needs a part of this. The names of
 //! the functions are on the wire, and must stay readable. Upstream:
@@ -48,7 +50,8 @@ pub use self::rewrite::{CheckArithmetic, CheckConstants};
 use crate::error::{Because as _, Cause};
 pub use crate::markers::QUOTIENT_PLACES;
 
-/// Makes overflow an error in a session's statements. Quotients and averages of decimals are rounded, and averages get more places.
+/// Makes overflow an error in a session's statements. Quotients and averages of decimals are rounded, and averages get more
+/// decimal places.
 ///
 /// It replaces `sum` and `avg` by aggregates whose states are wider, so every process that runs a part of a plan needs it.
 pub fn register(state: &mut SessionState) -> Result<()> {
@@ -58,7 +61,7 @@ pub fn register(state: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
-/// Does the same, for a session that gives the rules their places itself.
+/// Registers the checked functions and aggregates only, for a session that adds the planner and the analyzer rule itself.
 #[doc(hidden)]
 pub fn register_functions(state: &mut SessionState) -> Result<()> {
     for operation in Operation::ALL {
@@ -68,7 +71,7 @@ pub fn register_functions(state: &mut SessionState) -> Result<()> {
     state.register_udaf(avg_udaf()).map(drop)
 }
 
-/// The error of an operation whose result does not fit its type. `value` says what was computed.
+/// Returns the error for an operation whose result does not fit its type. `value` describes what was computed.
 pub fn overflow(operation: &str, value: &str, data_type: &DataType) -> DataFusionError {
     let advice = match data_type {
         DataType::Duration(_) | DataType::Interval(_) => "cast to DOUBLE seconds first, with date_part('epoch', x)",

@@ -38,11 +38,11 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// In the order of their declaration.
+    /// All operations, in declaration order.
     pub(crate) const ALL: [Self; 8] =
         [Self::Add, Self::Divide, Self::Modulo, Self::Multiply, Self::Negate, Self::ShiftLeft, Self::ShiftRight, Self::Subtract];
 
-    /// The name of its function, and its name in errors.
+    /// Returns the name of the operation's function, and the noun used for the operation in error messages.
     fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::Add => ("checked_add", "addition"),
@@ -60,7 +60,7 @@ impl Operation {
         self.names().1
     }
 
-    /// The binary operator that it checks.
+    /// Returns the binary operator that this operation replaces, or `None` for negation.
     pub fn operator(self) -> Option<Operator> {
         Some(match self {
             Self::Add => Operator::Plus,
@@ -78,12 +78,12 @@ impl Operation {
         Self::ALL.into_iter().find(|operation| operation.operator() == Some(operator))
     }
 
-    /// The operation that a function computes, if it is one.
+    /// Returns the operation that a function computes, or `None` if it is not a checked function.
     pub fn of_function(function: &ScalarUDF) -> Option<Self> {
         function.inner().downcast_ref::<CheckedFunction>().map(|function| function.operation)
     }
 
-    /// The operation that an expression calls, if it calls one.
+    /// Returns the operation that an expression calls, or `None` if it is not a call of a checked function.
     pub fn of_physical(expr: &Arc<dyn PhysicalExpr>) -> Option<Self> {
         Self::of_function(expr.downcast_ref::<ScalarFunctionExpr>()?.fun())
     }
@@ -98,12 +98,12 @@ impl Operation {
         Arc::clone(&FUNCTIONS[self as usize])
     }
 
-    /// A call of it. The operands are not coerced.
+    /// Builds a call of this operation's function. The operands are not coerced.
     pub fn call(self, operands: Vec<Expr>) -> Expr {
         Expr::ScalarFunction(ScalarFunction::new_udf(self.function(), operands))
     }
 
-    /// The type of a binary operation's result. `None` if it does not take these types.
+    /// Returns the result type of a binary operation, or `None` if the operation does not take these types.
     pub(super) fn result_type(self, left: &DataType, right: &DataType) -> Option<DataType> {
         if self == Self::Negate || discriminant(left) != discriminant(right) {
             None
@@ -115,12 +115,12 @@ impl Operation {
     }
 }
 
-/// Whether a name is that of an [`Operation`]'s function.
+/// Returns whether `name` is the name of an [`Operation`]'s function.
 pub fn is_function(name: &str) -> bool {
     Operation::ALL.iter().any(|operation| operation.names().0 == name)
 }
 
-/// The operator and the operands of a binary expression, checked or not.
+/// Returns the operator and the operands of a binary expression, checked or not.
 pub fn as_binary(expr: &Arc<dyn PhysicalExpr>) -> Option<(Operator, [&Arc<dyn PhysicalExpr>; 2])> {
     if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
         return Some((*binary.op(), [binary.left(), binary.right()]));
@@ -141,7 +141,7 @@ impl ScalarUDFImpl for CheckedFunction {
         self.operation.names().0
     }
 
-    /// The name that the operator's column has.
+    /// Returns the column name that the plain operator would have.
     fn schema_name(&self, operands: &[Expr]) -> Result<String> {
         let names: Vec<String> = operands.iter().map(|operand| operand.schema_name().to_string()).collect();
         Ok(match self.operation.operator() {

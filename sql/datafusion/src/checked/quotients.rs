@@ -1,4 +1,4 @@
-//! Quotients and averages of decimals, rounded half away from zero. Arrow and `DataFusion` cut them off.
+//! Quotients and averages of decimals, rounded half away from zero. Arrow and `DataFusion` truncate them.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use datafusion::logical_expr::{Accumulator, BinaryExpr, EmitTo, Expr, ExprSchema
 use super::{Operation, overflow};
 use crate::markers::{ADDED_PLACES, Marker, QUOTIENT_PLACES};
 
-/// The whole digits and the places of a decimal.
+/// Returns the number of digits before and after the point of a decimal type.
 fn digits(data_type: &DataType) -> Option<(i16, i16)> {
     use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
     match *data_type {
@@ -25,9 +25,11 @@ fn digits(data_type: &DataType) -> Option<(i16, i16)> {
     }
 }
 
-/// A division of decimals that computes one more place, and rounds by a cast to its type. Servers know each part of that.
+/// Rewrites a division of decimals to compute one more place, and to round by a cast to the result type. The new expression uses
+/// only operations that servers support.
 ///
-/// Example: of `DECIMAL(9, 2)`, `dividend(a) / b` becomes `CAST(checked_divide(CAST(a AS DECIMAL(16, 9)), b) AS DECIMAL(21, 12))`.
+/// Example: for operands of type `DECIMAL(9, 2)`, `dividend(a) / b` becomes
+/// `CAST(checked_divide(CAST(a AS DECIMAL(16, 9)), b) AS DECIMAL(21, 12))`.
 pub(super) fn rounded_division(division: &BinaryExpr, schema: &DFSchema) -> Option<Expr> {
     let divisor_type = (division.op == Operator::Divide).then(|| division.right.get_type(schema))?.ok()?;
     let (divisor_whole, divisor_places) = digits(&divisor_type)?;
@@ -47,7 +49,8 @@ pub(super) fn rounded_division(division: &BinaryExpr, schema: &DFSchema) -> Opti
     Some(cast(Operation::Divide.call(operands), result))
 }
 
-/// The type of the average of a `Decimal128`. It gives up no whole digit for places beyond those of `DataFusion`'s.
+/// Returns the type of the average of a `Decimal128`. It has more decimal places than `DataFusion`'s type only where that costs
+/// no digit before the point.
 pub(super) fn average_type(argument: &DataType) -> Option<DataType> {
     let (whole, places) = digits(argument).filter(|_| matches!(argument, DataType::Decimal128(_, 0..)))?;
     let most = i16::from(DECIMAL128_MAX_PRECISION);
@@ -55,7 +58,7 @@ pub(super) fn average_type(argument: &DataType) -> Option<DataType> {
     Some(DataType::Decimal128((whole + places).min(most) as u8, places as i8))
 }
 
-/// `DataFusion`'s accumulator of `avg`, whose result is computed here from its states: a count and a total.
+/// Wraps `DataFusion`'s `avg` accumulator, and computes a rounded result from its states: a count and a total.
 #[derive(Debug)]
 pub(super) struct RoundedAverage<A> {
     pub(super) built_in: A,

@@ -1,4 +1,4 @@
-//! Replaces the operators that may fail by calls of [`Operation`]s. The others stay, for the rules that know them.
+//! Replaces the operators that may fail by calls of [`Operation`]s. Other operators stay, so that optimizer rules recognize them.
 
 use std::cell::LazyCell;
 use std::sync::Arc;
@@ -22,15 +22,17 @@ use super::lazy::{casts_variant, keep_lazy};
 use super::quotients::rounded_division;
 use super::{Operation, kernels};
 
-/// In a longer chain like `a + b + c + …`, further operands join the last call. Protobuf's readers refuse deep nesting.
+/// Maximum nesting of calls for a chain like `a + b + c + …`. Further operands are appended to the outermost call, because
+/// Protobuf decoders reject deep nesting.
 const MAX_NESTED_CALLS: usize = 8;
 
-/// Rewrites an expression whose types are coerced, as [`register`](super::register) has it done in statements.
+/// Applies to one expression the rewrite that [`register`](super::register) enables for statements. The expression's types must
+/// already be coerced.
 pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     check_operators(expr, schema)?.data.transform_up_dyn(|expr| Ok(keep_lazy(expr, schema))).data()
 }
 
-/// The analyzer rule. It follows type coercion.
+/// The analyzer rule that makes arithmetic checked. It must run after type coercion.
 #[derive(Debug)]
 pub struct CheckArithmetic;
 
@@ -70,7 +72,8 @@ impl AnalyzerRule for CheckArithmetic {
     }
 }
 
-/// Returns the error of a constant. `DataFusion` leaves one that fails to the execution, and would refuse it in `LIMIT` as unsupported.
+/// Fails if evaluating a constant expression fails. `DataFusion` leaves such a constant unfolded, and would then reject it in
+/// `LIMIT` as unsupported instead of reporting the cause.
 fn report_failure(constant: &Expr) -> Result<()> {
     let folded = ExprSimplifier::new(SimplifyContext::builder().build()).simplify(constant.clone())?;
     folded.apply_dyn(|expr| {
@@ -85,7 +88,7 @@ fn report_failure(constant: &Expr) -> Result<()> {
     Ok(())
 }
 
-/// The columns of a node's inputs.
+/// Returns a schema with the columns of all of a node's inputs.
 fn merged(inputs: &[DFSchemaRef]) -> DFSchemaRef {
     if let [only] = inputs {
         return Arc::clone(only);
@@ -97,7 +100,8 @@ fn merged(inputs: &[DFSchemaRef]) -> DFSchemaRef {
     Arc::new(all)
 }
 
-/// Checks constant integers as they are parsed. The arguments of table functions, for one, are folded before any analyzer rule.
+/// Makes arithmetic on integer constants checked as it is parsed. Some constants, such as the arguments of table functions, are
+/// folded before any analyzer rule runs.
 #[derive(Debug)]
 pub struct CheckConstants;
 
@@ -130,7 +134,7 @@ fn checked_constant(RawBinaryExpr { op, left, right }: &RawBinaryExpr) -> Option
     checked.transformed.then_some(checked.data)
 }
 
-/// Whether an expression is arithmetic of literals, of at most so many levels.
+/// Returns whether an expression is arithmetic on literals, nested at most `levels` deep.
 fn is_small_constant(expr: &Expr, levels: usize) -> bool {
     let is_operand = |operand: &Expr| levels > 0 && is_small_constant(operand, levels - 1);
     match expr {
@@ -162,7 +166,8 @@ fn check_operator(expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
         return Transformed::yes(rounded);
     }
     match expr {
-        // Whatever its bounds: `DataFusion` simplifies it as if it were a bitwise NOT, and makes `-a | -b` of `-(a & b)`.
+        // Replace every negation, even one that cannot overflow. `DataFusion` simplifies negation as if it were a bitwise NOT,
+        // and turns `-(a & b)` into `-a | -b`.
         Expr::Negative(operand) if operand.get_type(schema).is_ok_and(|data_type| data_type.is_signed_integer()) => {
             Transformed::yes(Operation::Negate.call(vec![*operand]))
         }
@@ -189,14 +194,14 @@ fn call(operation: Operation, mut left: Expr, right: Expr) -> Expr {
     operation.call(vec![left, right])
 }
 
-/// What types and literals say of an expression's values.
+/// The type of an expression, and the bounds of its values that follow from types and literals.
 struct Values {
     data_type: DataType,
     bounds: Option<Bounds>,
 }
 
 impl Values {
-    /// `None` unless it is an integer or a decimal.
+    /// Returns the type and bounds of an expression, or `None` unless it is an integer or a decimal.
     fn of(expr: &Expr, schema: &DFSchema, depth: usize) -> Option<Self> {
         let known = match expr {
             Expr::Literal(value, _) => Some(Self { data_type: value.data_type(), bounds: Bounds::of_value(value) }),
@@ -213,10 +218,11 @@ impl Values {
         (data_type.is_integer() || data_type.is_decimal()).then_some(Self { data_type, bounds })
     }
 
-    /// `None` unless an [`Operation`] takes its operands. It has no bounds if it may fail.
+    /// Returns the type and bounds of a binary expression, or `None` unless an [`Operation`] takes its operands. The bounds are
+    /// `None` if the operation may fail.
     fn of_binary(binary: &BinaryExpr, schema: &DFSchema, depth: usize) -> Option<Self> {
         let operation = Operation::of_operator(binary.op)?;
-        // Chains grow to the left, so the right operand is the cheaper one to rule them out by.
+        // Chains nest to the left, so examine the right operand first: it rejects an unsupported type more cheaply.
         let right = Self::of(&binary.right, schema, depth)?;
         let left = Self::of(&binary.left, schema, depth)?;
         let data_type = operation.result_type(&left.data_type, &right.data_type)?;

@@ -15,7 +15,7 @@ const MIN: i64 = i64::MIN;
 const NINES: &str = "CAST('99999999999999999999999999999999999999' AS DECIMAL(38, 0))";
 
 fn session(partitions: usize) -> SessionContext {
-    // Every batch is a reason to skip partial aggregation.
+    // Make `DataFusion` consider skipping partial aggregation after every batch.
     let config = SessionConfig::new()
         .with_target_partitions(partitions)
         .with_batch_size(4)
@@ -30,7 +30,7 @@ async fn run(session: &SessionContext, sql: &str) -> Result<Vec<RecordBatch>> {
     session.sql(sql).await?.collect().await
 }
 
-/// The cells of all rows, or the error.
+/// Runs a statement, and returns the cells of all rows or the error message.
 async fn answer(partitions: usize, sql: &str) -> String {
     let batches = match run(&session(partitions), sql).await {
         Ok(batches) => batches,

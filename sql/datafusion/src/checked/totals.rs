@@ -1,4 +1,4 @@
-//! The accumulators of one group or one window frame.
+//! Accumulators of the checked `sum` and `avg` for a single group or window frame.
 
 use std::collections::HashMap;
 use std::fmt::{self, Debug};
@@ -35,7 +35,8 @@ pub(super) trait Accumulators {
     fn grouped(self: Box<Self>) -> Box<dyn GroupsAccumulator>;
 }
 
-/// A sum or an average of values of type `T`, whose total has type `S`. Its states are the total, after the count if it is an average.
+/// Describes a sum or an average of values of type `T`, whose total has type `S`. The state of a sum is the total. The state of
+/// an average is the count and then the total.
 pub(super) struct Summation<T: ArrowPrimitiveType, S> {
     pub(super) result: DataType,
     pub(super) total: DataType,
@@ -56,7 +57,7 @@ impl<T: Term<S>, S: ArrowPrimitiveType> Summation<T, S> {
         overflow(if self.is_average { "avg" } else { "sum" }, "the total", &self.result)
     }
 
-    /// The result for a total of `count` values. `None` if it does not fit.
+    /// Returns the sum or average for a total of `count` values, or `None` if it does not fit the result type.
     pub(super) fn result(&self, total: S::Native, count: u64) -> Option<T::Native> {
         let result = if self.is_average { total.div_checked(S::Native::usize_as(count as usize)).ok()? } else { total };
         let result = T::Native::try_from(result).ok()?;
@@ -87,13 +88,13 @@ impl<T: Term<S>, S: ArrowPrimitiveType + Send> Accumulators for Summation<T, S> 
     }
 }
 
-/// A total that may leave the range of its type and return, as that of a sliding window does between adding and retracting.
+/// A running total that may overflow temporarily, as the total of a sliding window can between adding and retracting values.
 #[derive(Clone, Copy, Debug)]
 struct Total<N> {
     wrapped: N,
-    /// How often it has wrapped upwards, less how often downwards.
+    /// Number of times that the total has wrapped upwards, minus the number of times that it has wrapped downwards.
     carry: i64,
-    /// The parts of an interval wrap separately, so no carry cancels another.
+    /// Whether the total is an interval. The parts of an interval wrap separately, so one carry never cancels another.
     has_parts: bool,
 }
 
@@ -120,7 +121,7 @@ impl<N: ArrowNativeTypeOp> Total<N> {
     /// Adds the values of an array that are not NULL, and returns their number.
     fn add_all<T: ArrowPrimitiveType<Native: Into<N>>>(&mut self, terms: &PrimitiveArray<T>) -> u64 {
         let values = terms.values();
-        // A copy stays in registers.
+        // A local copy can stay in registers during the loop.
         let mut total = *self;
         match terms.nulls() {
             Some(nulls) => nulls.valid_indices().for_each(|row| total.add(values[row].into())),
@@ -138,7 +139,7 @@ impl<N: ArrowNativeTypeOp> Total<N> {
 struct SingleTotal<T: ArrowPrimitiveType, S: ArrowPrimitiveType> {
     summation: Summation<T, S>,
     total: Total<S::Native>,
-    /// Of values. A sum counts each merged state as one.
+    /// Number of values added. A sum counts each merged state as one value.
     count: u64,
 }
 
@@ -188,11 +189,11 @@ impl<T: Term<S>, S: ArrowPrimitiveType> Accumulator for SingleTotal<T, S> {
     }
 }
 
-/// Its state is the list of its values.
+/// The accumulator of a `DISTINCT` sum or average. Its state is the list of the distinct values.
 struct DistinctTotal<T: ArrowPrimitiveType, S: ArrowPrimitiveType> {
     summation: Summation<T, S>,
     total: Total<S::Native>,
-    /// How often each value has been added and not retracted.
+    /// Number of times that each value has been added and not retracted.
     counts: HashMap<T::Native, u64, RandomState>,
 }
 
