@@ -1,10 +1,10 @@
-//! The casts that statistics and sort orders may pass through, and the part of a filter that statistics may be asked about.
+//! Determines which casts preserve statistics and sort orders, and which part of a filter is safe to use for pruning.
 //!
-//! `DataFusion` applies almost any cast to the bounds of a column. A row group from 20:00 to 09:00 of the next day then seems to have no
-//! morning. Here a cast is trusted only if [`keeps_order`] lists it.
+//! `DataFusion` applies almost any cast to the bounds of a column. Cast to a time of day, a row group from 20:00 to 09:00 of the
+//! next day then seems to have no rows in the morning. This module trusts a cast only if [`keeps_order`] lists it.
 //!
-//! It cannot prune by functions at all. `ranges.rs` turns their comparisons into ranges of their columns, which also travel in
-//! predicates. `parts.rs` prunes by the parts of times that have no such ranges.
+//! `DataFusion` cannot prune by function calls at all. `ranges.rs` turns comparisons of functions into ranges of their columns,
+//! which are also sent in predicates. `parts.rs` prunes by date parts, such as the month, that have no such ranges.
 
 mod clock;
 mod functions;
@@ -32,9 +32,10 @@ use flightcache_frontend::literals::is_utc;
 
 type Expr = Arc<dyn PhysicalExpr>;
 
-/// Whether `a <= b` implies `CAST(a) <= CAST(b)` wherever the cast succeeds.
+/// Returns whether `a <= b` implies `CAST(a) <= CAST(b)` wherever the cast succeeds.
 ///
-/// A cast that rounds a decimal, or moves a time into a zone, is left out: `DataFusion` would drop it from a comparison with a constant.
+/// A cast that rounds a decimal, or moves a time into a zone, is excluded, because `DataFusion` would drop it from a comparison
+/// with a constant.
 pub fn keeps_order(from: &DataType, to: &DataType) -> bool {
     use DataType::{Boolean, Date32, Date64, Dictionary, Duration, Int32, Int64, Time32, Time64, Timestamp};
     let is_bytes = |data_type: &DataType| data_type.is_string() || data_type.is_binary();
@@ -56,7 +57,7 @@ pub fn keeps_order(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-/// The places after the point of an integer or a decimal.
+/// Returns the scale of a decimal type, or 0 for an integer type.
 fn scale(data_type: &DataType) -> Option<i8> {
     use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
     match data_type {
@@ -65,12 +66,12 @@ fn scale(data_type: &DataType) -> Option<i8> {
     }
 }
 
-/// Like [`keeps_order`], for `TRY_CAST`. It must never return NULL for a value.
+/// Like [`keeps_order`], for `TRY_CAST`. The cast must also never turn a value into NULL.
 pub fn try_cast_keeps_order(from: &DataType, to: &DataType) -> bool {
     CastExpr::check_bigger_cast(to, from) || from.is_string() && to.is_string()
 }
 
-/// A filter for `DataFusion`'s pruning that is true wherever `filter` is.
+/// Returns a filter that is safe for `DataFusion`'s pruning, and is true wherever `filter` is true.
 ///
 /// A comparison of a function such as `date_trunc` becomes ranges of its column. Conditions on expressions that may not keep
 /// order become `true`.
@@ -90,7 +91,8 @@ pub fn prunable(filter: Expr, schema: &Schema) -> Expr {
     widened.data().unwrap_or_else(|_| lit(true))
 }
 
-/// Bounds are the same with and without [`Marker::Canonical`]: they have no NaN, and comparisons take both zeros for equal.
+/// Removes a [`Marker::Canonical`], which does not affect pruning: bounds contain no NaN, and comparisons treat both zeros as
+/// equal.
 pub(crate) fn without_canonical(expr: Expr) -> Transformed<Expr> {
     match Marker::of_physical(&expr) {
         Some((Marker::Canonical, operand)) => Transformed::yes(Arc::clone(operand)),
@@ -98,7 +100,9 @@ pub(crate) fn without_canonical(expr: Expr) -> Transformed<Expr> {
     }
 }
 
-/// Pruning looks through casts and negation only. The least integer is its own negative.
+/// Returns whether an expression is a cast or a negation that may not preserve order.
+///
+/// Pruning looks through no other expression. Negation is unsafe because the smallest integer is its own negative.
 fn may_change_order(expr: &Expr, schema: &Schema) -> Result<bool> {
     Ok(if let Some(cast) = expr.downcast_ref::<CastExpr>() {
         let is_known = if cast.cast_options().safe { try_cast_keeps_order } else { keeps_order };

@@ -1,4 +1,4 @@
-//! Objects that statistics rule out: nobody is asked for them.
+//! Prunes objects by their statistics, so that they are never requested.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,12 +16,13 @@ use crate::scalars::scalars_to_array;
 use crate::snapshot::TableSnapshot;
 use crate::statistics::ColumnArrays;
 
-/// Of each object, whether it may have rows that pass. Goes by what is exactly known alone.
+/// Returns, for each object, whether it may have rows that pass the filter. Only exact statistics are used.
 pub(crate) fn may_pass(filter: Arc<dyn PhysicalExpr>, schema: &SchemaRef, objects: &[Arc<Statistics>]) -> Vec<bool> {
     may_pass_by(filter, schema, &ObjectStatistics { schema, objects })
 }
 
-/// The same for the objects of a table, by the columns that it has loaded.
+/// Returns, for each object of a table, whether it may have rows that pass the filter. Only the column statistics that are
+/// already loaded are used.
 pub(crate) fn may_pass_in(filter: Arc<dyn PhysicalExpr>, table: &TableSnapshot) -> Vec<bool> {
     may_pass_by(filter, &table.schema, &TableStatistics(table))
 }
@@ -67,7 +68,8 @@ impl PruningStatistics for TableStatistics<'_> {
     }
 }
 
-/// `DataFusion`'s own, `PrunableStatistics`, knows nothing of a column as soon as it is not known in one of the objects.
+/// Pruning statistics for a list of objects. `DataFusion`'s `PrunableStatistics` would treat a column as unknown in all objects
+/// if it is unknown in one.
 struct ObjectStatistics<'a> {
     schema: &'a SchemaRef,
     objects: &'a [Arc<Statistics>],

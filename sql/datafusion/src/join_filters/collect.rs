@@ -2,9 +2,10 @@
 //!
 //! Scans wait for the keys. That cannot deadlock:
 //!
-//! 1. A scan waits only for joins that have it below their probe side. No build side needs its own join's probe side, so waits form no cycle.
-//! 2. The first poll of any partition runs all partitions to their end, each in a task. A partition that the join does not poll, or polls
-//!    late, delays no other.
+//! 1. A scan waits only for joins that have it below their probe side. No build side needs its own join's probe side, so waits
+//!    form no cycle.
+//! 2. The first poll of any partition runs all partitions to their end, each in a task. A partition that the join does not
+//!    poll, or polls late, delays no other partition.
 //! 3. A partition that fails, panics or is dropped releases the scans, which then read without the filter.
 
 use std::fmt;
@@ -33,7 +34,7 @@ use futures::{FutureExt as _, StreamExt as _};
 
 use crate::join_keys::{JoinFilter, Keys};
 
-/// One bitmap takes at most this part of the memory pool.
+/// Divisor of the memory pool's size that gives the maximum size of one bitmap.
 const POOL_SHARE: usize = 32;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
@@ -44,7 +45,7 @@ pub(super) struct BuildKey {
     pub(super) expr: Arc<dyn PhysicalExpr>,
     pub(super) data_type: DataType,
     pub(super) filter: Arc<JoinFilter>,
-    /// Dropping it releases the scans.
+    /// Dropping this sender wakes the scans that wait for the filter.
     #[expect(dead_code, reason = "it acts by being dropped")]
     pub(super) settle: oneshot::Sender<()>,
 }
@@ -56,7 +57,8 @@ pub(super) struct CollectKeysExec {
     keys: Arc<Mutex<Option<Vec<BuildKey>>>>,
     /// Whether NULL keys join with each other.
     nulls_match: bool,
-    /// The streams of the first execution, until their partitions are executed. The lock is held while the input's streams are made.
+    /// The streams of the first execution, each kept until its partition is executed. The lock is held while the input's streams
+    /// are created.
     streams: Mutex<Vec<Option<Batches>>>,
 }
 
@@ -70,7 +72,7 @@ impl CollectKeysExec {
         Self { input, filters, keys: Arc::new(Mutex::new(Some(keys))), nulls_match, streams: Mutex::default() }
     }
 
-    /// The streams of all partitions.
+    /// Starts collecting keys, and returns the streams of all partitions.
     fn start(&self, keys: Vec<BuildKey>, context: &Arc<TaskContext>) -> Result<Vec<Option<Batches>>> {
         let partitions = self.input.output_partitioning().partition_count();
         let reservation = MemoryConsumer::new("CollectKeysExec").register(context.memory_pool());
@@ -100,24 +102,26 @@ impl CollectKeysExec {
     }
 }
 
-/// The keys that have passed so far. Its lock is held for one batch, and while the last partition builds the sets.
+/// The keys that have been collected so far. Its lock is held while one batch is added, and while the last partition builds the
+/// sets.
 struct Collection {
-    /// The keys that may still yield a filter, each with its arrays. Those of plain columns share their buffers with the join's batches.
+    /// The keys that may still yield a filter, each with its collected arrays. The arrays of plain columns share their buffers
+    /// with the join's batches.
     keys: Vec<(BuildKey, Vec<ArrayRef>)>,
     partitions_left: usize,
     nulls_match: bool,
     max_bytes: usize,
-    /// For the arrays of computed keys.
+    /// Memory reserved for the arrays of computed keys.
     reservation: MemoryReservation,
 }
 
 impl Collection {
     fn add(&mut self, batch: &RecordBatch) {
         self.keys.retain_mut(|(key, arrays)| {
-            // The join reports an error of the key's expression.
+            // If the key's expression fails, drop the key. The join itself reports the error.
             let Ok(array) = key.expr.evaluate(batch).and_then(|value| value.into_array(batch.num_rows())) else { return false };
             let is_accounted = key.expr.is::<Column>() || self.reservation.try_grow(array.get_array_memory_size()).is_ok();
-            // No filter lets NULL pass.
+            // A join filter always removes NULLs, so it cannot be used if NULL keys must match.
             let needs_nulls = self.nulls_match && array.logical_null_count() > 0;
             arrays.push(array);
             is_accounted && !needs_nulls
@@ -140,7 +144,7 @@ impl Collection {
     }
 }
 
-/// One partition's part in a collection. Dropped before its input's end, it abandons the collection.
+/// One partition's handle on a `Collection`. Dropping it before its input has ended abandons the collection.
 struct PartitionShare {
     collection: Arc<Mutex<Collection>>,
     has_ended: bool,
@@ -177,9 +181,10 @@ impl Drop for PartitionShare {
     }
 }
 
-/// The batches of `input`, read by a task from the time that `start` is dropped. The first poll of any partition drops it.
+/// Returns the batches of `input`, which a spawned task begins to read once `start` is dropped. The first poll of any partition
+/// drops `start`.
 ///
-/// The queue has no bound but the memory pool's: the join keeps all batches in any case. Dropping the stream aborts the task.
+/// Only the memory pool bounds the queue, because the join keeps all batches in any case. Dropping the stream aborts the task.
 fn driven(
     mut input: Batches,
     start: Arc<Mutex<Option<oneshot::Sender<()>>>>,

@@ -1,7 +1,7 @@
-//! Where an operator's output column comes from, if rows may be removed there by its value.
+//! Traces an operator's output column to the input columns to which a join filter can be pushed.
 //!
-//! A join filter may remove any of the rows whose key is not in its set. It can pass an operator if that changes only output rows whose
-//! key is not in the set either.
+//! A join filter may remove any of the rows whose key is not in its set. It can be pushed through an operator if that changes
+//! only output rows whose key is not in the set either.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl Origin {
     }
 }
 
-/// The input columns by which rows may be removed, for a filter of this output column.
+/// Returns the input columns to which a filter on the output column `column` can be pushed.
 pub(super) fn origins(plan: &dyn ExecutionPlan, column: usize, config: &ConfigOptions) -> Vec<Origin> {
     // With fewer input rows, a limit would let other rows pass.
     if plan.fetch().is_some() {
@@ -97,7 +97,8 @@ fn partition_key(windows: &[Arc<dyn WindowExpr>], column: usize) -> Option<Origi
     is_key.then_some(Origin { child: 0, column, needs_recheck: true })
 }
 
-/// Whether an operator only moves its one input's rows. One that is not known here says so by letting filters pass.
+/// Returns whether an operator passes the rows of its single input through unchanged. An unknown operator qualifies if it allows
+/// filter pushdown.
 fn passes_rows_on(plan: &dyn ExecutionPlan, column: usize, config: &ConfigOptions) -> bool {
     if plan.is::<RepartitionExec>()
         || plan.is::<CoalescePartitionsExec>()
@@ -117,7 +118,7 @@ fn passes_rows_on(plan: &dyn ExecutionPlan, column: usize, config: &ConfigOption
     })
 }
 
-/// The input column of a join's output column, unless the join pads that side with NULLs.
+/// Returns the input column of a join's output column, or `None` if the join pads that side with NULLs.
 fn join_origin(join: &dyn ExecutionPlan, join_type: JoinType, projection: Option<&[usize]>, column: usize) -> Option<Origin> {
     let [left, right] = join.children()[..] else { return None };
     let (_, columns) = build_join_schema(&left.schema(), &right.schema(), &join_type);
@@ -129,7 +130,7 @@ fn join_origin(join: &dyn ExecutionPlan, join_type: JoinType, projection: Option
     }
 }
 
-/// The columns of a join's other side that equal a key. Their rows meet only rows with the same key.
+/// Returns the columns on a join's other side that are equated with `key`. Their rows match only rows with the same key.
 fn equal_keys(join: &HashJoinExec, key: Origin) -> Vec<Origin> {
     // Any NULL on the other side decides all rows of `NOT IN`.
     if join.null_aware {
@@ -144,7 +145,8 @@ fn equal_keys(join: &HashJoinExec, key: Origin) -> Vec<Origin> {
     pairs.filter(|pair| pair[key.child] == key.column).map(|pair| Origin { child, column: pair[child], needs_recheck }).collect()
 }
 
-/// The column that an expression is, apart from casts that keep each value's raw integer or bytes.
+/// Returns the index of the column that an expression refers to, looking through casts that keep each value's raw integer or
+/// bytes.
 pub(super) fn column_of(expr: &Arc<dyn PhysicalExpr>, input: &Schema) -> Option<usize> {
     if let Some(cast) = expr.downcast_ref::<CastExpr>() {
         let from = cast.expr().data_type(input).ok()?;

@@ -1,4 +1,4 @@
-//! The keys of a hash join's build side as filters of the scans below its probe side.
+//! Uses the keys of a hash join's build side to filter the scans below its probe side.
 //!
 //! ```text
 //!                  HashJoinExec
@@ -8,8 +8,8 @@
 //!       build side                 `--> scans, which wait for the keys and send them as hints
 //! ```
 //!
-//! Reading order: `route.rs` (the rule: which scans a key may filter), `columns.rs` (how a column passes an operator), `collect.rs` (the
-//! operator), `../join_keys/` (what it publishes, and what a scan sends), `recheck.rs`.
+//! Reading order: `route.rs` (the rule that decides which scans a key may filter), `columns.rs` (how a column is traced through
+//! an operator), `collect.rs` (the operator), `../join_keys/` (what the operator publishes, and what a scan sends), `recheck.rs`.
 
 mod collect;
 mod columns;

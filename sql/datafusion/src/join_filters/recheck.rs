@@ -1,7 +1,8 @@
 //! Removes the rows that a join filter may have made wrong, right where they arise.
 //!
-//! A server may apply a hint to some row groups and skip it for others. An aggregate above then emits partial groups for keys that are
-//! not in the set. The join would drop them, but an expression on the way might fail first: `sum(a) / count(b)` by zero.
+//! A server may apply a hint to some row groups and skip it for others. An aggregate above then emits incomplete groups for keys
+//! that are not in the set. The join would drop these groups, but an expression below the join might fail first. For example,
+//! `sum(a) / count(b)` might divide by zero.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -19,7 +20,7 @@ use datafusion::physical_plan::filter::FilterExec;
 
 use crate::join_keys::{JoinFilter, Members};
 
-/// `plan`, with only the rows whose columns pass these filters.
+/// Wraps `plan` in a filter that keeps only the rows whose columns pass these join filters.
 pub(super) fn rechecked(
     plan: Arc<dyn ExecutionPlan>,
     filters: impl Iterator<Item = (usize, Arc<JoinFilter>)>,
@@ -35,7 +36,8 @@ pub(super) fn rechecked(
     })
 }
 
-/// True for the values that no scan can have removed rows of. True for all values if the join has published no keys.
+/// An expression that is true for the key values whose rows no scan can have removed. It is true for all values if the join has
+/// published no keys.
 #[derive(Debug)]
 struct InJoinKeys {
     key: Arc<dyn PhysicalExpr>,
@@ -69,7 +71,7 @@ impl PhysicalExpr for InJoinKeys {
         if keys.count == 0 {
             return all(false);
         }
-        // A value that the keys' type lacks becomes NULL, and is no key.
+        // A value that does not fit the keys' type becomes NULL, and matches no key.
         let values = cast(&self.key.evaluate(batch)?.into_array(batch.num_rows())?, &keys.data_type)?;
         let schema = Arc::new(Schema::new(vec![Field::new("key", keys.data_type.clone(), true)]));
         let column = Column::new("key", 0);

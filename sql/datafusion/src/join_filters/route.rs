@@ -24,11 +24,12 @@ use crate::spread::cached_scan;
 
 /// Filters the cache's scans by the keys of the hash joins above them.
 ///
-/// A key passes projections, filters, unions, the keys of aggregates and windows, and other joins, where it also follows equal keys to the
-/// other side. In each scan that it reaches, it replaces the join's own dynamic filter, which knows only the bounds of more than 150 keys.
+/// A key is pushed through projections, filters, unions, the keys of aggregates and windows, and other joins, where it also
+/// follows equal keys to the other side. In each scan that it reaches, it replaces the join's own dynamic filter, which holds
+/// only the bounds if there are more than 150 keys.
 ///
-/// To be applied after all rules that move joins or scans, [`AggregatePushdown`](crate::rules::AggregatePushdown) among them. The plan then
-/// runs in one process: its new operator cannot be serialised.
+/// This rule must run after all rules that move joins or scans, including [`AggregatePushdown`](crate::rules::AggregatePushdown).
+/// The resulting plan must run in one process, because the operator that collects the keys cannot be serialised.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JoinFilters;
 
@@ -46,24 +47,24 @@ impl PhysicalOptimizerRule for JoinFilters {
     }
 }
 
-/// A filter on its way down.
+/// A join filter that is being pushed down the plan.
 struct Traveller {
     filter: Arc<JoinFilter>,
     /// The id of the join's own dynamic filter.
     replaces: Option<u64>,
-    /// The scans that it has reached so far.
+    /// Number of scans that the filter has reached so far.
     scans: Cell<usize>,
 }
 
-/// A filter of one of an operator's output columns.
+/// The index of an operator's output column, and the filter on that column.
 type Route = (usize, Rc<Traveller>);
 
-/// Hands `routes` down to the scans of `plan`, and adds those of its own joins.
+/// Pushes `routes` down to the scans of `plan`, and adds routes for the joins within `plan`.
 fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
     if plan.children().is_empty() {
         return Ok(filtered_scan(&*plan, routes).unwrap_or(plan));
     }
-    // Each round of a recursion has other keys.
+    // The keys differ in each iteration of a recursive query.
     if plan.is::<RecursiveQueryExec>() {
         return Ok(plan);
     }
@@ -106,7 +107,7 @@ fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions)
     rechecked(plan, rechecks.into_iter().map(|at| (routes[at].0, Arc::clone(&routes[at].1.filter))))
 }
 
-/// A route into the probe side for each key of a join, if probe rows without a match do not matter to it.
+/// Returns a route into the probe side for each key of a join. Returns none if the join's result depends on unmatched probe rows.
 fn own_routes(join: &HashJoinExec) -> Vec<(Route, BuildKey)> {
     let emits_unmatched =
         matches!(join.join_type(), JoinType::Right | JoinType::Full | JoinType::RightAnti | JoinType::RightMark);
@@ -128,7 +129,8 @@ fn own_routes(join: &HashJoinExec) -> Vec<(Route, BuildKey)> {
     join.on().iter().filter_map(of_key).collect()
 }
 
-/// A scan of the cache with the filters of those routes that lead to a column of its table. `None` if there are none.
+/// If `plan` is a scan of the cache, returns a copy with the filters of the routes that lead to a table column. Returns `None` if
+/// no filter is added.
 fn filtered_scan(plan: &dyn ExecutionPlan, routes: &[Route]) -> Option<Arc<dyn ExecutionPlan>> {
     let (config, source) = cached_scan(plan).filter(|_| !routes.is_empty())?;
     // Rerouted files and older servers keep the join's own filter.

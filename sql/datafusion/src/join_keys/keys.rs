@@ -1,4 +1,4 @@
-//! The values of a join key, in the form that filters best.
+//! Summarises the values of a join key in the form that filters best.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,14 +16,14 @@ use flightcache_piece::{KeySet, compact, is_integer_like};
 
 use crate::predicate::{InBloom, InKeySet};
 
-/// Up to so many rows are sent as a list. The server plans each item as an expression.
+/// Maximum number of build rows whose keys are sent as a list. The server plans each item as an expression.
 const MAX_LISTED_ROWS: usize = 32;
-/// Up to so many rows are sent as a Bloom filter, of at most 256 KiB.
+/// Maximum number of build rows whose keys are sent as a Bloom filter. The filter then takes at most 256 KiB.
 const MAX_BLOOM_ROWS: usize = 128 << 10;
-/// The bytes that a row is accounted with in a Bloom filter, which is held both parsed and encoded.
+/// Bytes reserved per row for a Bloom filter, which is held both parsed and encoded.
 const BLOOM_ROW_BYTES: usize = 6;
 
-/// The type of the values, whether or not they are in a dictionary.
+/// Returns the value type of a dictionary type, and any other type unchanged.
 pub(crate) fn plain(data_type: &DataType) -> &DataType {
     match data_type {
         DataType::Dictionary(_, values) => plain(values),
@@ -31,7 +31,8 @@ pub(crate) fn plain(data_type: &DataType) -> &DataType {
     }
 }
 
-/// Whether keys of a type can filter. Floats cannot: a join and a comparison may disagree on zeros and NaN.
+/// Returns whether keys of a type can be used as a filter. Floats cannot, because a join and a comparison may disagree on zeros
+/// and NaN.
 pub(crate) fn is_supported(data_type: &DataType) -> bool {
     let data_type = plain(data_type);
     is_integer_like(data_type) || data_type.is_string() || is_binary(data_type)
@@ -41,12 +42,12 @@ fn is_binary(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Binary | DataType::LargeBinary | DataType::BinaryView)
 }
 
-/// The values of a key that are not NULL.
+/// A summary of the non-NULL values of a join key.
 #[derive(Debug)]
 pub(crate) struct Keys {
-    /// Never a dictionary.
+    /// The type of the values, which is never a dictionary.
     pub(crate) data_type: DataType,
-    /// Distinct values, or more.
+    /// Upper bound on the number of distinct values.
     pub(crate) count: usize,
     /// The least and the greatest value. `None` if there are no values.
     pub(crate) bounds: Option<(ScalarValue, ScalarValue)>,
@@ -60,7 +61,7 @@ pub(crate) enum Members {
     Set(Arc<KeySet>, Arc<ScalarUDF>),
     List(ArrayRef),
     Bloom(Arc<ScalarUDF>),
-    /// Too many to tell more than their bounds.
+    /// Only the bounds are known, because there are too many keys.
     Unknown,
 }
 
@@ -89,7 +90,7 @@ impl Keys {
         Some(Self { data_type, count, bounds: Some((least, greatest)), members, _reservation: reservation })
     }
 
-    /// `column >= least` and `column <= greatest`, as far as the column's type has these values.
+    /// Returns the conditions `column >= least` and `column <= greatest`, omitting a bound that does not fit the column's type.
     pub(crate) fn bound_conditions(&self, column: &Column, table: &Schema) -> Vec<Arc<dyn PhysicalExpr>> {
         let Some((least, greatest)) = &self.bounds else { return Vec::new() };
         let data_type = plain(table.field(column.index()).data_type());
@@ -100,7 +101,8 @@ impl Keys {
         [(Operator::GtEq, least), (Operator::LtEq, greatest)].into_iter().filter_map(compare).collect()
     }
 
-    /// A condition that is true at least where a column has one of the keys. Its type may be wider or narrower than theirs.
+    /// Returns a condition that is true at least where a column holds one of the keys. The column's type may be wider or narrower
+    /// than the keys' type.
     pub(crate) fn member_condition(&self, column: &Column, table: &Schema) -> Option<Arc<dyn PhysicalExpr>> {
         let data_type = plain(table.field(column.index()).data_type());
         let column: Arc<dyn PhysicalExpr> = Arc::new(column.clone());
@@ -119,7 +121,7 @@ impl Keys {
     }
 }
 
-/// The membership functions read no option.
+/// Default options for calls of the membership functions, which read no option.
 static OPTIONS: LazyLock<Arc<ConfigOptions>> = LazyLock::new(Arc::default);
 
 fn bound(mut accumulator: impl Accumulator, arrays: &[ArrayRef]) -> Option<ScalarValue> {
@@ -129,7 +131,7 @@ fn bound(mut accumulator: impl Accumulator, arrays: &[ArrayRef]) -> Option<Scala
     accumulator.evaluate().ok()
 }
 
-/// The form for keys that fit no bitmap.
+/// Builds a list or a Bloom filter for keys that do not fit a bitmap.
 fn sparse_members(arrays: &[ArrayRef], reservation: &MemoryReservation) -> Option<Members> {
     let rows: usize = arrays.iter().map(Array::len).sum();
     if rows > MAX_BLOOM_ROWS {

@@ -1,4 +1,4 @@
-//! The keys of a hash join's build side, on their way from the join to scans. [`join_filters`](crate::join_filters) connects the two.
+//! Passes the keys of a hash join's build side from the join to scans. [`join_filters`](crate::join_filters) connects the two.
 //!
 //! `keys.rs` has what a join publishes, and `scan.rs` what a scan sends.
 
@@ -19,14 +19,15 @@ pub(crate) use self::scan::{ScanFilter, conditions_for};
 pub(crate) struct JoinFilter {
     /// The key's expression, for `EXPLAIN`.
     pub(crate) name: String,
-    /// `None` before the build side has ended, and for good if it yields no filter. The lock is held for one read or write.
+    /// The collected keys. `None` until the build side has ended, and permanently if it yields no filter. The lock is held for
+    /// one read or write.
     keys: Mutex<Option<Arc<Keys>>>,
-    /// Ends when its sender is dropped: after the keys were set, or on an error, a cancellation or a panic.
+    /// Completes when its sender is dropped: after the keys were set, or on an error, a cancellation or a panic.
     settled: Shared<oneshot::Receiver<()>>,
 }
 
 impl JoinFilter {
-    /// The filter, and the sender whose drop releases the scans that wait for it.
+    /// Creates a filter, and a sender that wakes the scans waiting for the filter when it is dropped.
     pub(crate) fn new(name: String) -> (Arc<Self>, oneshot::Sender<()>) {
         let (sender, settled) = oneshot::channel();
         (Arc::new(Self { name, keys: Mutex::default(), settled: settled.shared() }), sender)

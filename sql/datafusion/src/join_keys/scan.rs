@@ -14,14 +14,16 @@ use super::keys::{Keys, Members};
 use crate::prune;
 use crate::snapshot::TableSnapshot;
 
-/// A set that has this share of the integers in a column's range is not sent.
+/// Fraction of the integers in a column's range at which a key set removes too few rows to be sent.
 const COVERING_SHARE: f64 = 0.9;
-/// A hint keeps a scan's states from being reused. So a scan of states sends only keys that are less than this share of the column's values.
+/// Fraction of a column's values below which a scan of aggregate states sends the keys. The limit is low because a hint prevents
+/// the states from being reused.
 const STATES_SHARE: f64 = 0.125;
-/// A set of more keys may be too large for a request. Its bounds then still prune row groups.
+/// Number of keys at which a set may be too large for a request. Its bounds are then sent too, so that they still prune row
+/// groups.
 const MANY_KEYS: usize = 4_096;
 
-/// A join's key as the filter of a table's column.
+/// A join filter, and the table column to which it applies.
 #[derive(Clone, Debug)]
 pub(crate) struct ScanFilter {
     pub(crate) column: Column,
@@ -34,8 +36,8 @@ impl fmt::Display for ScanFilter {
     }
 }
 
-/// Waits for the filters, and returns the conditions that are worth sending for an object, most selective first. `None` if no row of the
-/// object can match.
+/// Waits for the filters, and returns the conditions that are worth sending for an object, most selective first. Returns `None`
+/// if no row of the object can match.
 ///
 /// Call it before the object's scan holds any chunk or permit, which the build side may need.
 pub(crate) async fn conditions_for(
@@ -83,12 +85,12 @@ pub(crate) async fn conditions_for(
     Some(members.into_iter().map(|(_, condition)| condition).chain(bounds).collect())
 }
 
-/// A value as a key of a [`KeySet`].
+/// Converts a value to its integer representation in a [`KeySet`].
 fn integer(value: &ScalarValue) -> Option<i64> {
     KeySet::min(&KeySet::from_arrays(&[value.to_array().ok()?], KeySet::MAX_BYTES)?)
 }
 
-/// The least and the greatest value of an integer-like column, if they are known for certain.
+/// Returns the minimum and maximum of an integer-like column, if both are exact.
 fn integer_range(column: &ColumnStatistics) -> Option<(i64, i64)> {
     let (Precision::Exact(least), Precision::Exact(greatest)) = (&column.min_value, &column.max_value) else { return None };
     integer(least).zip(integer(greatest))
@@ -98,7 +100,7 @@ fn width((least, greatest): (i64, i64)) -> f64 {
     greatest.abs_diff(least) as f64 + 1.0
 }
 
-/// Whether a set has nearly all integers of a range.
+/// Returns whether a set contains nearly all integers of a range.
 fn covers_most(set: &KeySet, (least, greatest): (i64, i64)) -> bool {
     let below = KeySet::min(set).filter(|&min| min < least).map_or(0, |min| least.abs_diff(min));
     let above = KeySet::max(set).filter(|&max| max > greatest).map_or(0, |max| max.abs_diff(greatest));
@@ -106,7 +108,7 @@ fn covers_most(set: &KeySet, (least, greatest): (i64, i64)) -> bool {
     at_least_within as f64 >= COVERING_SHARE * width((least, greatest)) || set.covers(least, greatest)
 }
 
-/// Whether the keys' bounds leave out no value of a column.
+/// Returns whether all values of a column lie within the keys' bounds.
 fn is_within_bounds(column: &ColumnStatistics, keys: &Keys) -> bool {
     let (Some(min), Some(max)) = (column.min_value.get_value(), column.max_value.get_value()) else { return false };
     let as_key = |value: &ScalarValue| value.cast_to(&keys.data_type).ok();
@@ -114,7 +116,7 @@ fn is_within_bounds(column: &ColumnStatistics, keys: &Keys) -> bool {
     keys.bounds.as_ref().is_some_and(|(least, greatest)| *least <= min && max <= *greatest)
 }
 
-/// Estimates the share of a column's distinct values that are keys. 1 if nothing is known.
+/// Estimates the fraction of a column's distinct values that are keys. Returns 1 if nothing is known.
 fn share_of_values(keys: &Keys, column: Option<&ColumnStatistics>) -> f64 {
     let distinct = column.and_then(|column| column.distinct_count.get_value()).map(|&distinct| distinct as f64);
     let own_range = || keys.bounds.as_ref().and_then(|(least, greatest)| integer(least).zip(integer(greatest)));

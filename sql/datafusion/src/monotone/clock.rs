@@ -1,4 +1,4 @@
-//! Changes of the clocks, near which instants and local times differ in their order.
+//! Changes of a time zone's UTC offset, near which instants and local times sort differently.
 
 use std::sync::Arc;
 
@@ -11,24 +11,24 @@ use flightcache_frontend::literals::{is_utc, nanos_of_unit};
 pub(super) const SECOND_NS: i128 = 1_000_000_000;
 pub(super) const DAY_SECONDS: i64 = 86_400;
 
-/// Whether the offset of a zone may change.
+/// Returns whether a zone is a named zone, whose UTC offset may change.
 pub(super) fn is_named(zone: &str) -> bool {
     !is_utc(zone) && !zone.starts_with(['+', '-'])
 }
 
-/// The zone of a type of timestamps, if its offset may change.
+/// Returns the zone of a timestamp type, if the zone's offset may change.
 pub(super) fn named_zone(data_type: &DataType) -> Option<&str> {
     if let DataType::Timestamp(_, zone) = data_type { zone.as_deref().filter(|zone| is_named(zone)) } else { None }
 }
 
-/// Seconds in the unit of a type of dates or timestamps, rounded up.
+/// Converts seconds to the unit of a date or timestamp type, rounding up.
 pub(super) fn in_unit_of(seconds: i64, data_type: &DataType) -> Option<i64> {
     let unit_ns = nanos_of_unit(data_type);
     ((i128::from(seconds) * SECOND_NS + unit_ns - 1) / unit_ns).try_into().ok()
 }
 
-/// By how much the offset of a zone varies within two days of a time, in the unit of `result`. The time is a `count` of its
-/// type's unit.
+/// Returns by how much a zone's offset varies within two days of a time, in the unit of `result`. The time is `count` units of
+/// `data_type` since the epoch.
 pub(super) fn clock_change(count: i64, data_type: &DataType, zone: &str, result: &DataType) -> Option<i64> {
     let seconds = i64::try_from(i128::from(count) * nanos_of_unit(data_type) / SECOND_NS).ok()?;
     let samples = (-2..=2).map(|days| seconds.checked_add(days * DAY_SECONDS)).collect::<Option<Vec<_>>>()?;
@@ -42,7 +42,7 @@ pub(super) fn clock_change(count: i64, data_type: &DataType, zone: &str, result:
     in_unit_of(offsets.clone().max()? - offsets.min()?, result)
 }
 
-/// What dates or times are stored as. `None` if one is NULL.
+/// Returns the raw integer values of dates or times, or `None` if any value is NULL.
 pub(super) fn counts(times: &ArrayRef) -> Option<Vec<i64>> {
     cast(times, &DataType::Int64).ok()?.as_primitive::<Int64Type>().iter().collect()
 }

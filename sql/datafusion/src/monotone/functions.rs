@@ -1,7 +1,7 @@
-//! The expressions that only rise, or only fall, with their one operand that is no constant.
+//! Recognises expressions that are monotone in their only non-constant operand.
 //!
-//! That has to hold between any two operands for which the expression has a value. Changes of the clocks and the ends of months
-//! are the exceptions, for which `step.rs` leaves room.
+//! Monotonicity must hold between any two operands for which the expression has a value. Clock changes and the ends of months are
+//! exceptions, for which `step.rs` adds a margin.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use super::{Expr, keeps_order};
 use crate::checked::Operation;
 use crate::markers::Marker;
 
-/// The parts of `date_part` that never start over.
+/// The parts of `date_part` that never wrap around.
 const RISING_PARTS: [&str; 6] = ["year", "years", "y", "yr", "isoyear", "epoch"];
 
-/// The operand with which an expression only rises or only falls. `None` if it is no such expression.
+/// Returns the operand in which an expression is monotone, or `None` if the expression is not known to be monotone.
 pub(super) fn ordered_operand<'a>(expr: &'a Expr, schema: &Schema) -> Option<&'a Expr> {
     let children = expr.children();
     let mut operands = children.iter().enumerate().filter(|(_, child)| !child.is::<Literal>());
@@ -41,12 +41,13 @@ pub(super) fn ordered_operand<'a>(expr: &'a Expr, schema: &Schema) -> Option<&'a
     is_ordered.then_some(*operand)
 }
 
-/// The operator of a binary expression, checked or not.
+/// Returns the operator of a binary expression, checked or not.
 pub(super) fn operator_of(expr: &Expr) -> Option<Operator> {
     expr.downcast_ref::<BinaryExpr>().map(|binary| *binary.op()).or_else(|| Operation::of_physical(expr)?.operator())
 }
 
-/// An expression with other operands in the place of those that are no constants. It fails where an integer would wrap around.
+/// Rebuilds an expression with each non-constant operand replaced by the result of `next`. Evaluating the new expression fails
+/// where an integer would wrap around.
 pub(super) fn with_operands(expr: &Expr, mut next: impl FnMut() -> Expr) -> Option<Expr> {
     let mut argument = |child: &Expr| if child.is::<Literal>() { Arc::clone(child) } else { next() };
     match expr.downcast_ref::<BinaryExpr>() {
@@ -57,17 +58,17 @@ pub(super) fn with_operands(expr: &Expr, mut next: impl FnMut() -> Expr) -> Opti
     }
 }
 
-/// The arguments of an expression that are constants.
+/// Iterates over the constant arguments of an expression.
 pub(super) fn constants(expr: &Expr) -> impl Iterator<Item = &ScalarValue> {
     expr.children().into_iter().filter_map(|child| child.downcast_ref::<Literal>()).map(Literal::value)
 }
 
-/// Whether a type is that of dates or timestamps.
+/// Returns whether a type is a date or a timestamp.
 pub(super) fn is_moment(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Date32 | DataType::Timestamp(..))
 }
 
-/// Whether a constant is a number other than 0, NaN and the infinities.
+/// Returns whether a constant is a number other than 0, NaN and the infinities.
 fn is_number(constant: &ScalarValue) -> bool {
     matches!(constant.cast_to(&DataType::Float64), Ok(ScalarValue::Float64(Some(number))) if number.is_normal())
 }
@@ -80,8 +81,8 @@ fn is_ordered_cast(from: &DataType, to: &DataType) -> bool {
         || matches!((from, to), (DataType::Duration(_), DataType::Interval(_)))
 }
 
-/// Functions are known by their names, as some are of `flightcache-functions`. `at` is the place of the operand among the
-/// arguments.
+/// Returns whether a call is monotone in the argument at position `at`. Functions are recognised by name, because some are
+/// defined in `flightcache-functions`.
 fn is_ordered_call(expr: &Expr, at: usize, from: &DataType, to: &DataType) -> bool {
     let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() else { return false };
     let text = constants(expr).find_map(|constant| constant.try_as_str()?).unwrap_or_default();
@@ -99,7 +100,9 @@ fn is_ordered_call(expr: &Expr, at: usize, from: &DataType, to: &DataType) -> bo
     }
 }
 
-/// Whether a pattern writes the year, the month and so on, in that order and with fixed widths: `%Y-%m`, or `YYYY-MM`.
+/// Returns whether a format pattern yields text that sorts chronologically.
+///
+/// Such a pattern writes the year, the month and so on, in that order and with fixed widths: `%Y-%m`, or `YYYY-MM`.
 fn sorts_like_time(pattern: &str) -> bool {
     let has_codes = pattern.contains('%');
     let fields = if has_codes { ["%Y", "%m", "%d", "%H", "%M", "%S"] } else { ["YYYY", "MM", "DD", "HH24", "MI", "SS"] };

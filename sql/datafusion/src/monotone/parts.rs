@@ -1,7 +1,7 @@
-//! Pruning by the parts of times that start over, as in `month(ts) = 2` or `year(ts) * 100 + month(ts) > 203104`.
+//! Pruning by date parts that wrap around, as in `month(ts) = 2` or `year(ts) * 100 + month(ts) > 203104`.
 //!
-//! No few ranges of the column have their rows. But a month rises within a year. So if both bounds of a row group or a file are
-//! in one year, their months are bounds of its months.
+//! The matching rows cannot be described by a few ranges of the column. But the month only increases within a year. So if both
+//! bounds of a row group or a file are in the same year, the months of the bounds are bounds for the months of all its rows.
 
 use std::sync::Arc;
 
@@ -24,16 +24,17 @@ use super::functions::{constants, is_moment, operator_of, with_operands};
 use super::ranges::comparison;
 use super::{Expr, may_change_order};
 
-/// Deeper parts of a filter prune nothing.
+/// Maximum depth to which a filter is examined. Deeper subexpressions prune nothing.
 const MAX_DEPTH: usize = 80;
 
-/// Whether [`prune`] may rule anything out by bounds.
+/// Returns whether [`prune`] may rule out any container by its bounds.
 #[doc(hidden)]
 pub fn can_prune(predicate: &PruningPredicate) -> bool {
     !predicate.always_true() || has_part(predicate.orig_expr())
 }
 
-/// For each container, whether it may have a matching row. It is `DataFusion`'s test, and that of the parts of times.
+/// Returns, for each container, whether it may have a matching row. This combines `DataFusion`'s pruning with pruning by date
+/// parts.
 #[doc(hidden)]
 pub fn prune(predicate: &PruningPredicate, statistics: &dyn PruningStatistics) -> Result<Vec<bool>> {
     let mut kept = predicate.prune(statistics)?;
@@ -48,7 +49,8 @@ fn has_part(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(part_of(expr).is_some())).unwrap_or(false)
 }
 
-/// Of a call of `date_part`: its time, its part, and the parts that name the period in which that part rises.
+/// For a call of `date_part`, returns its time argument, the extracted part, and the parts that identify the period within which
+/// that part only increases.
 fn part_of(expr: &Expr) -> Option<(&Expr, DatePart, &'static [DatePart])> {
     use DatePart::{Day, DayOfYear, Hour, Minute, Month, Quarter, Week, Year, YearISO};
     let [name, time] = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == "date_part")?.args() else {
@@ -76,7 +78,8 @@ struct Containers<'a> {
 }
 
 impl Containers<'_> {
-    /// `None` if any container may have a row for which the condition is true.
+    /// Returns, for each container, whether it may have a row for which the condition is true. Returns `None` if no container can
+    /// be ruled out.
     fn may_match(&self, condition: &Expr, depth: usize) -> Option<BooleanBuffer> {
         let depth = depth.checked_sub(1)?;
         match condition.downcast_ref::<BinaryExpr>().map(|both| (both.left(), *both.op(), both.right())) {
@@ -102,7 +105,7 @@ impl Containers<'_> {
         Some(may_match)
     }
 
-    /// The least and the greatest value of an expression in each container. NULL where one is unknown.
+    /// Returns the minimum and maximum of an expression in each container. An unknown bound is NULL.
     fn bounds(&self, expr: &Expr, depth: usize) -> Option<[ArrayRef; 2]> {
         let depth = depth.checked_sub(1)?;
         if let Some(column) = expr.downcast_ref::<Column>() {
@@ -148,7 +151,8 @@ impl Containers<'_> {
     }
 }
 
-/// Moves bounds outwards by the changes of the clocks near them, so that all local times between them lie between theirs.
+/// Moves bounds outwards by the size of nearby clock changes, so that the local time of every instant between the bounds lies
+/// between the bounds' local times.
 fn widened(times: &ArrayRef, direction: i64) -> Option<ArrayRef> {
     let Some(zone) = named_zone(times.data_type()) else { return Some(Arc::clone(times)) };
     let counts = cast(times, &DataType::Int64).ok()?;

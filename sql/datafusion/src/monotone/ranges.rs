@@ -20,11 +20,11 @@ use super::step::{Step, Tests};
 use super::{Expr, may_change_order};
 use crate::markers::Marker;
 
-/// Longer chains of functions give no ranges.
+/// Maximum length of a chain of expressions for which ranges are derived.
 const MAX_CHAIN: usize = 12;
-/// A longer list of `IN` counts as the range from its least to its greatest item.
+/// Maximum number of `IN` items that get a range each. A longer list is treated as one range from its minimum to its maximum.
 const MAX_ITEMS: usize = 20;
-/// Ranges that are searched for in one filter. Each takes about 30 evaluations of 16 rows.
+/// Maximum number of range searches for one filter. Each search takes about 30 evaluations of 16 rows.
 const MAX_SEARCHES: usize = 512;
 
 /// Finds ranges for the conditions of one filter, with a bound on the work for all of them.
@@ -33,7 +33,8 @@ pub(super) struct RangeFinder<'a> {
     searches_left: usize,
 }
 
-/// A condition on plain columns that is true wherever `filter` is, if `filter` compares functions of them. It never fails.
+/// Returns a condition on plain columns that is true wherever `filter` is, if `filter` compares functions of columns. Evaluating
+/// the condition never fails.
 pub(crate) fn implied_ranges(filter: &Expr, schema: &Schema) -> Option<Expr> {
     let mut finder = RangeFinder::new(schema);
     finder.implied(filter).filter(|_| finder.searches_left < MAX_SEARCHES)
@@ -44,7 +45,9 @@ impl<'a> RangeFinder<'a> {
         Self { schema, searches_left: MAX_SEARCHES }
     }
 
-    /// Ranges of a column that have all rows for which a comparison is true. `None` if pruning needs none, or there are none.
+    /// Returns a condition on ranges of a column that includes all rows for which a comparison is true.
+    ///
+    /// Returns `None` if pruning handles the comparison directly, or if no ranges can be derived.
     pub(super) fn ranges(&mut self, condition: &Expr) -> Option<Expr> {
         let (compared, mut alternatives) = comparison(condition)?;
         let chain = std::iter::successors(Some(compared), |expr| ordered_operand(expr, self.schema));
@@ -87,7 +90,8 @@ fn binary(left: Expr, operator: Operator, right: Expr) -> Expr {
     Arc::new(BinaryExpr::new(left, operator, right))
 }
 
-/// What a condition compares with constants, and the tests of which one passes where the condition is true.
+/// Splits a comparison with constants into the compared expression and a list of alternative tests. Wherever the condition is
+/// true, at least one alternative passes.
 pub(super) fn comparison(condition: &Expr) -> Option<(&Expr, Vec<Tests>)> {
     let constant = |expr: &Expr| Some(expr.downcast_ref::<Literal>()?.value().clone());
     let between = |low: &ScalarValue, high: &ScalarValue| vec![(GtEq, low.clone()), (LtEq, high.clone())];

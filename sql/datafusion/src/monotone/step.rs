@@ -1,5 +1,4 @@
-//! A function of one integer, date or timestamp that keeps or reverses order, and the search for the operands that give some
-//! results.
+//! Inverts a monotone function of one integer, date or timestamp, by searching for the operands that yield given results.
 //!
 //! The search evaluates the function itself, so it agrees with the rows about units, zones and rounding. It covers a *window* of
 //! operands in which nothing overflows. Any operand outside the window may give any result.
@@ -22,18 +21,20 @@ use super::clock::{DAY_SECONDS, SECOND_NS, clock_change, counts, in_unit_of, is_
 use super::functions::{constants, is_moment, with_operands};
 use flightcache_frontend::literals::nanos_of_unit;
 
-/// The window of times is from 1684 to 2255. Nanoseconds cover it, and its years have four digits.
+/// Half the width of the search window for times, in nanoseconds. The window spans 1684 to 2255, which fits nanosecond timestamps
+/// and has only four-digit years.
 const WINDOW_NS: i128 = 9_000_000_000 * SECOND_NS;
-/// Operands that one round of a search evaluates.
+/// Number of operands that one round of a search evaluates.
 const PROBES: i128 = 16;
-/// January 28 to 31 plus a month are all on the same day, so their order is that of their times of day.
+/// Margin in seconds near the end of a month. Adding a month maps January 28 to 31 to the same day, so the results are ordered by
+/// time of day only.
 const MONTH_END_SECONDS: i64 = 4 * DAY_SECONDS;
 
-/// Comparisons with constants, all of which hold.
+/// A conjunction of comparisons with constants.
 pub(super) type Tests = Vec<(Operator, ScalarValue)>;
 
 pub(super) struct Step {
-    /// Its only column is the operand.
+    /// A schema whose only column is the operand.
     schema: SchemaRef,
     function: Expr,
     /// The named zones whose clocks the function may read.
@@ -42,7 +43,7 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// The identity. `None` if the values of the type are not counted by integers.
+    /// Creates the identity function on a type. Returns `None` unless the type is an integer, a date or a timestamp.
     pub(super) fn over(operand: &DataType) -> Option<Self> {
         (operand.is_integer() || is_moment(operand)).then(|| {
             let schema = Arc::new(Schema::new(vec![Field::new("operand", operand.clone(), true)]));
@@ -68,8 +69,10 @@ impl Step {
         Some(())
     }
 
-    /// Tests of the operand, of which one passes wherever one of `alternatives` passes for the result. `None` if nothing can be
-    /// said.
+    /// Converts alternative tests of the result into alternative tests of the operand.
+    ///
+    /// Wherever one of `alternatives` passes, one of the returned alternatives passes. Returns `None` if no operand can be ruled
+    /// out.
     pub(super) fn invert(&self, alternatives: &[Tests]) -> Option<Vec<Tests>> {
         let window = self.window()?;
         let (&first, &last) = (window.start(), window.end());
@@ -95,7 +98,7 @@ impl Step {
             let bounds = bounds.into_iter().filter(|(_, bound, open_end)| bound != open_end);
             bounds.map(|(operator, bound, _)| Some((operator, ScalarValue::from(bound).cast_to(self.operand()).ok()?))).collect()
         };
-        // A single range has all operands.
+        // A single range covers all operands, so it would rule out nothing.
         (ranges.len() > 1).then(|| ranges.iter().map(tests).collect())?
     }
 
@@ -111,13 +114,13 @@ impl Step {
         cast(&Int64Array::from(counts.to_vec()), self.operand()).ok()
     }
 
-    /// `None` if the function fails or is NULL for any of these operands.
+    /// Evaluates the function for raw operand values. Returns `None` if it fails or is NULL for any of them.
     fn results(&self, counts: &[i64]) -> Option<ArrayRef> {
         let batch = RecordBatch::try_new(Arc::clone(&self.schema), vec![self.operands(counts)?]).ok()?;
         self.function.evaluate(&batch).ok()?.into_array(counts.len()).ok().filter(|results| results.logical_null_count() == 0)
     }
 
-    /// Moves each end towards zero until the function has a value there.
+    /// Returns the window of operands to search. Each end is moved towards zero until the function has a value there.
     fn window(&self) -> Option<RangeInclusive<i64>> {
         let operand = self.operand();
         let last = if is_moment(operand) {
@@ -131,8 +134,8 @@ impl Step {
         Some(inner(if operand.is_unsigned_integer() { 0 } else { -last })?..=inner(last)?)
     }
 
-    /// The first and the last operand whose result may pass a comparison by `<`, `<=`, `>` or `>=`. They are in reverse if none
-    /// does.
+    /// Returns the first and the last operand whose result may pass a comparison by `<`, `<=`, `>` or `>=`. If no result passes,
+    /// the first is greater than the last.
     fn search(&self, window: &RangeInclusive<i64>, operator: Operator, constant: &ScalarValue) -> Option<(i64, i64)> {
         let passes = |counts: &[i64]| -> Option<BooleanArray> {
             let compared = apply_cmp(operator, &self.results(counts)?.into(), &constant.clone().into()).ok()?;
@@ -162,8 +165,8 @@ impl Step {
         Some(if last_passes { (above - slack, last) } else { (first, below + slack) })
     }
 
-    /// How far apart two operands near this one must be for their results to be in order. It is 0 unless clocks change or a month
-    /// ends.
+    /// Returns how far apart two operands near `count` must be for their results to be in order. The distance is 0 unless clocks
+    /// change or a month ends nearby.
     fn slack(&self, count: i64) -> Option<i64> {
         if self.zones.is_empty() && !self.adds_months || !is_moment(self.operand()) {
             return Some(0);

@@ -34,7 +34,7 @@ fn values(expr: &Expr, rows: &RecordBatch) -> ArrayRef {
     expr.evaluate(rows).unwrap().into_array(rows.num_rows()).unwrap()
 }
 
-/// Compares a function with some of its own results. Returns the most rows that ranges had beyond the matching ones.
+/// Compares a function with some of its own results. Returns the largest number of non-matching rows that the ranges included.
 fn most_excess_rows(function: &str, rows: &RecordBatch) -> usize {
     let expr = physical(function, rows);
     let results = values(&expr, rows);

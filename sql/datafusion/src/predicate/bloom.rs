@@ -12,10 +12,10 @@ use datafusion::common::{Result as PlanResult, exec_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
 use parquet::bloom_filter::Sbbf;
 
-/// How many of the values that are not in the set are taken to be, at most.
+/// Target false positive rate of a Bloom filter.
 const FALSE_POSITIVES: f64 = 0.01;
 
-/// The filter of these values, if they are of a type it knows.
+/// Builds an encoded Bloom filter of `values`, or returns `None` if their type is unsupported.
 pub(super) fn write(values: &ArrayRef) -> Option<Vec<u8>> {
     let mut filter = Sbbf::new_with_ndv_fpp(values.len() as u64, FALSE_POSITIVES).ok()?;
     each(values, |value| {
@@ -28,7 +28,7 @@ pub(super) fn write(values: &ArrayRef) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Calls `f` with each value as plain Parquet has it.
+/// Calls `f` with each value in Parquet's plain encoding. Returns `None` if the type is unsupported.
 fn each(values: &dyn Array, mut f: impl FnMut(Option<&[u8]>)) -> Option<()> {
     macro_rules! numbers {
         ($type:ty, $wide:ty) => {
@@ -64,7 +64,7 @@ fn each(values: &dyn Array, mut f: impl FnMut(Option<&[u8]>)) -> Option<()> {
     Some(())
 }
 
-/// Membership as a function of one value.
+/// A scalar function that tests whether its argument may be in a Bloom filter.
 pub(crate) struct InBloom {
     filter: Sbbf,
     bytes: Arc<[u8]>,
@@ -77,7 +77,7 @@ impl InBloom {
         Some(Self { filter, bytes: bytes.into(), signature: Signature::any(1, Volatility::Immutable) })
     }
 
-    /// The filter of these values. `None` if their type has no plain Parquet encoding here.
+    /// Builds the function for a filter of `values`. Returns `None` if their type is unsupported.
     pub(crate) fn of(values: &ArrayRef) -> Option<Self> {
         Self::new(&write(values)?)
     }
@@ -179,7 +179,7 @@ mod tests {
         for end in 0..bytes.len() {
             assert!(InBloom::new(&bytes[..end]).is_none(), "{end}");
         }
-        // The same numbers in four bytes: but for false positives, none of them.
+        // The same numbers as 32-bit integers match only as false positives.
         let narrow: ArrayRef = Arc::new(Int32Array::from_iter_values(0..2_000));
         assert!(filter.check(&narrow).unwrap().true_count() < 200);
     }

@@ -13,27 +13,30 @@ use flightcache_proto::predicate::{self as wire, HINTS_VERSION, Hint, HintKind, 
 use super::write::items;
 use super::{InKeySet, TypedPredicate, Writer, write_for};
 
-/// Shorter lists stay lists: they prune row groups by Parquet's Bloom filters too.
+/// Minimum length of an `IN` list that is converted to a key set. Shorter lists stay lists, which also prune row groups by
+/// Parquet's Bloom filters.
 const MIN_LISTED_KEYS: usize = 9;
-/// The largest bitmap that is made of a list.
+/// Maximum size in bytes of a bitmap that is built from an `IN` list.
 const MAX_LIST_BITMAP_BYTES: usize = 1 << 20;
-/// A request may carry this many bytes of keys, however few rows it reads.
+/// Bytes of keys that a request may always carry, however few rows it reads.
 const FREE_KEY_BYTES: usize = 16 << 10;
 
 /// What a request's hints depend on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HintOptions {
     pub(crate) server_version: u32,
-    /// Key sets travel as references.
+    /// Whether the cache is in this process, in which case key sets are passed by reference.
     pub(crate) is_in_process: bool,
-    /// The rows that the request reads. Its key sets may take a byte for each: more would cost what they can save.
+    /// Number of rows that the request reads. Its key sets may take one byte per row, because larger sets would cost more than
+    /// they save.
     pub(crate) rows: u64,
 }
 
-/// The predicate of one request. `None` if the `exact` filters cannot be said together; `Some(None)` if there is nothing to say.
+/// Builds the predicate of one request. Returns `None` if the `exact` filters cannot be encoded together, and `Some(None)` if
+/// there is nothing to send.
 ///
-/// The plan checks `dynamic` again. Its conjuncts that never change join the exact part, as far as they can be said, and the others become
-/// hints. So do `join_conditions`. A server of version 1 gets `dynamic` in the exact part.
+/// The plan checks `dynamic` again. The conjuncts of `dynamic` that never change are added to the exact part where they can be
+/// encoded. Its other conjuncts, and `join_conditions`, become hints. A server of version 1 gets `dynamic` in the exact part.
 #[allow(clippy::option_option)]
 pub(crate) fn write_with_hints(
     exact: &[Arc<dyn PhysicalExpr>],
@@ -59,21 +62,21 @@ pub(crate) fn write_with_hints(
     for condition in join_conditions.iter().chain(changing) {
         hints.add(condition, &mut writer);
     }
-    // A predicate that is too long with its hints may not be without.
+    // If the predicate is too long with its hints, try again without them.
     writer.predicate(conjuncts, hints.hints).or_else(|| write_for(options.server_version, exact, constant, table))
 }
 
 struct HintWriter<'a> {
     table: &'a Schema,
     is_in_process: bool,
-    /// For encoded key sets: in the message, and at the server once they are read.
+    /// Remaining byte budgets for encoded key sets: their size in the message, and their memory on the server once decoded.
     wire_bytes_left: usize,
     memory_bytes_left: usize,
     hints: Vec<Hint>,
 }
 
 impl HintWriter<'_> {
-    /// Adds a hint for each conjunct that can be said.
+    /// Adds a hint for each conjunct that can be encoded.
     fn add(&mut self, condition: &Arc<dyn PhysicalExpr>, writer: &mut Writer<'_>) {
         for conjunct in split_conjunction(condition) {
             if let Some(dynamic) = conjunct.downcast_ref::<DynamicFilterPhysicalExpr>() {
@@ -88,7 +91,7 @@ impl HintWriter<'_> {
         }
     }
 
-    /// A key set, or a list of integers, over a column.
+    /// Converts a conjunct to a key set hint, if it tests a column against a key set or a list of integers.
     fn key_set(&mut self, conjunct: &Arc<dyn PhysicalExpr>) -> Option<wire::KeySet> {
         let table = self.table;
         let name =
@@ -106,7 +109,7 @@ impl HintWriter<'_> {
         Some(wire::KeySet { column, keys: Some(keys) })
     }
 
-    /// `None` if the request has no room for the set.
+    /// Charges an encoded set to the request's budgets. Returns `None` if the set does not fit.
     fn encoded(&mut self, set: &KeySet, bytes: &[u8]) -> Option<Keys> {
         let wire_bytes_left = self.wire_bytes_left.checked_sub(bytes.len())?;
         self.memory_bytes_left = self.memory_bytes_left.checked_sub(set.weight_bytes())?;
@@ -210,7 +213,7 @@ mod tests {
         assert_eq!(with(vec![Hint::default()]).unwrap().1, []);
         let garbage = wire::KeySet { column: "a".into(), keys: Some(Keys::Encoded(vec![0xff; 9])) };
         assert_eq!(with(vec![Hint { kind: Some(HintKind::KeySet(garbage)) }]).unwrap_err().kind, ErrorKind::InvalidRequest);
-        // A few bytes each, which would become 15 MB each.
+        // Each set takes a few bytes encoded, and would take 15 MB decoded.
         assert_eq!(with(vec![written.hints[0].clone(); 3]).unwrap_err().kind, ErrorKind::InvalidRequest);
     }
 }

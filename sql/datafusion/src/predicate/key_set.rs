@@ -1,7 +1,7 @@
 //! Exact sets of integer keys as a function of one column.
 //!
-//! A set travels as its bytes. Within one process it travels as a reference instead: a scan makes a request for each object, and a bitmap
-//! may take megabytes.
+//! A set is normally sent as bytes. Within one process it is passed by reference instead, because a scan makes a request for each
+//! object, and a bitmap may take megabytes.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
@@ -13,29 +13,30 @@ use datafusion::common::{Column, Result, exec_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
 use flightcache_piece::KeySet;
 
-/// Random, so that no request from outside can name another statement's keys.
+/// Identifies a key set in this process. It is random, so that no external request can name another statement's keys.
 type Reference = [u8; 16];
 
-/// The sets that references name. An entry lives as long as the [`InKeySet`] that made it. The lock is held for one look-up or change.
+/// The key sets of this process, by reference. An entry lives as long as the [`InKeySet`] that created it. The lock is held for
+/// one look-up or change.
 static REFERRED_TO: LazyLock<Mutex<HashMap<Reference, Arc<KeySet>>>> = LazyLock::new(Mutex::default);
 
 fn references() -> MutexGuard<'static, HashMap<Reference, Arc<KeySet>>> {
     REFERRED_TO.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The set that a reference names, if it was made in this process and its statement still runs.
+/// Returns the set that a reference names, if it was made in this process and its statement still runs.
 pub(super) fn referred_to(reference: &[u8]) -> Option<Arc<KeySet>> {
     references().get(&Reference::try_from(reference).ok()?).cloned()
 }
 
-/// The column and the keys of a hint that is a key set.
+/// Returns the column and the keys of a hint, if the hint is a key set.
 pub fn key_set_of(expr: &Expr) -> Option<(&Column, Arc<KeySet>)> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let [Expr::Column(column)] = &call.args[..] else { return None };
     Some((column, Arc::clone(&call.func.inner().downcast_ref::<InKeySet>()?.keys)))
 }
 
-/// Whether a value is one of the keys; false for NULL.
+/// A scalar function that tests whether a value is in a key set. It returns false for NULL.
 #[derive(Debug)]
 pub(crate) struct InKeySet {
     keys: Arc<KeySet>,
@@ -53,12 +54,12 @@ impl InKeySet {
         &self.keys
     }
 
-    /// The bytes for the wire, encoded once for all requests.
+    /// Returns the set's wire encoding, which is computed once for all requests.
     pub(super) fn encoded(&self) -> &[u8] {
         self.encoded.get_or_init(|| self.keys.to_bytes())
     }
 
-    /// A name for the set in this process, valid until `self` is dropped.
+    /// Returns a reference that identifies the set in this process until `self` is dropped.
     pub(super) fn reference(&self) -> &[u8] {
         self.reference.get_or_init(|| {
             // The standard hasher is keyed by the operating system's randomness.

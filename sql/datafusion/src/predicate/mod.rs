@@ -1,4 +1,4 @@
-//! `flightcache.v1.Predicate` from and to `DataFusion`'s expressions.
+//! Converts between `flightcache.v1.Predicate` and `DataFusion`'s expressions.
 //!
 //! ```text
 //!  PhysicalExpr --write--> TypedPredicate --encode--> Predicate --(the wire)--> Predicate --read--> Expr
@@ -30,7 +30,7 @@ pub use typed::TypedPredicate;
 pub use write::write;
 pub(crate) use write::{Writer, write_for};
 
-/// The operators that predicates know, as `DataFusion` has them and as they are sent.
+/// The binary operators that predicates support, as pairs of the `DataFusion` operator and the wire operator.
 const OPERATORS: [(Op, Operator); 14] = [
     (Op::Eq, Operator::Eq),
     (Op::NotEq, Operator::NotEq),

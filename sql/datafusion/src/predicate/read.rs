@@ -1,4 +1,4 @@
-//! Predicates as logical expressions, to be planned over whatever types the columns rest in.
+//! Decodes predicates into logical expressions, which can be planned against whichever types the columns are cached in.
 
 use std::sync::Arc;
 
@@ -21,17 +21,18 @@ use crate::markers::Marker;
 
 const MAX_EXPRESSIONS: usize = 100_000;
 
-/// What a predicate says, without its hints. Column names are those of the table; whether it has them is for the planner to say.
+/// Decodes a predicate's exact part, ignoring its hints. Column names are not checked against the table until the expression is
+/// planned.
 pub fn read(predicate: &Predicate) -> Result<Expr> {
     Reader::new(predicate.values.as_ref())?.expr(predicate.expression.as_ref(), 0)
 }
 
-/// A predicate's exact part (`None` if that is true for all rows), and its hints in the sender's order.
+/// Decodes a predicate into its exact part (`None` if that is true for all rows) and its hints, in the sender's order.
 pub fn read_parts(predicate: &Predicate) -> Result<(Option<Expr>, Vec<Expr>)> {
     Reader::new(predicate.values.as_ref())?.parts(predicate)
 }
 
-/// `None` if the keys are in another process, or in a form that is not known here.
+/// Decodes a key set hint. Returns `None` if it refers to keys in another process, or has an unknown form.
 fn read_key_set(set: &wire::KeySet, bytes_left: &mut usize) -> Result<Option<Expr>> {
     let keys = match &set.keys {
         Some(Keys::Encoded(bytes)) => {
@@ -46,11 +47,11 @@ fn read_key_set(set: &wire::KeySet, bytes_left: &mut usize) -> Result<Option<Exp
     Ok(keys.map(|keys| ScalarUDF::new_from_impl(InKeySet::new(keys)).call(vec![column])))
 }
 
-/// Reads expressions that share their values.
+/// Decodes expressions that share one set of value lists.
 pub(crate) struct Reader {
     lists: Vec<ArrayRef>,
     expressions: usize,
-    /// Of lists that were referred to: one may be so many times.
+    /// Total number of items in the lists referenced so far. A list counts each time that it is referenced.
     items: usize,
     bytes: usize,
 }
@@ -87,7 +88,7 @@ impl Reader {
         self.expr(expression, depth).map(Box::new)
     }
 
-    /// Reads an expression that is within so many others.
+    /// Decodes an expression that is nested `depth` levels deep.
     pub(crate) fn expr(&mut self, expression: Option<&Expression>, depth: usize) -> Result<Expr> {
         self.expressions += 1;
         if depth > MAX_DEPTH || self.expressions > MAX_EXPRESSIONS {
@@ -161,7 +162,7 @@ impl Reader {
         self.lists.get(number as usize).ok_or_else(|| invalid(format!("no value {number}")))
     }
 
-    /// A list whose items are about to be copied.
+    /// Returns a list whose items are about to be copied, and counts them against the size limits.
     fn taken(&mut self, number: u32) -> Result<ArrayRef> {
         let list = Arc::clone(self.list(number)?);
         self.items = self.items.saturating_add(list.len());
@@ -172,7 +173,7 @@ impl Reader {
         Ok(list)
     }
 
-    /// A chain of one operator, nested as little as can be.
+    /// Combines `items` with one operator into a balanced tree, to keep the nesting shallow.
     fn chain(&mut self, items: &[Expression], op: Op, depth: usize) -> Result<Expr> {
         let mut level = items.iter().map(|item| self.expr(Some(item), depth)).collect::<Result<Vec<_>>>()?;
         while level.len() > 1 {
@@ -189,7 +190,8 @@ impl Reader {
     }
 }
 
-/// Recognises what a writer makes of [`Marker::Canonical`], which pruning sees through.
+/// Restores a [`Marker::Canonical`] from its encoding `nanvl(x, NaN) + 0`, because pruning can see through the marker. Returns
+/// any other binary expression unchanged.
 fn canonical_or_binary(mut binary: BinaryExpr) -> Expr {
     let is = |expr: &Expr, value: f32| {
         expr.as_literal().is_some_and(|literal| *literal == value.into() || *literal == f64::from(value).into())

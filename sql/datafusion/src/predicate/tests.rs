@@ -1,4 +1,4 @@
-//! What is written says the same when it is read.
+//! Tests that a predicate keeps its meaning when it is written and read back.
 
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ fn can_say(expr: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> bool {
     write([expr], [], schema).is_some_and(|predicate| predicate.is_some())
 }
 
-/// As it arrives: through bytes, without dynamic filters.
+/// Returns an expression as a server sees it, after encoding to bytes and decoding, without dynamic filters.
 fn arrived(expr: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Arc<dyn PhysicalExpr> {
     let typed = write_for(FIRST_VERSION, [expr], [], schema).flatten().unwrap_or_else(|| panic!("{expr} cannot be said"));
     let bytes = typed.encode().to_bytes();
@@ -157,7 +157,7 @@ fn what_cannot_be_said_stays() {
     for sql in ["random() < 0.5", "regexp_like(s, 'a+')", "now() > t"] {
         assert!(!can_say(&planned(sql, &schema), &schema), "{sql}");
     }
-    // A function of a known name that is another.
+    // A user-defined function with the name of a built-in.
     let own = |args: &[ColumnarValue]| Ok(args[0].clone());
     let upper: ScalarUDF = create_udf(
         "upper",
@@ -173,7 +173,7 @@ fn what_cannot_be_said_stays() {
     let deep = (0..MAX_DEPTH)
         .fold(planned("b", &schema), |expr, _| Arc::new(datafusion::physical_expr::expressions::NotExpr::new(expr)) as _);
     assert!(!can_say(&deep, &schema));
-    // Chains are not deep.
+    // A long chain of one operator does not count as deep nesting.
     let chain = (0..10 * MAX_DEPTH).map(|i| format!("l = {i}")).collect::<Vec<_>>().join(" OR ");
     let on_a_large_stack = move || check(&chain);
     std::thread::Builder::new().stack_size(64 << 20).spawn(on_a_large_stack).unwrap().join().unwrap();
@@ -199,7 +199,7 @@ fn dynamic_filters_are_said_as_they_stand_or_wider() {
     };
     filter.update(binary(l(), Operator::Lt, lit(-400_i64))).unwrap();
     assert_eq!(rows(said().unwrap()), (0..10).collect::<Vec<_>>());
-    // Of a conjunction what can be said; of a disjunction all or nothing.
+    // A conjunction keeps the operands that can be encoded. A disjunction is encoded entirely or not at all.
     let unsayable = planned("regexp_like(s, 'a')", &schema);
     filter.update(binary(binary(l(), Operator::Lt, lit(-400_i64)), Operator::And, Arc::clone(&unsayable))).unwrap();
     assert_eq!(rows(said().unwrap()), (0..10).collect::<Vec<_>>());
@@ -223,7 +223,7 @@ fn dynamic_filters_are_said_as_they_stand_or_wider() {
     let exact: Vec<_> = (0..ROWS).filter(|&row| (row * row) as i64 >= 500 && (row * row - 500) % 3 == 0).collect();
     assert!(exact.iter().all(|row| found.contains(row)), "{found:?}");
     assert!(found.len() < exact.len() + 5, "{found:?}");
-    // Beside exact ones, which are all there or nothing is.
+    // Exact filters are sent along with dynamic filters. If an exact filter cannot be encoded, there is no predicate.
     let exact = planned("i > 0", &schema);
     assert_eq!(rows(write([&exact], [&dynamic], &schema).unwrap().unwrap()).iter().filter(|&&row| row <= 20).count(), 0);
     assert!(write([&unsayable], [&dynamic], &schema).is_none());
@@ -239,7 +239,7 @@ fn what_is_too_long_is_left_out_or_stays() {
     let (long, other) = (list(0..200_000), list(0..100_000));
     assert!(can_say(&long, &schema) && can_say(&other, &schema));
     assert!(write([&long, &other], [], &schema).is_none(), "not both");
-    // What only spares work must not keep the others from being said.
+    // An oversized dynamic filter, which only saves work, must not prevent the exact filters from being encoded.
     let text = || (0..1_000).map(|row| lit(ScalarValue::from(format!("{row}{}", "x".repeat(5_000))))).collect();
     let dynamic: Arc<dyn PhysicalExpr> =
         Arc::new(InListExpr::try_new(col("s", &schema).unwrap(), text(), false, &schema).unwrap());

@@ -22,7 +22,8 @@ pub struct TypedPredicate {
 }
 
 impl TypedPredicate {
-    /// A request has these bytes in the place of a typed predicate. Every reader refuses them, so the filter cannot get lost.
+    /// Placeholder bytes that a request holds instead of a typed predicate. Every reader rejects them, so the filter cannot be
+    /// lost silently.
     pub(crate) const STAND_IN: [u8; 1] = [0];
 
     /// Returns what [`read_parts`](super::read_parts) does for the encoded predicate.
@@ -30,7 +31,7 @@ impl TypedPredicate {
         Reader::of_lists(self.lists.clone()).parts(&self.message)
     }
 
-    /// At least half of the bytes that it takes when it is encoded.
+    /// Returns an estimate of the encoded size in bytes. The estimate is at least half of the actual size.
     pub fn estimated_bytes(&self) -> usize {
         self.message.encoded_len() + self.lists.iter().map(|list| LIST_BYTES + copied_bytes(list)).sum::<usize>()
     }

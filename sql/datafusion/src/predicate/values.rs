@@ -15,12 +15,12 @@ use flightcache_proto::{Error, Result};
 
 use crate::schema;
 
-/// Whether values of a type have a form that every reader knows: neither nested nor encoded.
+/// Returns whether values of a type can be sent to every reader, which excludes nested, dictionary and run-end encoded types.
 pub(super) fn is_sendable(data_type: &DataType) -> bool {
     !data_type.is_nested() && !matches!(data_type, DataType::Dictionary(..) | DataType::RunEndEncoded(..))
 }
 
-/// Lists of values as a message. `None` if there are none, and where Arrow cannot say them.
+/// Encodes lists of values as a message. Returns `None` if there are no lists, or if Arrow cannot encode them.
 pub(super) fn write(lists: Vec<ArrayRef>) -> Option<Values> {
     lists.first()?;
     let mut fields = Vec::new();
@@ -41,9 +41,9 @@ pub(super) fn write(lists: Vec<ArrayRef>) -> Option<Values> {
     Some(Values { schema: encoded.ipc_message, batch: batch.ipc_message, body: batch.arrow_data })
 }
 
-/// The lists of a message from anywhere.
+/// Decodes and validates the lists of an untrusted message.
 pub(super) fn read(values: &Values) -> Result<Vec<ArrayRef>> {
-    // The readers trust lengths and types to agree.
+    // Arrow's IPC readers may panic if lengths and types are inconsistent.
     let read = std::panic::catch_unwind(AssertUnwindSafe(|| try_read(values)));
     let read = read.unwrap_or_else(|_| Err("their lengths and types contradict each other".to_owned()));
     read.map_err(|e| Error::invalid(format!("the values of the predicate cannot be read: {e}")))
@@ -109,7 +109,7 @@ mod tests {
                 for bit in [1, 0x40, 0x80] {
                     let mut bad = good.clone();
                     [&mut bad.schema, &mut bad.batch, &mut bad.body][part][at] ^= bit;
-                    // Typed, or other values.
+                    // Reading may return an error or different values, but must not panic.
                     let _ = read(&bad);
                 }
             }

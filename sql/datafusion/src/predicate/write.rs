@@ -1,4 +1,5 @@
-//! Physical expressions as predicates: exactly, or not at all; of dynamic filters a wider one, where need be.
+//! Encodes physical expressions as predicates. An exact filter is encoded exactly or not at all. A dynamic filter may be widened
+//! to a condition that keeps more rows.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -27,7 +28,8 @@ use crate::markers::Marker;
 use crate::monotone::implied_ranges;
 use crate::scalars::scalars_to_array;
 
-/// Lists longer than this go as Bloom filters, where a wider filter will do: an eighth of the bytes of 64-bit integers or less.
+/// Length above which an `IN` list is sent as a Bloom filter, where a wider filter is acceptable. The filter takes at most an
+/// eighth of the bytes of 64-bit integers.
 const LONG_LIST: usize = 1_024;
 
 /// The functions a predicate may call: `DataFusion`'s, and checked arithmetic.
@@ -40,9 +42,10 @@ pub(super) static BUILT_IN: LazyLock<HashMap<&'static str, Arc<ScalarUDF>>> = La
     names.filter_map(|name| Some((*name, Arc::clone(known.iter().find(|known| known.name() == *name)?)))).collect()
 });
 
-/// The predicate of [`FIRST_VERSION`] that is true where all of these are: where all `exact` ones are, which have to be sayable, and of
-/// the `dynamic` ones, as they stand now, what can be said. `None` if the exact ones are not sayable together; `Some(None)` if there is
-/// nothing to say.
+/// Encodes the conjunction of filters as a predicate of [`FIRST_VERSION`].
+///
+/// Every `exact` filter must be encodable. The `dynamic` filters contribute their current values, as far as these can be encoded.
+/// Returns `None` if the exact filters cannot be encoded together, and `Some(None)` if there is nothing to send.
 #[allow(clippy::option_option)]
 pub fn write<'a>(
     exact: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>> + Clone,
@@ -52,7 +55,7 @@ pub fn write<'a>(
     Some(write_for(FIRST_VERSION, exact, dynamic, table)?.map(|typed| typed.encode()))
 }
 
-/// Like [`write()`], with the functions that a server of this version knows.
+/// Like [`write()`], but may use all functions that a server of version `server_version` supports.
 #[allow(clippy::option_option)]
 pub(crate) fn write_for<'a>(
     server_version: u32,
@@ -62,7 +65,7 @@ pub(crate) fn write_for<'a>(
 ) -> Option<Option<TypedPredicate>> {
     let mut writer = Writer::for_server(table, server_version);
     let conjuncts = writer.conjuncts(exact.clone(), dynamic)?;
-    // What is too long with the dynamic ones may not be without.
+    // If the predicate is too long with the dynamic filters, try again without them.
     writer.predicate(conjuncts, Vec::new()).or_else(|| {
         let mut writer = Writer::for_server(table, server_version);
         let conjuncts = writer.conjuncts(exact, [])?;
@@ -70,12 +73,12 @@ pub(crate) fn write_for<'a>(
     })
 }
 
-/// Writes expressions over a table's columns that share their values.
+/// Encodes expressions over a table's columns. The expressions share one set of value lists.
 pub(crate) struct Writer<'a> {
     table: &'a Schema,
     lists: Vec<ArrayRef>,
     server_version: u32,
-    /// The version that a reader needs for the expressions so far.
+    /// The predicate version that a reader needs for the expressions written so far.
     version: u32,
 }
 
@@ -93,7 +96,7 @@ fn one_of(mut items: Vec<Expression>) -> Expression {
     }
 }
 
-/// The operands of a chain of one operator.
+/// Appends the operands of a chain of the operator `op` to `into`.
 fn operands<'a>(expr: &'a Arc<dyn PhysicalExpr>, op: Op, into: &mut Vec<&'a Arc<dyn PhysicalExpr>>) {
     match expr.downcast_ref::<BinaryExpr>() {
         Some(binary) if *binary.op() == op => {
@@ -105,17 +108,18 @@ fn operands<'a>(expr: &'a Arc<dyn PhysicalExpr>, op: Op, into: &mut Vec<&'a Arc<
 }
 
 impl<'a> Writer<'a> {
-    /// A writer that uses the functions that a server of this version knows.
+    /// Creates a writer that uses only the functions that a server of version `server_version` supports.
     pub(crate) fn for_server(table: &'a Schema, server_version: u32) -> Self {
         Self { table, lists: Vec::new(), server_version, version: FIRST_VERSION }
     }
 
-    /// The version that a reader needs for the expressions so far.
+    /// Returns the predicate version that a reader needs for the expressions written so far.
     pub(crate) fn version(&self) -> u32 {
         self.version
     }
 
-    /// All `exact` expressions, and what can be said of the `wider` ones. `None` if an exact one cannot be said.
+    /// Encodes all `exact` expressions, and as much of the `wider` expressions as possible. Returns `None` if an exact expression
+    /// cannot be encoded.
     pub(super) fn conjuncts<'e>(
         &mut self,
         exact: impl IntoIterator<Item = &'e Arc<dyn PhysicalExpr>>,
@@ -126,7 +130,7 @@ impl<'a> Writer<'a> {
         Some(all)
     }
 
-    /// An expression that is true at least where `expr` is. If there is none, no values are left behind.
+    /// Encodes a condition that is true at least where `expr` is. On failure, discards the values that the attempt added.
     pub(super) fn try_wider(&mut self, expr: &Arc<dyn PhysicalExpr>) -> Option<Expression> {
         let before = self.lists.len();
         let expression = self.wider(expr, 0);
@@ -136,7 +140,8 @@ impl<'a> Writer<'a> {
         expression
     }
 
-    /// The predicate of what was written. `None` if it is too long; `Some(None)` if it would be empty.
+    /// Builds the predicate from encoded conjuncts and hints. Returns `None` if it is too long, and `Some(None)` if it would be
+    /// empty.
     #[allow(clippy::option_option)]
     pub(super) fn predicate(mut self, mut conjuncts: Vec<Expression>, hints: Vec<Hint>) -> Option<Option<TypedPredicate>> {
         if conjuncts.is_empty() {
@@ -148,17 +153,18 @@ impl<'a> Writer<'a> {
         }
         let message = Predicate { version: self.version, expression: Some(all_of(conjuncts)), values: None, hints };
         let typed = TypedPredicate { message, lists: self.lists()? };
-        // Another node would refuse a longer one.
+        // Another node would reject a longer predicate.
         let fits = typed.estimated_bytes() <= MAX_BYTES / 2 || typed.encode().to_bytes().len() <= MAX_BYTES;
         fits.then_some(Some(typed))
     }
 
-    /// The same, whose next expressions are over other columns.
+    /// Returns this writer with a new schema, against which later expressions are resolved.
     pub(crate) fn over(self, table: &Schema) -> Writer<'_> {
         Writer { table, lists: self.lists, server_version: self.server_version, version: self.version }
     }
 
-    /// The values of what was written. `None` if they cannot be said, or are too many.
+    /// Encodes the values of the expressions written so far. Returns `None` if they cannot be encoded or are too many, and
+    /// `Some(None)` if there are none.
     #[allow(clippy::option_option)]
     pub(crate) fn values(self) -> Option<Option<Values>> {
         if self.lists.is_empty() { Some(None) } else { values::write(self.lists()?).map(Some) }
@@ -178,7 +184,7 @@ impl<'a> Writer<'a> {
         values::is_sendable(list.data_type()).then(|| Expression::new(Kind::Literal(self.value(list))))
     }
 
-    /// What has the values of `expr`, of the same types but for how they are encoded.
+    /// Encodes an expression with the same values as `expr`. The types are also the same, apart from dictionary encoding.
     pub(crate) fn exact(&mut self, expr: &Arc<dyn PhysicalExpr>, depth: usize) -> Option<Expression> {
         if depth >= MAX_DEPTH || depth == 0 && guards_a_cast(expr, self.table.fields()) {
             return None;
@@ -233,7 +239,7 @@ impl<'a> Writer<'a> {
         } else if let Some(case) = expr.downcast_ref::<CaseExpr>() {
             Kind::Case(Box::new(self.case(case, deeper)?))
         } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
-            // A function of the same name may be another's.
+            // A user-defined function may have the name of a built-in, so compare the functions too.
             BUILT_IN.get(call.fun().name()).filter(|known| built_in(known) == built_in(call.fun()))?;
             for (functions, version) in [(&LATER_FUNCTIONS[..], HINTS_VERSION), (&CHECKED_FUNCTIONS[..], CHECKED_VERSION)] {
                 if functions.contains(&call.fun().name()) {
@@ -251,7 +257,7 @@ impl<'a> Writer<'a> {
         Some(Expression::new(kind))
     }
 
-    /// `nanvl(float, NaN) + 0`, which is [`Marker::Canonical`] in the terms of the first version.
+    /// Encodes [`Marker::Canonical`] as `nanvl(float, NaN) + 0`, which the first predicate version supports.
     fn canonical(&mut self, float: &Arc<dyn PhysicalExpr>, of: &DataType, depth: usize) -> Option<Expression> {
         let (nan, zero) = match of {
             DataType::Float32 => (f32::NAN.into(), 0_f32.into()),
@@ -281,7 +287,7 @@ impl<'a> Writer<'a> {
 
     fn cast(&mut self, expr: &Arc<dyn PhysicalExpr>, data_type: &DataType, is_try: bool, depth: usize) -> Option<Cast> {
         let expression = Some(Box::new(self.exact(expr, depth)?));
-        // How a value is encoded makes no difference to what is said of it.
+        // Dictionary encoding does not affect a predicate's result, so cast to the value type.
         let data_type = match data_type {
             DataType::Dictionary(_, values) => values,
             data_type => data_type,
@@ -309,7 +315,7 @@ impl<'a> Writer<'a> {
         whens.iter().all(|when| when.when.is_some() && when.then.is_some()).then_some(Case { expression, whens, r#else })
     }
 
-    /// What is true at least where `expr` is.
+    /// Encodes a condition that is true at least where `expr` is.
     fn wider(&mut self, expr: &Arc<dyn PhysicalExpr>, depth: usize) -> Option<Expression> {
         if depth >= MAX_DEPTH {
             return None;
@@ -330,7 +336,7 @@ impl<'a> Writer<'a> {
                 _ => {}
             }
         }
-        // It might fail for a row that the plan removes before it gets that far.
+        // The expression might fail for a row that the plan would remove first, so send only the ranges that it implies.
         if checked::may_fail(expr) && !expr.is::<CaseExpr>() {
             return self.exact(&implied_ranges(expr, self.table)?, depth);
         }
@@ -350,12 +356,13 @@ impl<'a> Writer<'a> {
         }
         if let Some(literal) = expr.downcast_ref::<Literal>() {
             return match literal.value() {
-                // Nothing to say.
+                // A constant `true` filters nothing.
                 ScalarValue::Boolean(Some(true)) => None,
                 value => self.literal(value),
             };
         }
-        // Which of a join's partitions a row belongs to cannot be said: it may be in any of them.
+        // A partitioned join's filter is a `CASE` on the row's partition, which cannot be encoded. Accept a row that passes any
+        // branch.
         if let Some(case) = expr.downcast_ref::<CaseExpr>() {
             let outcomes = case.when_then_expr().iter().map(|(_, then)| then).chain(case.else_expr());
             let mut said = Vec::new();
@@ -371,7 +378,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// A value as what it stands for.
+/// Returns the value inside a dictionary scalar, and any other scalar unchanged.
 fn plain(value: &ScalarValue) -> &ScalarValue {
     match value {
         ScalarValue::Dictionary(_, value) => plain(value),
@@ -379,7 +386,7 @@ fn plain(value: &ScalarValue) -> &ScalarValue {
     }
 }
 
-/// The items of a list, if they are constants.
+/// Returns the items of an `IN` list as an array, if they are all constants.
 pub(super) fn items(list: &InListExpr) -> Option<ArrayRef> {
     let values = list.list().iter().map(constant).collect::<Option<Vec<_>>>()?;
     if values.is_empty() {
@@ -389,7 +396,7 @@ pub(super) fn items(list: &InListExpr) -> Option<ArrayRef> {
     values::is_sendable(items.data_type()).then_some(items)
 }
 
-/// The value of a literal, or of a cast of one.
+/// Returns the value of a literal, or of a cast of a literal.
 fn constant(expr: &Arc<dyn PhysicalExpr>) -> Option<ScalarValue> {
     if let Some(cast) = expr.downcast_ref::<CastExpr>() {
         return constant(cast.expr())?.cast_to(cast.cast_type()).ok().map(|value| plain(&value).clone());

@@ -21,7 +21,7 @@ use crate::{schema, statistics};
 const OBJECTS: usize = 2;
 const ROW_GROUPS: usize = 3;
 
-/// Tables and the rows of each of their row groups.
+/// The name of each table, and the number of rows in each of its row groups.
 pub(super) const TABLES: [(&str, usize); 3] = [("few", 2), ("some", 9), ("many", 40)];
 
 /// The key `k` has another integer type in each table, with NULLs and negative values. `wide` fits no bitmap, and `s` is text.
@@ -59,9 +59,9 @@ pub(super) struct TestCache {
     pub(super) broken: Option<&'static str>,
     /// Reads of this table never end.
     pub(super) stalled: Option<&'static str>,
-    /// The table and the predicate of each request.
+    /// The table name and the predicate of each request.
     pub(super) requests: Mutex<Vec<(String, Option<Predicate>)>>,
-    /// The table and the rows of each batch that was returned.
+    /// The table name and the row count of each batch that was returned.
     pub(super) returned: Mutex<Vec<(String, usize)>>,
     pub(super) planner: SessionContext,
 }

@@ -18,7 +18,8 @@ use self::cache::{TABLES, TestCache, row_groups};
 use super::JoinFilters;
 use crate::CachedTable;
 
-/// The left side of each join builds. With several partitions, each partition has a hash table of its own.
+/// Returns a configuration in which the left side of each join is the build side. With more than two partitions, each partition
+/// has its own hash table.
 fn config(partitions: usize) -> SessionConfig {
     let mut config = SessionConfig::new().with_target_partitions(partitions);
     let optimizer = &mut config.options_mut().optimizer;
@@ -62,7 +63,7 @@ async fn check(cache: &Arc<TestCache>, partitions: usize, sql: &str) {
     assert_eq!(sorted(&found), sorted(&expected), "{sql}\n{shown}");
 }
 
-/// The rows of `many` that the cache returns for a statement.
+/// Returns the number of rows of `many` that the cache returns for a statement.
 async fn rows_of_many(partitions: usize, sql: &str) -> usize {
     let cache = Arc::new(TestCache::default());
     check(&cache, partitions, sql).await;
@@ -85,7 +86,7 @@ async fn keys_reach_the_scans_that_they_can_reduce() {
         "SELECT m.n FROM few f JOIN (SELECT k, sum(v) n FROM many GROUP BY k) m ON f.k = m.k",
         "SELECT m.n FROM few f JOIN (SELECT k, sum(v) OVER (PARTITION BY k) n FROM many) m ON f.k = m.k",
         "SELECT m.v FROM few f JOIN (SELECT k, v FROM many UNION ALL SELECT k, v FROM some) m ON f.k = m.k",
-        // To the build side of a lower join, by an equal key.
+        // The filter reaches the build side of a lower join through an equal key.
         "SELECT x.v FROM few f JOIN (SELECT s.k, m.v FROM many m JOIN some s ON m.k = s.k) x ON f.k = x.k",
         "SELECT x.v FROM few f JOIN (SELECT s.k, m.v FROM many m RIGHT JOIN some s ON m.k = s.k) x ON f.k = x.k",
     ] {
@@ -158,7 +159,7 @@ async fn each_server_gets_the_form_that_it_reads_in_one_request() {
     }
 }
 
-/// The lower join's build side starts at once, and waits for the upper join's keys.
+/// A statement in which the lower join's build side starts at once, and waits for the upper join's keys.
 const WAITS: &str = "SELECT x.v FROM few f JOIN (SELECT s.k, m.v FROM some s JOIN many m ON m.k = s.k) x ON f.k = x.k";
 
 #[tokio::test(flavor = "multi_thread")]

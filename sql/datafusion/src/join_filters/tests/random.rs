@@ -8,7 +8,7 @@ use proptest::sample::select;
 use super::cache::TestCache;
 use super::check;
 
-/// A query with the columns `k`, `s`, `wide` and `v`.
+/// Generates queries with the columns `k`, `s`, `wide` and `v`.
 fn relation() -> impl Strategy<Value = String> {
     let table = select(vec!["few", "some", "many"]);
     let filter = select(vec!["true", "true", "v % 3 = 1", "v < 7", "k IS NOT NULL", "v < 0"]);
