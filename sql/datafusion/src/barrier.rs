@@ -1,7 +1,8 @@
-//! The operator above the part of a view that hides rows. No expression from above may be evaluated below it.
+//! An optimization barrier above the part of a view that hides rows. No expression from above may be evaluated below it.
 //!
-//! It takes part in the optimisation of a physical plan, and is removed before that runs. It stops filters, projections and sorts, and tells
-//! neither bounds nor orders. Limits pass it, and so do the dynamic filters of joins and top-k operators on plain columns.
+//! The barrier exists only while a physical plan is optimized, and is removed before the plan runs. It blocks the pushdown of
+//! filters, projections and sorts, and reports neither column bounds nor orderings. Limits pass through it, and so do the dynamic
+//! filters of joins and top-k operators on plain columns.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::rules::is_total_cast;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Whether a cast has a result for every value, even for times beyond the calendar.
+/// Returns whether a cast succeeds for every value, including timestamps outside the range of the calendar.
 pub fn cast_never_fails(from: &DataType, to: &DataType) -> bool {
     match (from, to) {
         (DataType::Dictionary(_, values), _) => cast_never_fails(values, to),
@@ -34,7 +35,7 @@ pub fn cast_never_fails(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-/// Passes its input's rows on.
+/// An operator that keeps the optimizer from moving expressions into its input. It is never executed.
 #[derive(Debug)]
 pub struct BarrierExec {
     pub(crate) input: Plan,
@@ -120,7 +121,7 @@ impl ExecutionPlan for BarrierExec {
         Ok(FilterDescription::new().with_child(passed))
     }
 
-    /// A scan may read its most promising row groups first.
+    /// Pushes a sort on plain columns down as a hint only, so that a scan can read its most promising row groups first.
     fn try_pushdown_sort(&self, order: &[PhysicalSortExpr]) -> Result<SortOrderPushdownResult<Plan>> {
         if !order.iter().all(|key| is_plain(&key.expr)) {
             return Ok(SortOrderPushdownResult::Unsupported);
@@ -133,7 +134,8 @@ impl ExecutionPlan for BarrierExec {
     }
 }
 
-/// Removes all barriers. It belongs after the last rule that moves expressions, [`AggregatePushdown`](crate::rules::AggregatePushdown).
+/// Removes all barriers. This rule must run after the last rule that moves expressions,
+/// [`AggregatePushdown`](crate::rules::AggregatePushdown).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RemoveBarriers;
 

@@ -28,13 +28,14 @@ use crate::spread::cached_scan;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// For a greater limit, the sort's own filter is faster than finding so many rows in each row group.
+/// Maximum limit that is pushed into a scan. For a larger limit, the sort's dynamic filter is faster than finding the top rows of
+/// each row group.
 pub const MAX_TOP_ROWS: usize = 1 << 10;
 
-/// The first rows of an order. Floats are ordered as [`Marker::Canonical`] makes them.
+/// A request for only the first `rows` rows in a sort order. Floats are ordered as after [`Marker::Canonical`].
 #[derive(Debug)]
 pub struct Top {
-    /// Each key is a column that the scan returns.
+    /// The sort keys, each of which names a column that the scan returns.
     pub keys: Vec<(String, SortOptions)>,
     pub rows: usize,
 }
@@ -63,7 +64,7 @@ impl Top {
     }
 }
 
-/// The optimizer rule that has a client's scans read only the top rows. It belongs after all rules that change scans.
+/// The optimizer rule that makes a client's scans read only the top rows. It must run after all rules that change scans.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScanTopRows;
 
@@ -97,7 +98,8 @@ struct Key {
 }
 
 impl Key {
-    /// The same key over the input of `expr`, which computes it. `None` unless that returns a column.
+    /// Rewrites the key over the input of `expr`, the expression that computes it. Returns `None` unless `expr` is a column,
+    /// apart from markers.
     fn through(self, expr: &Arc<dyn PhysicalExpr>) -> Option<Self> {
         let expr = unhidden(Arc::clone(expr));
         match Marker::of_physical(&expr) {
@@ -112,7 +114,8 @@ impl Key {
     }
 }
 
-/// Returns the plan with a scan of the top rows, if the plan is a sort with a limit by columns of a scan whose server finds those.
+/// Pushes a sort with a limit into the scan below it. Returns `None` unless the sort keys are columns of the scan, and the scan's
+/// server can find top rows.
 pub(crate) fn with_top_scan(plan: &Plan) -> Option<Plan> {
     let sort = plan.downcast_ref::<SortExec>()?;
     let rows = sort.fetch().filter(|rows| (1..=MAX_TOP_ROWS).contains(rows))?;
@@ -121,7 +124,8 @@ pub(crate) fn with_top_scan(plan: &Plan) -> Option<Plan> {
     replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
 }
 
-/// The result has one partition, since any partition of a scan may get all of its rows. The cache reads in parallel by itself.
+/// Rewrites `plan` to scan only the top rows. The result has one partition, since any partition of a scan may get all of its
+/// rows. The cache reads in parallel by itself.
 fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
     let deals_batches = |spread: &RepartitionExec| matches!(spread.partitioning(), Partitioning::RoundRobinBatch(_));
     if plan.fetch().is_some() {
@@ -150,7 +154,7 @@ fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
     let order = ReadOrder::By { column: top.keys[0].0.clone(), descending: top.keys[0].1.descending };
     let files = order.files(config.file_groups.iter().flat_map(FileGroup::iter).cloned().collect(), table);
     let mut config = FileScanConfig::clone(config);
-    // Each run has top rows of its own. The sort's filter prunes the row groups of later runs.
+    // Each run of objects returns its own top rows. The sort's filter prunes the row groups of later runs.
     config.file_groups = vec![runs(&FileGroup::new(files), source, u64::MAX)];
     config.output_ordering.clear();
     config.file_source = Arc::new(source.of_top(top));

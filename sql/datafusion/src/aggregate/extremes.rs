@@ -1,10 +1,11 @@
-//! `min` and `max` under their own names, with `DataFusion`'s states.
+//! Replacements for `min` and `max` that keep `DataFusion`'s names and states.
 //!
-//! `DataFusion`'s own start each group of floats at the greatest finite value, and let the order of rows decide about NaN. In lists and
-//! structs they skip NULL elements, and fail on deeper nesting. So those values become integers or bytes of the same order, and `DataFusion`
-//! compares these. As in `DuckDB` and `PostgreSQL`, NaN and a NULL element are greater than all others.
+//! `DataFusion`'s versions start each group of floats at the greatest finite value, and their result for NaN depends on the row
+//! order. In lists and structs they skip NULL elements, and fail on deeper nesting. The replacements convert such values to
+//! integers or bytes with the same ordering, which `DataFusion` then compares. As in `DuckDB` and `PostgreSQL`, NaN and a NULL
+//! element are greater than all other values.
 //!
-//! They are here and not among the other corrections, because scans compute them too.
+//! These aggregates are defined here, apart from the other corrections of `DataFusion`, because scans compute them too.
 
 use std::sync::{Arc, LazyLock};
 
@@ -21,30 +22,30 @@ use datafusion::logical_expr::{
     StatisticsArgs,
 };
 
-/// `min`, for which NaN and NULL elements are the greatest values.
+/// Returns a `min` aggregate that treats NaN and NULL elements as the greatest values.
 pub fn min_udaf() -> Arc<AggregateUDF> {
     static MIN: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| Arc::new(Extreme(min_max::min_udaf()).into()));
     Arc::clone(&MIN)
 }
 
-/// `max`, for which NaN and NULL elements are the greatest values.
+/// Returns a `max` aggregate that treats NaN and NULL elements as the greatest values.
 pub fn max_udaf() -> Arc<AggregateUDF> {
     static MAX: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| Arc::new(Extreme(min_max::max_udaf()).into()));
     Arc::clone(&MAX)
 }
 
-/// The aggregate that replaces `function`, if that is `DataFusion`'s `min` or `max`.
+/// Returns the aggregate that replaces `function`, if `function` is `DataFusion`'s `min` or `max`.
 pub fn replacement(function: &AggregateUDF) -> Option<Arc<AggregateUDF>> {
     let function = function.inner();
     function.is::<min_max::Min>().then(min_udaf).or_else(|| function.is::<min_max::Max>().then(max_udaf))
 }
 
-/// Whether a type is nested, and [`ordered_bytes`] takes it.
+/// Returns whether a type is nested and supported by [`ordered_bytes`].
 pub fn has_ordered_bytes(data_type: &DataType) -> bool {
     data_type.is_nested() && RowConverter::supports_fields(&[SortField::new(data_type.clone())])
 }
 
-/// Binary values in the order of `values`, and NULL where those are.
+/// Encodes `values` as binary values that sort in the same order. NULLs stay NULL.
 pub fn ordered_bytes(values: &ArrayRef) -> Result<ArrayRef> {
     let rows = converter(values.data_type())?.convert_columns(std::slice::from_ref(values))?;
     let (offsets, bytes, _) = rows.try_into_binary()?.into_parts();
@@ -84,7 +85,8 @@ fn from_keys(keys: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Extreme(Arc<AggregateUDF>);
 
-/// The arguments for an accumulator of keys, and the type of the values. `None` if `DataFusion` orders the values correctly.
+/// Returns the arguments for an accumulator of sort keys, and the type of the original values. Returns `None` if `DataFusion`
+/// already orders the values correctly.
 fn over_keys<'a>(args: &AccumulatorArgs<'a>) -> Option<(AccumulatorArgs<'a>, DataType)> {
     let values = args.return_type();
     let keys = if values.is_floating() { DataType::Int64 } else { has_ordered_bytes(values).then_some(DataType::Binary)? };
@@ -148,7 +150,7 @@ impl AggregateUDFImpl for Extreme {
     }
 }
 
-/// An accumulator of keys that takes and returns values. The state of an extreme is its result.
+/// Wraps an accumulator of sort keys, and converts values to and from keys. The state of `min` or `max` is its result.
 #[derive(Debug)]
 struct OverKeys<A> {
     keys: A,

@@ -1,4 +1,4 @@
-//! Partial aggregates, computed where the rows are.
+//! Partial aggregates that the server computes during the scan.
 //!
 //! ```text
 //!  AggregateExec over a scan --rule--> a scan of states          at the client
@@ -28,7 +28,7 @@ pub use sketches::version;
 pub use write::canonical;
 pub(crate) use write::{PushedAggregate, can_say, needed_version};
 
-/// The aggregates that may be asked for: `DataFusion`'s, with our `min` and `max`, and the checked ones.
+/// The aggregates that a request may use, by name: `DataFusion`'s built-ins, our `min` and `max`, and the checked aggregates.
 static BUILT_IN: LazyLock<HashMap<&'static str, Arc<AggregateUDF>>> = LazyLock::new(|| {
     let known = datafusion::functions_aggregate::all_default_aggregate_functions();
     let names = AGGREGATES.into_iter().chain(LATER_AGGREGATES.map(|(name, _)| name));

@@ -1,4 +1,4 @@
-//! Aggregations as partial aggregates of a plan.
+//! Converts an `Aggregation` from the wire into a partial `AggregateExec`.
 
 use std::sync::{Arc, LazyLock};
 
@@ -22,22 +22,24 @@ use super::{BUILT_IN, version};
 use crate::predicate::Reader;
 use crate::schema;
 
-/// Centroids of a t-digest, at most: each group allocates as many at once.
+/// Maximum number of centroids of a t-digest. Each group allocates all of its centroids up front.
 const MAX_CENTROIDS: i64 = 10_000;
 
-/// Plans expressions. What they may call they bring with them.
+/// The session that plans expressions. It needs no registered functions, because an expression holds the functions it calls.
 static PLANNER: LazyLock<SessionState> = LazyLock::new(|| SessionStateBuilder::new().build());
 
-/// What becomes of an expression before it is planned, over columns.
+/// A rewrite that is applied to an expression over the given schema before the expression is planned.
 pub type ExprRewrite<'a> = &'a dyn Fn(Expr, &DFSchema) -> Result<Expr, DataFusionError>;
 
-/// What an aggregation says, of `rows` that have the columns it is over, each expression as `bound` makes it. Refused where its states
-/// would have other types than it says.
+/// Builds the partial aggregate that `aggregation` describes over `rows`, rewriting each expression with `bound`.
+///
+/// `rows` must have the columns that the aggregation reads. Fails if the states would have other types than the aggregation
+/// declares.
 pub fn read(aggregation: &Aggregation, rows: Arc<dyn ExecutionPlan>, bound: ExprRewrite<'_>) -> Result<AggregateExec> {
     let mut reader = ExpressionReader { reader: Reader::new(aggregation.values.as_ref())?, over: columns(rows.schema())?, bound };
     let inputs = aggregation.inputs.iter().enumerate();
     let inputs = inputs.map(|(at, input)| Ok((reader.read(Some(input))?, at.to_string()))).collect::<Result<Vec<_>>>()?;
-    // Of no columns there would be nothing to count rows by.
+    // Without inputs, skip the projection: it would have no column from which to count rows.
     let rows = if inputs.is_empty() { rows } else { Arc::new(ProjectionExec::try_new(inputs, rows).map_err(invalid)?) };
     let schema = rows.schema();
     reader.over = columns(Arc::clone(&schema))?;
@@ -54,7 +56,7 @@ pub fn read(aggregation: &Aggregation, rows: Arc<dyn ExecutionPlan>, bound: Expr
     let types = |schema: &Schema| schema.fields().iter().map(|field| field.data_type().clone()).collect::<Vec<_>>();
     let (said, ours) = (types(&state), types(&exec.schema()));
     if said != ours {
-        // One of them: all of a wide aggregation would be too long for a header.
+        // Report only the first difference. All columns of a wide aggregation would be too long for a header.
         let differing = said.iter().zip(&ours).position(|(said, ours)| said != ours);
         let message = match differing {
             Some(at) => format!("column {at} of its states would be another here: {}", ours[at]),
@@ -112,7 +114,7 @@ impl ExpressionReader<'_> {
         let arguments = aggregate.arguments.iter().map(|argument| self.read(Some(argument))).collect::<Result<Vec<_>>>()?;
         let fields: Vec<FieldRef> =
             arguments.iter().map(|argument| argument.return_field(schema)).collect::<Result<_, _>>().map_err(invalid)?;
-        // Whoever asked has made the types agree.
+        // The sender must already have coerced the arguments to the types that the function takes.
         let agreed = fields_with_udf(&fields, function.as_ref()).map_err(invalid)?;
         let is_one_value = matches!(&fields[..], [field] if !field.data_type().is_nested() && !field.data_type().is_null());
         let is_counted = !arguments.is_empty() && (is_one_value || !aggregate.distinct);

@@ -1,7 +1,8 @@
-//! Whether this build's `approx_distinct` has the states that the wire defines.
+//! Checks that this build's `approx_distinct` produces the states that the wire format defines.
 //!
-//! Its states are hashes, from a library that promises no stable output. States of two hash functions merge without an error, and count
-//! each value twice. So each side computes the states of a sample once, and compares their digest with the one of version 3.
+//! The states are hashes from a library that does not promise stable output. States from two different hash functions merge
+//! without an error, but count each value twice. So the client and the server each compute the states of a sample once, and
+//! compare the digest with that of aggregation version 3.
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,16 +15,16 @@ use datafusion::physical_expr::aggregate::AggregateExprBuilder;
 use datafusion::physical_expr::expressions::col;
 use flightcache_proto::aggregation::{SKETCH_VERSION, VERSION, schema_hash};
 
-/// The digest of the sample's states in version 3. Another value needs another version.
+/// Digest of the sample's states in aggregation version 3. A different digest requires a new version.
 const DIGEST: u64 = 0x80c6_fa7f_7504_1798;
 
-/// The newest version of aggregations that this build writes and reads.
+/// Returns the newest aggregation version that this build writes and reads.
 pub fn version() -> u32 {
     static IS_ALIKE: LazyLock<bool> = LazyLock::new(|| digest().is_ok_and(|digest| digest == DIGEST));
     if *IS_ALIKE { VERSION } else { SKETCH_VERSION - 1 }
 }
 
-/// The digest of the sample's states, without groups and with one.
+/// Returns the digest of the states that the ungrouped and the grouped accumulator produce for a fixed sample.
 fn digest() -> Result<u64> {
     let texts = ["short", "a text that is too long for a view to hold"];
     let sample: [ArrayRef; 4] = [

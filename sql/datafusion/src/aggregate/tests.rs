@@ -1,4 +1,4 @@
-//! What is written says the same when it is read, and garbage says nothing.
+//! Tests that an aggregation keeps its meaning when written and read back, and that corrupt input causes no panic.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::{PushedAggregate, read};
 use crate::checked;
 use crate::snapshot::TableSnapshot;
 
-/// The table at a server that reads aggregations up to a version.
+/// Returns a table whose server supports aggregations up to `aggregation_version`.
 fn table(aggregation_version: u32) -> TableSnapshot {
     TableSnapshot::of_columns("t", batch().schema(), &SourcesInfo { aggregation_version, ..SourcesInfo::default() })
 }
@@ -43,7 +43,7 @@ fn batch() -> RecordBatch {
     RecordBatch::try_from_iter(columns).unwrap()
 }
 
-/// The aggregate that a statement is planned with, over columns of the table.
+/// Plans a statement over the table and returns its partial aggregate.
 async fn partial(select: &str) -> AggregateExec {
     partial_in(SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1)), select).await
 }
@@ -67,7 +67,7 @@ fn scan() -> Arc<dyn ExecutionPlan> {
     MemorySourceConfig::try_new_exec(&[vec![batch()]], batch().schema(), None).unwrap()
 }
 
-/// The aggregate's input, column by column of the table.
+/// Returns the table column for each input column of the aggregate.
 fn inputs(exec: &AggregateExec) -> Vec<Arc<dyn PhysicalExpr>> {
     exec.input_schema().fields().iter().map(|field| col(field.name(), &batch().schema()).unwrap()).collect()
 }
@@ -75,7 +75,7 @@ fn inputs(exec: &AggregateExec) -> Vec<Arc<dyn PhysicalExpr>> {
 async fn states(exec: impl ExecutionPlan + 'static) -> String {
     let states = collect(Arc::new(exec), SessionContext::new().task_ctx()).await.unwrap();
     let text = pretty_format_batches(&states).unwrap().to_string();
-    // Their names are not said.
+    // Skip the header, because an aggregation does not carry column names.
     let mut lines: Vec<_> =
         text.lines().filter(|line| !line.starts_with('+')).skip(1).map(|line| line.replace(' ', "")).collect();
     lines.sort_unstable();

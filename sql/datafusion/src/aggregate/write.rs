@@ -1,4 +1,4 @@
-//! Partial aggregates of a plan as aggregations: exactly, or not at all.
+//! Converts a plan's partial aggregate into an `Aggregation` for the wire, if it can be represented exactly.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -24,27 +24,29 @@ use crate::predicate::Writer;
 use crate::snapshot::TableSnapshot;
 use crate::{checked, schema};
 
-/// `DataFusion`'s sum of this type has the state of a checked sum of integers: 10 digits more.
+/// The type to which integers are cast for older servers. `DataFusion`'s sum adds 10 digits to this type, which gives the state
+/// type of a checked sum of integers.
 const WIDE_INTEGER: DataType = DataType::Decimal128(28, 0);
 
-/// What is asked for instead of rows.
+/// A partial aggregate that a scan requests from the cache instead of rows.
 #[derive(Debug)]
 pub(crate) struct PushedAggregate {
-    /// Over the table's columns.
+    /// The aggregate's input expressions, over the table's columns.
     pub(crate) inputs: Vec<Arc<dyn PhysicalExpr>>,
-    /// Over the inputs.
+    /// The partial aggregate, whose columns refer to `inputs`.
     pub(crate) exec: AggregateExec,
     /// The aggregation, encoded.
     pub(crate) aggregation: Vec<u8>,
-    /// The table's columns that it is over.
+    /// Names of the table columns that the aggregation reads.
     pub(crate) columns: Vec<String>,
-    /// The states'.
+    /// Schema of the group keys and states that the scan returns.
     pub(crate) schema: TableSchema,
     display: String,
 }
 
 impl PushedAggregate {
-    /// The partial aggregate `exec` over `inputs`, which are over the columns of a table. `None` if its server cannot be asked for it.
+    /// Encodes the partial aggregate `exec` over `inputs`, which are expressions over the table's columns. Returns `None` if the
+    /// table's server cannot compute the aggregate.
     pub(crate) fn new(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, snapshot: &TableSnapshot) -> Option<Self> {
         let (of_fields, table) = snapshot.with_field_columns(inputs.iter().cloned()).ok()?;
         let mut columns: Vec<usize> = of_fields.iter().flat_map(collect_columns).map(|column| column.index()).collect();
@@ -52,20 +54,20 @@ impl PushedAggregate {
         columns.dedup();
         let rows = table.project(&columns).ok()?;
         let columns: Vec<_> = rows.fields().iter().map(|field| field.name().clone()).collect();
-        // Columns go by name.
+        // A request identifies columns by name, so the names must be unique.
         if columns.iter().any(|name| table.fields().iter().filter(|field| field.name() == name).count() > 1) {
             return None;
         }
-        // So do the columns of states, in the scan that returns them.
+        // The scan that returns the states also identifies its columns by name.
         let states = exec.schema();
         if states.fields().iter().map(|field| field.name()).collect::<HashSet<_>>().len() < states.fields().len() {
             return None;
         }
         let aggregation = write(&of_fields, exec, snapshot, &table)?;
-        // What is read must say the same: of the states' types that is made sure here, rather than by a refusal later.
+        // Read the aggregation back to check its state types now, so that the server does not reject it during execution.
         super::read(&aggregation, Arc::new(EmptyExec::new(Arc::new(rows))), &|expr, _| Ok(expr)).ok()?;
         let aggregation = aggregation.to_bytes();
-        // What is longer would be refused.
+        // The server would reject a longer aggregation.
         (aggregation.len() <= MAX_BYTES).then(|| Self {
             inputs: inputs.to_vec(),
             exec: exec.clone(),
@@ -76,7 +78,7 @@ impl PushedAggregate {
         })
     }
 
-    /// The aggregate that another node has written. It is over `columns` of `table`, and `states` is what it returns.
+    /// Decodes an aggregate that another node encoded. It reads `columns` of `table`, and its output has the schema `states`.
     #[cfg(feature = "codec")]
     pub(crate) fn decode(
         aggregation: Vec<u8>,
@@ -101,7 +103,7 @@ impl PushedAggregate {
         Ok(Self { inputs, exec, aggregation, columns, schema: TableSchema::from(Arc::new(states)), display })
     }
 
-    /// The group key that a column of the answer holds, over the table's columns. `None` for a column of states.
+    /// Returns the group key in an output column, as an expression over the table's columns. Returns `None` for a state column.
     pub(crate) fn key(&self, column: usize) -> Option<Arc<dyn PhysicalExpr>> {
         let (key, _) = self.exec.group_expr().expr().get(column)?;
         let inlined = Arc::clone(key).transform_up(|expr| {
@@ -125,13 +127,14 @@ fn display(exec: &AggregateExec) -> String {
     format!("aggregate=[{}]{groups}", aggregates.join(", "))
 }
 
-/// Whether an aggregation for a table's server may hold an expression over the table's columns.
+/// Returns whether an expression over the table's columns can be encoded in an aggregation for the table's server.
 pub(crate) fn can_say(expr: &Arc<dyn PhysicalExpr>, table: &TableSnapshot) -> bool {
     let of_fields = table.with_field_columns([Arc::clone(expr)]);
     of_fields.is_ok_and(|(exprs, schema)| writer(table, &schema).exact(&exprs[0], 0).is_some())
 }
 
-/// Bytes that are equal only for expressions that compute the same from columns of the same names and types.
+/// Returns a canonical encoding of an expression. Two encodings are equal only if the expressions compute the same values from
+/// columns of the same names and types.
 pub fn canonical(expr: &Arc<dyn PhysicalExpr>, columns: &Schema) -> Option<Vec<u8>> {
     let mut writer = Writer::for_server(columns, predicate::CHECKED_VERSION);
     let inputs = vec![writer.exact(expr, 0)?];
@@ -146,7 +149,8 @@ fn writer<'a>(table: &TableSnapshot, schema: &'a Schema) -> Writer<'a> {
     Writer::for_server(schema, version)
 }
 
-/// The aggregation states the oldest version that has all of it, so older servers take what they know.
+/// Builds the `Aggregation` message. It declares the oldest version that has all the features it uses, so that older servers
+/// accept it where they can.
 fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSnapshot, schema: &Schema) -> Option<Aggregation> {
     let groups = exec.group_expr();
     if groups.has_grouping_set() || inputs.len() + groups.expr().len() + 3 * exec.aggr_expr().len() > MAX_EXPRESSIONS {
@@ -163,7 +167,7 @@ fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSn
         let mut function = checked::wire_name(aggregate);
         let mut arguments = aggregate.expressions();
         let mut needed = needed_version(aggregate)?;
-        // An older server gets there by a cast.
+        // An older server has no checked sum, but a plain sum of integers cast to a wide decimal yields the same state.
         if function == CHECKED_SUM && table.aggregation_version < needed && aggregate.field().data_type().is_integer() {
             function = "sum";
             arguments = vec![Arc::new(CastExpr::new(arguments.pop()?, WIDE_INTEGER, None))];
@@ -184,20 +188,21 @@ fn write(inputs: &[Arc<dyn PhysicalExpr>], exec: &AggregateExec, table: &TableSn
     if version > table.aggregation_version {
         return None;
     }
-    // Without aliases, statements that differ in those alone send the same bytes.
+    // Name the state columns by position, so that statements that differ only in aliases send the same bytes.
     let states = exec.schema();
     let state = states.fields().iter().enumerate().map(|(at, field)| Field::new(at.to_string(), field.data_type().clone(), true));
     let state = schema::write(&Schema::new(state.collect::<Vec<_>>()));
     Some(Aggregation { version, inputs, groups, aggregates, values: writer.values()?, state })
 }
 
-/// The first version of aggregations that has an aggregate. `None` unless it is `DataFusion`'s own or a checked one, and takes its rows in any order.
+/// Returns the first aggregation version that supports an aggregate. Returns `None` unless the aggregate is a built-in or a
+/// checked aggregate that does not depend on the row order.
 pub(crate) fn needed_version(aggregate: &AggregateFunctionExpr) -> Option<u32> {
     let is_plain = !aggregate.ignore_nulls() && !aggregate.is_reversed() && aggregate.order_bys().is_empty();
     let function = checked::built_in(aggregate.fun()).unwrap_or(aggregate.fun());
     let corrected = extremes::replacement(function);
     let function = corrected.as_deref().unwrap_or(function);
-    // An aggregate of the same name may be another's.
+    // A user-defined aggregate may have the name of a built-in, so compare the functions too.
     BUILT_IN.get(function.name()).filter(|known| is_plain && ***known == *function)?;
     version_of(checked::wire_name(aggregate), aggregate.is_distinct())
 }

@@ -1,7 +1,7 @@
-//! Costly calls as columns, so that a scan can cache their values.
+//! Represents expensive function calls as columns, so that a scan can cache their values.
 //!
-//! A call takes text and constants. The text is a column, a field or another such call. So `payload ->> 'plan'` is the column
-//! `payload |> [["json_extract_string","Utf8",[["Utf8","plan"]]]]`. Only the server's own SQL asks for such columns.
+//! A call takes a text argument and constants. The text is a column, a field or another such call. So `payload ->> 'plan'` is the
+//! column `payload |> [["json_extract_string","Utf8",[["Utf8","plan"]]]]`. Only the server's own SQL requests such columns.
 
 use std::sync::Arc;
 
@@ -16,19 +16,22 @@ use flightcache_proto::predicate::FIELDS_VERSION;
 use super::path::MAX_NAME_BYTES;
 use super::{FieldPath, access_of, position};
 
-/// The version of predicates with which the server's own SQL reads nodes of its own release. No client is told it.
+/// The predicate version that the server's own SQL uses with nodes of the same release. It is never advertised to clients.
 pub(crate) const CALLS_VERSION: u32 = FIELDS_VERSION + 1_000;
 
 const MAX_REPLACEMENT_BYTES: usize = 16;
 const SEPARATOR: &str = " |> ";
 const TYPES: [DataType; 6] =
     [DataType::Utf8, DataType::Utf8View, DataType::LargeUtf8, DataType::Int64, DataType::Float64, DataType::Boolean];
-/// Each is NULL for NULL, and fails only for its constants. So it may be computed for rows that a condition would spare it.
+/// Space-separated names of the functions whose calls can become columns.
+///
+/// Each function returns NULL for NULL, and fails only because of its constants, so it is safe to compute for rows that a
+/// condition would skip.
 const FUNCTIONS: &str = "_json_at _json_text_at json_array_length json_as_text json_exists json_extract json_extract_scalar \
     json_extract_string json_get_bool json_get_float json_get_int json_get_str json_type json_valid regexp_extract regexp_like \
     regexp_replace";
 
-/// A call in a name: its function, its type, and the type and the text of each constant.
+/// A call as it is encoded in a column name: the function, the return type, and the type and text of each constant.
 type Written = (String, String, Vec<(String, String)>);
 
 /// A call without its first argument.
@@ -40,7 +43,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// Equal only for equal calls.
+    /// Returns the encoded form of this call. Two encoded forms are equal only if the calls are equal.
     pub fn written(&self) -> Written {
         let constants = self.constants.iter().map(|value| (value.data_type().to_string(), value.to_string()));
         (self.function.clone(), self.returns.to_string(), constants.collect())
@@ -54,7 +57,8 @@ impl Call {
     }
 }
 
-/// Each replacement may multiply the length of a text. So a column has at most one, and it is short.
+/// Returns whether `calls` has at most one `regexp_replace`, with a short replacement. Each replacement may multiply the length
+/// of a text.
 fn grows_little(calls: &[Call]) -> bool {
     let mut replacements = calls.iter().filter(|call| call.function == "regexp_replace");
     let is_short = |call: &Call| call.constants.get(1).is_some_and(|with| with.to_string().len() <= MAX_REPLACEMENT_BYTES);
@@ -69,13 +73,13 @@ fn as_costly(expr: &Arc<dyn PhysicalExpr>) -> Option<&ScalarFunctionExpr> {
     expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| is_costly(call.name()))
 }
 
-/// Whether an expression has a call of one of the functions, with any arguments.
+/// Returns whether an expression calls one of `FUNCTIONS`, with any arguments.
 pub(crate) fn has_costly_call(expr: &Arc<dyn PhysicalExpr>) -> bool {
     expr.exists(|part| Ok(as_costly(part).is_some())).unwrap_or(false)
 }
 
 impl FieldPath {
-    /// The path of a name that ends with calls.
+    /// Parses a column name that ends with encoded calls.
     pub(super) fn parse_calls(columns: &Fields, name: &str) -> Option<Self> {
         let (text, calls) = name.split_once(SEPARATOR).filter(|_| name.len() <= MAX_NAME_BYTES)?;
         let path = position(columns, text).map(Self::whole).or_else(|| Self::parse(columns, text))?;
@@ -85,14 +89,14 @@ impl FieldPath {
         (is_valid && grows_little(&calls) && position(columns, name).is_none()).then_some(Self { calls, ..path })
     }
 
-    /// The path of the text that its first call takes.
+    /// Returns this path without its calls, which is the path of the text that the first call takes.
     #[must_use]
     pub fn without_calls(&self) -> Self {
         Self { calls: Vec::new(), ..self.clone() }
     }
 }
 
-/// The name of the column that has an expression's values, if the expression is a costly call that cannot fail.
+/// Returns the name of the column that represents an expression, if the expression is an expensive call that cannot fail.
 pub(crate) fn name_of_call(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Option<String> {
     let mut calls = Vec::new();
     let mut text = expr;
@@ -114,13 +118,14 @@ pub(crate) fn name_of_call(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Op
     let written = serde_json::to_string(&calls.iter().map(Call::written).collect::<Vec<_>>()).ok()?;
     let name = format!("{text_name}{SEPARATOR}{written}");
     let schema = Schema::new(columns.clone());
-    // A column would lose the mark of JSON.
+    // A column would lose the field metadata that marks a result as JSON.
     let is_plain = expr.return_field(&schema).ok()?.metadata().is_empty();
     let is_same = FieldPath::parse_calls(columns, &name) == Some(FieldPath { calls, ..path });
     (is_plain && is_same && exprs.into_iter().all(|call| accepts_constants(call, &schema).is_some())).then_some(name)
 }
 
-/// Tries a call on one text. An invalid pattern or path stays in the plan, where it fails only if a row reaches it.
+/// Evaluates a call on a sample text, and returns `None` if that fails. A call with an invalid pattern or path stays in the plan,
+/// where it fails only if a row reaches it.
 fn accepts_constants(call: &Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<()> {
     let mut arguments: Vec<_> = call.children().into_iter().cloned().collect();
     arguments[0] = lit(ScalarValue::from("{}").cast_to(&arguments[0].data_type(schema).ok()?).ok()?);

@@ -1,4 +1,4 @@
-//! Expressions that take a field of a column, as columns of their own.
+//! Rewrites expressions that access a field of a column into references to additional columns.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use flightcache_variant::{EXTRACT_FUNCTION, Extraction, is_variant};
 use super::{FIELD_OF_ITEMS, FieldPath, fields_within, name_of_call};
 use crate::amended::built_in;
 
-/// A table's columns, followed by the fields that were asked for.
+/// A table's columns, followed by one column for each requested field.
 #[derive(Clone, Debug)]
 pub struct FieldColumns {
     table: SchemaRef,
@@ -29,27 +29,27 @@ impl FieldColumns {
         Self { table: Arc::clone(table), fields: Vec::new(), positions: HashMap::new(), is_closed: false }
     }
 
-    /// Columns to which no field is added.
+    /// Creates a set of the table's columns to which no field can be added.
     pub fn closed(table: &SchemaRef) -> Self {
         Self { is_closed: true, ..Self::new(table) }
     }
 
-    /// The schema without the fields.
+    /// Returns the table's schema, without the added fields.
     pub fn table(&self) -> SchemaRef {
         Arc::clone(&self.table)
     }
 
-    /// The paths of the fields, in the order of their columns.
+    /// Returns the paths of the added fields, in column order.
     pub fn paths(&self) -> impl Iterator<Item = &FieldPath> {
         self.fields.iter().map(|(path, _)| path)
     }
 
-    /// `None` for a column of the table.
+    /// Returns the path of the added field at index `column`, or `None` for a column of the table.
     pub fn path_of(&self, column: usize) -> Option<&FieldPath> {
         self.fields.get(column.checked_sub(self.table.fields().len())?).map(|(path, _)| path)
     }
 
-    /// The schema of the columns and the fields.
+    /// Returns the schema of the table's columns followed by the added fields.
     pub fn schema(&self) -> SchemaRef {
         if self.fields.is_empty() {
             return Arc::clone(&self.table);
@@ -58,7 +58,8 @@ impl FieldColumns {
         Arc::new(Schema::new_with_metadata(fields, self.table.metadata().clone()))
     }
 
-    /// The position of the field that a name stands for, which is added if it is new. `None` if the name is no path.
+    /// Returns the column index of the field with this name, and adds the field if it is new. Returns `None` if the name is not a
+    /// field path.
     pub fn add(&mut self, name: &str) -> Option<usize> {
         if !name.contains(['.', ':', '[']) {
             return None;
@@ -81,9 +82,9 @@ impl FieldColumns {
         Some((name, at))
     }
 
-    /// An expression over the table with its accesses to fields as columns.
+    /// Replaces the field accesses in an expression over the table by columns, which are added as needed.
     ///
-    /// A column is computed for all rows. So a cast that may fail stays as it is where a condition may keep rows from it.
+    /// A column is computed for all rows. So a cast that may fail is not replaced if a condition may skip it for some rows.
     pub fn physical(&mut self, expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
         let is_guarded = guards_a_cast(&expr, self.table.fields());
         expr.transform_down(|expr| {
@@ -95,7 +96,7 @@ impl FieldColumns {
         .data()
     }
 
-    /// An expression over the table with its costly calls as columns.
+    /// Replaces the expensive calls in an expression over the table by columns, which are added as needed.
     pub(crate) fn with_calls(&mut self, expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
         expr.transform_down(|expr| {
             let column =
@@ -117,7 +118,7 @@ impl FieldColumns {
     }
 }
 
-/// The field that an expression over these columns takes, if it does nothing else.
+/// Returns the path of the field that an expression accesses, or `None` if the expression is not purely a field access.
 pub fn access_of(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Option<FieldPath> {
     let call = expr.downcast_ref::<ScalarFunctionExpr>()?;
     let (whole, keys) = call.args().split_first().filter(|_| is_access(call.fun()))?;
@@ -128,7 +129,7 @@ pub fn access_of(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Option<Field
     keys.iter().try_fold(path, |path, key| step(path, call.name(), key.downcast_ref::<Literal>()?.value(), columns))
 }
 
-/// Whether an expression has a variant's cast that may fail, and evaluates some operands only for some rows.
+/// Returns whether an expression both has a variant cast that may fail, and evaluates some operands only for some rows.
 pub(crate) fn guards_a_cast(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> bool {
     let is_lazy = |expr: &Arc<dyn PhysicalExpr>| {
         Ok(expr.is::<CaseExpr>()
@@ -158,7 +159,7 @@ pub(super) fn is_access(function: &ScalarUDF) -> bool {
     }
 }
 
-/// The path after one more key of a function; `None` if that takes no field, as the key of a map does.
+/// Extends `path` by one key of an accessor function. Returns `None` if the key selects no field, as with the key of a map.
 fn step(mut path: FieldPath, function: &str, key: &ScalarValue, columns: &Fields) -> Option<FieldPath> {
     let key = key.try_as_str().flatten().filter(|_| path.extraction.is_none())?;
     let is_in_list = path.fields(columns).any(|field| !matches!(field.data_type(), DataType::Struct(_)));

@@ -1,4 +1,4 @@
-//! The function that takes a field of each struct in a list. Only rules call it.
+//! The function that takes a field of each struct in a list. Only optimizer rules create calls of it.
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,7 +14,9 @@ use super::fields_within;
 /// The name of [`field_of_items`].
 pub const FIELD_OF_ITEMS: &str = "_field_of_items";
 
-/// `_field_of_items([{x: 1, y: 2}, NULL], 'x')` is `[1, NULL]`. Lists of lists keep their levels.
+/// Returns the function that takes a field of each struct in a list.
+///
+/// For example, `_field_of_items([{x: 1, y: 2}, NULL], 'x')` is `[1, NULL]`. Nested lists keep their nesting.
 pub fn field_of_items() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> =
         LazyLock::new(|| Arc::new(FieldOfItems(Signature::any(2, Volatility::Immutable)).into()));

@@ -1,5 +1,5 @@
-//! Fields as columns. A server takes the path of a field wherever it takes the name of a column, and reads only that field's
-//! leaves.
+//! Represents nested fields as columns. A server accepts the path of a field wherever it accepts a column name, and reads only
+//! the leaf columns of that field.
 //!
 //! | expression | column | type |
 //! |---|---|---|
@@ -7,8 +7,8 @@
 //! | the field `x` of each struct in the list `points` | `points.x` | a list of the field's |
 //! | `v.user.id::BIGINT` of a variant | `v.user.id::BIGINT` | the cast's |
 //!
-//! Plans keep these expressions over the table's own columns. They become columns only in a request (`columns.rs`).
-//! `pushdown/` moves them from the operators of a plan to its scans. Costly calls become columns in the same way (`calls.rs`).
+//! In a plan, these remain expressions over the table's own columns. They become columns only in a request (`columns.rs`).
+//! `pushdown/` moves them from the operators of a plan to its scans. Expensive calls become columns in the same way (`calls.rs`).
 
 mod calls;
 mod columns;

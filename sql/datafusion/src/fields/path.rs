@@ -7,22 +7,24 @@ use flightcache_variant::{Extraction, is_variant};
 
 use super::Call;
 
-/// A longer name is no path. Finding a path takes time that grows with the square of its length.
+/// Maximum length in bytes of a name that is parsed as a path. Parsing takes time quadratic in the length.
 pub(super) const MAX_NAME_BYTES: usize = 4 << 10;
 
 /// A field within a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldPath {
     pub column: usize,
-    /// The field's position in each struct on the way. Lists take no step.
+    /// The field's position in each enclosing struct, outermost first. A list adds no step.
     pub steps: Vec<usize>,
-    /// The part that is taken, if the steps lead to a variant.
+    /// The part to extract, if the steps lead to a variant.
     pub extraction: Option<Extraction>,
-    /// The calls that are applied to it, innermost first. Only [`FieldColumns`](super::FieldColumns) reads their names.
+    /// The calls that are applied to the field, innermost first. Only [`FieldColumns`](super::FieldColumns) parses names with
+    /// calls.
     pub calls: Vec<Call>,
 }
 
-/// The fields of a struct, or of the structs in a list. A variant has none: its struct is only how it is stored.
+/// Returns the fields of a struct, or of the structs in a list. Returns `None` for a variant, whose struct is only its storage
+/// format.
 pub fn fields_within(field: &Field) -> Option<&Fields> {
     Some(innermost_item(field)).filter(|item| !is_variant(item)).and_then(stored_fields)
 }
@@ -37,22 +39,22 @@ fn innermost_item(field: &Field) -> &Field {
 }
 
 impl FieldPath {
-    /// The column itself.
+    /// Returns the path of a whole column.
     pub fn whole(column: usize) -> Self {
         Self { column, steps: Vec::new(), extraction: None, calls: Vec::new() }
     }
 
-    /// The field that a name stands for; `None` if there is none, or if the name is a column's own.
+    /// Parses a name as a field path. Returns `None` if no such field exists, or if the name is that of a top-level column.
     ///
-    /// Names are joined by dots, and match as those of columns do. Longer names are tried first, so a name with a dot wins over a
-    /// path. A name in double quotes is never split or joined: `"a"."b.c"`.
+    /// A path joins field names with dots, and each name is matched as a column name is. Longer names are tried first, so a name
+    /// that contains a dot takes precedence over a path. A name in double quotes is never split or joined: `"a"."b.c"`.
     pub fn parse(columns: &Fields, name: &str) -> Option<Self> {
         let (mut steps, extraction) = find(columns, Some(name).filter(|name| name.len() <= MAX_NAME_BYTES)?, false)?;
         let column = steps.remove(0);
         (!steps.is_empty() || extraction.is_some()).then_some(Self { steps, extraction, ..Self::whole(column) })
     }
 
-    /// The name that [`FieldPath::parse`] reads as this path; `None` if fields on the way have equal names.
+    /// Returns the name that [`FieldPath::parse`] reads as this path, or `None` if duplicate field names make that impossible.
     pub fn name(&self, columns: &Fields) -> Option<String> {
         let extraction = self.extraction.as_ref().map(ToString::to_string).unwrap_or_default();
         let joined = |spell: fn(&str) -> String| {
@@ -62,12 +64,12 @@ impl FieldPath {
         spellings.into_iter().map(joined).find(|name| Self::parse(columns, name).as_ref() == Some(self))
     }
 
-    /// Whether it is a cast of a variant, which fails for some values.
+    /// Returns whether the path ends in a variant cast that fails for some values.
     pub fn may_fail(&self) -> bool {
         self.extraction.as_ref().is_some_and(Extraction::may_fail)
     }
 
-    /// The column that it is read as.
+    /// Returns the Arrow field of the column that this path is read as.
     pub fn field(&self, columns: &Fields, name: &str) -> Field {
         if let Some(call) = self.calls.last() {
             return Field::new(name, call.returns.clone(), true);
@@ -86,7 +88,7 @@ impl FieldPath {
         Field::new(name, data_type, is_nullable).with_metadata(last.metadata().clone())
     }
 
-    /// The column, and then the field of each step.
+    /// Iterates over the top-level column and then the field of each step.
     pub fn fields<'a>(&'a self, columns: &'a Fields) -> impl Iterator<Item = &'a Field> {
         let mut steps = self.steps.iter();
         std::iter::successors(Some(columns[self.column].as_ref()), move |field| Some(&stored_fields(field)?[*steps.next()?]))
@@ -109,7 +111,7 @@ fn find(fields: &Fields, text: &str, is_in_list: bool) -> Option<(Vec<usize>, Op
     })
 }
 
-/// The name in double quotes with which a text begins, and the rest of the text.
+/// Splits a text into its leading double-quoted name and the remainder.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let mut rest = text.strip_prefix('"')?;
     let mut name = String::new();
@@ -122,7 +124,7 @@ fn quoted(text: &str) -> Option<(String, &str)> {
     }
 }
 
-/// The field of exactly this name, or else the only one of it in any letter case.
+/// Returns the position of the field with exactly this name, or else of the only field that matches it case-insensitively.
 pub fn position(fields: &[FieldRef], name: &str) -> Option<usize> {
     fields.iter().position(|field| field.name() == name).or_else(|| {
         let name = name.to_lowercase();

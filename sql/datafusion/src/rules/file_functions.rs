@@ -1,6 +1,7 @@
-//! `input_file_name()` and `file_row_index()` as columns of the scanned table.
+//! Rewrites `input_file_name()` and `file_row_index()` as columns of the scanned table.
 //!
-//! Only a scan can compute them, and no optimizer rule is bound to move a call there. So, for each node with a call:
+//! Only a scan can compute these functions, and no optimizer rule is guaranteed to move a call into the scan. So, for each node
+//! with a call:
 //!
 //! 1. The table below it gets two more columns (`table/file_columns.rs`), and the nodes between pass them on.
 //! 2. The calls become references to those columns.
@@ -20,7 +21,8 @@ use flightcache_dialect::{IF_VOLATILE, MATERIALIZED_ALIAS};
 
 use crate::table::{FILE_FUNCTIONS, is_cached, with_function_columns};
 
-/// Replaces the calls over tables of a cache. Other tables are left to `DataFusion`.
+/// The analyzer rule that replaces calls of the file functions over cached tables. Calls over other tables are left to
+/// `DataFusion`.
 #[derive(Debug)]
 pub struct FileFunctions;
 
@@ -34,7 +36,7 @@ impl AnalyzerRule for FileFunctions {
     }
 }
 
-/// The function that an expression calls, and its column.
+/// If an expression calls a file function, returns the function's name and the name of its column.
 fn called(expr: &Expr) -> Option<(&'static str, &'static str)> {
     let Expr::ScalarFunction(call) = expr else { return None };
     FILE_FUNCTIONS.into_iter().find(|(function, _)| *function == call.name() && call.args.is_empty())
@@ -85,7 +87,8 @@ fn replace_calls(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::yes(LogicalPlan::Projection(logical_expr::Projection::try_new(columns, Arc::new(node))?)))
 }
 
-/// Adds the columns to all inputs of a union, and else to the one input that reads files. The node's own schema is then stale.
+/// Adds the file columns to all inputs of a union, or else to the one input that reads files. The node's own schema is then
+/// stale.
 fn with_columns_in_inputs(node: LogicalPlan) -> Result<Option<LogicalPlan>> {
     let readers = node.inputs().into_iter().filter(|input| reads_files(input)).count();
     let mut has_columns = readers == if matches!(node, LogicalPlan::Union(_)) { node.inputs().len() } else { 1 };
@@ -100,7 +103,7 @@ fn with_columns_in_inputs(node: LogicalPlan) -> Result<Option<LogicalPlan>> {
     Ok(has_columns.then_some(node.data))
 }
 
-/// Whether the copies of a common table expression may be computed once. They must then keep the same columns.
+/// Returns whether the copies of a common table expression may be computed once. They must then keep the same columns.
 fn may_be_shared(alias: &str, plan: &LogicalPlan) -> Result<bool> {
     use LogicalPlan::{Aggregate, Distinct, Limit, Window};
     let may_vary = |node: &LogicalPlan| {
@@ -111,7 +114,7 @@ fn may_be_shared(alias: &str, plan: &LogicalPlan) -> Result<bool> {
     Ok(alias.starts_with(MATERIALIZED_ALIAS) && plan.apply_with_subqueries_dyn(may_vary)? == TreeNodeRecursion::Stop)
 }
 
-/// The same rows with both columns. `None` unless each comes from at most one row of a file.
+/// Adds both file columns to a plan's output. Returns `None` unless each output row comes from at most one row of a file.
 fn with_columns(plan: LogicalPlan) -> Result<Option<LogicalPlan>> {
     use LogicalPlan::{Filter, Join, Limit, Projection, Sort, SubqueryAlias, TableScan, Union, Unnest, Window};
     if plan.schema().has_column_with_unqualified_name(FILE_FUNCTIONS[0].1) {

@@ -1,4 +1,4 @@
-//! The rules that have plans read through the cache.
+//! The optimizer rules that make plans read through the cache, and push work into it.
 
 mod aggregates;
 mod file_functions;
@@ -24,9 +24,10 @@ use crate::fields::{FieldsPlanner, MergeFields, NumberParameters};
 use crate::join_filters::JoinFilters;
 use crate::top::ScanTopRows;
 
-/// Adds the rules of this crate to a session, each in its place: [`Reroute`], if there is one, [`UnorderPercentiles`],
-/// [`EagerAggregation`], [`GuardArithmetic`], [`AggregatePushdown`] and [`JoinFilters`]. A last rule has a scan below
-/// `ORDER BY … LIMIT` read only the first rows.
+/// Adds the rules of this crate to a session, each at its required position.
+///
+/// The rules are [`Reroute`], if given, [`UnorderPercentiles`], [`EagerAggregation`], [`GuardArithmetic`], [`AggregatePushdown`]
+/// and [`JoinFilters`]. A last rule makes a scan below `ORDER BY … LIMIT` read only the top rows.
 ///
 /// Also applies [`without_aggregate_dynamic_filters`] to the builder's configuration, so call it after `with_config`.
 /// It wraps the builder's query planner, so that scans read only the fields that are used. Call it after `with_query_planner`.
@@ -54,8 +55,9 @@ pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) ->
 
 /// Turns off the dynamic filters of `min` and `max`, with which `DataFusion` 55 skips rows that a result needs.
 ///
-/// Such a filter leaves out each aggregate whose argument is not a plain column, or whose value is still NULL. For
-/// `min(a), max(b + 1)` it is `a < minimum`, whatever `b` is. A scan cannot tell it from the sound filter of `ORDER BY a LIMIT 1`.
+/// Such a filter ignores each aggregate whose argument is not a plain column, or whose value is still NULL. For
+/// `min(a), max(b + 1)` the filter is `a < minimum`, whatever `b` is. A scan cannot distinguish it from the correct filter of
+/// `ORDER BY a LIMIT 1`.
 #[must_use]
 pub fn without_aggregate_dynamic_filters(mut config: SessionConfig) -> SessionConfig {
     config.options_mut().optimizer.enable_aggregate_dynamic_filter_pushdown = false;

@@ -1,7 +1,8 @@
-//! `OFFSET` skips row groups by their counts.
+//! Uses the row counts of row groups to skip those before an `OFFSET`.
 //!
-//! A scan below `LIMIT 10 OFFSET 120` with row groups of 50 rows becomes a scan of the third one, below `LIMIT 10 OFFSET 20`. It
-//! has one partition, which reads the table's files in their order. So the pages of a table fit together.
+//! A scan below `LIMIT 10 OFFSET 120` with row groups of 50 rows becomes a scan of the third row group, below
+//! `LIMIT 10 OFFSET 20`. The new scan has one partition, which reads the table's files in order. So consecutive pages of a table
+//! neither overlap nor leave gaps.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -34,13 +35,14 @@ use crate::table::GenericScan;
 type Plan = Arc<dyn ExecutionPlan>;
 use crate::statistics::FileStatistics;
 
-/// A limit without an offset is a first page if it has fewer rows than this, or if they are in at most so many files. Others are
-/// read by all partitions, in any order.
+/// Number of rows from which a limit without an offset is read by all partitions, in any order.
+///
+/// A smaller limit, or a limit whose rows lie in at most `MAX_FIRST_PAGE_FILES` files, is read in order as a first page.
 const MIN_UNORDERED_ROWS: usize = 1_000_000;
 const MAX_FIRST_PAGE_FILES: usize = 8;
 
-/// Has a scan below a limit read only the row groups with the limit's rows. It belongs after the rules that move anything into
-/// scans.
+/// Makes a scan below a limit read only the row groups that hold the limit's rows. This rule must run after the rules that move
+/// anything into scans.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SkipRowGroups;
 
@@ -64,7 +66,9 @@ impl PhysicalOptimizerRule for SkipRowGroups {
     }
 }
 
-/// `None` unless the plan is a limit, with nothing but projections between it and a scan.
+/// Rewrites a limit to read only the row groups that it needs.
+///
+/// Returns `None` unless the plan is a limit with only row-preserving operators, such as projections, between it and a scan.
 fn narrowed(plan: &Plan) -> Result<Option<Plan>> {
     let (skip, fetch, mut below) = match (plan.downcast_ref::<GlobalLimitExec>(), plan.fetch()) {
         (Some(limit), fetch) => (limit.skip(), fetch, limit.input()),
@@ -112,15 +116,16 @@ fn narrowed(plan: &Plan) -> Result<Option<Plan>> {
     Ok(Some(Arc::new(GlobalLimitExec::new(input, skip - page.rows.start, fetch))))
 }
 
-/// The row groups that have a range of a scan's rows.
+/// The row groups that hold a range of a scan's rows.
 struct Page {
     files: Vec<PartitionedFile>,
-    /// The rows of those row groups, among the scan's.
+    /// The positions, among all rows of the scan, that the selected row groups cover.
     rows: Range<usize>,
 }
 
 impl Page {
-    /// `None` if the counts of row groups do not say how many rows the scan returns of each.
+    /// Selects the row groups that hold the `wanted` rows. Returns `None` if metadata does not determine how many rows the scan
+    /// returns from each row group.
     fn of(config: &FileScanConfig, source: &CachedSource, wanted: Range<usize>) -> Option<Self> {
         let is_plain = source.aggregate.is_none() && source.order.is_none() && source.routed.is_none();
         let lacks_filters = matches!(source.generic, Some(GenericScan::Planned(..)));
@@ -129,7 +134,7 @@ impl Page {
         }
         let files = config.file_groups.iter().flat_map(FileGroup::iter);
         let mut files = files.map(|file| Some((file, file.extension::<Arc<TableObject>>()?))).collect::<Option<Vec<_>>>()?;
-        // A sorted scan of one partition may stand for a sort, so it keeps its order.
+        // A sorted scan of one partition may have replaced a sort, so it keeps its file order.
         if config.file_groups.len() > 1 || config.output_ordering.is_empty() {
             let places: HashMap<_, _> = source.table.objects.all.iter().map(Arc::as_ptr).zip(0_usize..).collect();
             files.sort_by_key(|(file, object)| (places.get(&Arc::as_ptr(object)), file.range.as_ref().map(|range| range.start)));
@@ -165,8 +170,9 @@ impl Page {
     }
 }
 
-/// Whether all rows of a file pass a scan's filters, or none. `None` unless their columns have one value there, as partition
-/// columns do.
+/// Returns `Some(true)` if all rows of a file pass a scan's filters, and `Some(false)` if none does.
+///
+/// Returns `None` unless each filtered column is constant in the file, as partition columns are.
 fn passes_whole(source: &CachedSource, file: &FileStatistics) -> Option<bool> {
     let only_value = |column: &Column| {
         let known = file.column(column.index())?;

@@ -1,4 +1,4 @@
-//! The rule that has native Parquet scans read through the cache.
+//! The rule that makes native Parquet scans read through the cache.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,14 +19,17 @@ use crate::error::to_datafusion;
 use crate::object_runs::calls_file_function;
 use crate::source::{CachedSource, file_url};
 
-/// Has scans of Parquet files read through the cache, where the files belong to one of its sources: tables of `register_parquet`,
-/// listing tables, Delta tables, and whatever else is planned as a `ParquetSource`.
+/// Makes Parquet scans read through the cache, if their files belong to one of its sources.
 ///
-/// File groups, ranges, partition values, projections, limits and how expressions are adapted to files stay as they are planned. What is
-/// not understood stays native: access plans and other extensions of files, encryption, virtual columns (of Delta tables: those with
-/// deletion vectors), coerced INT96. So do single files, when a column is read whose INT96 or INTERVAL the cache decodes otherwise.
+/// This covers tables of `register_parquet`, listing tables, Delta tables, and anything else that is planned as a
+/// `ParquetSource`.
 ///
-/// To be applied before filters move into scans: [`with_rules`](super::with_rules) puts it there.
+/// File groups, ranges, partition values, projections, limits and expression adapters stay as planned. A scan stays native if it
+/// uses an unsupported feature: access plans and other file extensions, encryption, virtual columns (as in Delta tables with
+/// deletion vectors), or coerced INT96. An individual file is also read natively if the scan needs an INT96 or INTERVAL column
+/// that the cache decodes differently.
+///
+/// This rule must run before filters move into scans. [`with_rules`](super::with_rules) puts it there.
 #[derive(Clone)]
 pub struct Reroute {
     cache: Arc<dyn Cache>,
@@ -34,13 +37,13 @@ pub struct Reroute {
 }
 
 impl Reroute {
-    /// Asks a cache what its sources are.
+    /// Creates the rule, after requesting the list of sources from the cache.
     pub async fn connect(cache: Arc<dyn Cache>) -> Result<Self> {
         let server = Arc::new(cache.sources().await.map_err(to_datafusion)?);
         Ok(Self { cache, server })
     }
 
-    /// The scan that reads the same files through the cache.
+    /// Returns a scan that reads the same files through the cache, or `None` if the scan must stay native.
     fn rerouted(&self, scan: &DataSourceExec) -> Option<Arc<dyn ExecutionPlan>> {
         let (config, parquet) = scan.downcast_to_file_source::<ParquetSource>()?;
         if !is_understood(parquet) || !config.file_groups.iter().all(|group| group.iter().all(|file| self.has(config, file))) {
@@ -51,7 +54,7 @@ impl Reroute {
         Some(DataSourceExec::from_data_source(config))
     }
 
-    /// Whether a file is one that can be asked for.
+    /// Returns whether a file can be requested from the cache.
     fn has(&self, config: &FileScanConfig, file: &PartitionedFile) -> bool {
         let url = file_url(config.object_store_url.as_str(), file);
         let is_plain = file.extensions.is_empty() && file.arrow_schema.is_none();
@@ -59,7 +62,10 @@ impl Reroute {
     }
 }
 
-/// Whether a name is no pattern there, and nothing that servers refuse, as some other layer could decode a way out of a source.
+/// Returns whether a URL can be sent to a server as it is.
+///
+/// It must have no glob characters, and none of the percent-encodings that servers reject because another layer could decode them
+/// into a path outside a source.
 fn can_be_asked_for(url: &str) -> bool {
     let lower = url.to_ascii_lowercase();
     !url.contains(['*', '?', '[', '{']) && !["%2e", "%2f", "%5c", "%00"].iter().any(|encoded| lower.contains(encoded))
@@ -72,7 +78,7 @@ fn is_understood(parquet: &ParquetSource) -> bool {
         && options.crypto == ParquetEncryptionOptions::default()
 }
 
-/// Whether a plan asks for what is known of files alone.
+/// Returns whether a plan calls a file function, such as `input_file_name()`.
 fn asks_for_files(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     let mut asks = false;
     let mut look = |expr: &Arc<dyn PhysicalExpr>| {

@@ -1,8 +1,8 @@
-//! Replaces the accesses in expressions by the columns of parts.
+//! Replaces the field accesses in expressions by columns that hold the accessed parts.
 //!
-//! A path moves inwards through whatever only selects among values: `l[1].x` is the first of the fields `x`, and
-//! `first_value(s).x` is `first_value(s.x)`. Anything else gets its operands whole, so a test of a struct tells NULL from a
-//! struct of NULLs.
+//! A path is pushed through any expression that only selects among values: `l[1].x` is the first of the fields `x`, and
+//! `first_value(s).x` is `first_value(s.x)`. Any other expression gets its whole operands, so that a test of a struct can still
+//! distinguish NULL from a struct of NULLs.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use crate::barrier::cast_never_fails;
 use crate::fields::columns::is_access;
 use crate::markers::Marker;
 
-/// For each column of a plan, the parts that are used. A column without any is not used.
+/// For each column of a plan, the paths of the parts that are used. A column without paths is unused.
 pub(super) type Needs = Vec<Vec<Path>>;
 
-/// Adds a path unless it is there. Returns its position.
+/// Adds a path unless it is already present, and returns its position.
 pub(super) fn add(paths: &mut Vec<Path>, path: &[Step]) -> usize {
     paths.iter().position(|known| known == path).unwrap_or_else(|| {
         paths.push(path.to_vec());
@@ -38,14 +38,14 @@ pub(super) struct Rewriter<'a> {
     pub(super) needs: Needs,
     /// The parameters of the lambdas around the expression, innermost last.
     pub(super) variables: Vec<Variable>,
-    /// The expression is evaluated only for some of the rows.
+    /// Whether the current expression is evaluated only for some of the rows.
     pub(super) is_conditional: bool,
-    /// Parts stay expressions over the whole columns.
+    /// Whether parts remain expressions over the whole columns, instead of becoming columns of their own.
     pub(super) is_in_place: bool,
 }
 
 impl<'a> Rewriter<'a> {
-    /// `needs` may lack the last columns.
+    /// Creates a rewriter. `needs` is padded with empty entries if it is shorter than the schema.
     pub(super) fn new(schema: &'a DFSchema, mut needs: Needs) -> Self {
         needs.resize(schema.fields().len(), Vec::new());
         Self { schema, needs, variables: Vec::new(), is_conditional: false, is_in_place: false }
@@ -55,7 +55,7 @@ impl<'a> Rewriter<'a> {
         self.part(expr, &[])
     }
 
-    /// A part of an expression's value.
+    /// Returns a rewritten expression for the part of `expr` at `path`.
     pub(super) fn part(&mut self, expr: Expr, path: &[Step]) -> Result<Expr> {
         with_stack(|| match expr {
             Expr::Column(column) => self.column(&column, path),
@@ -84,13 +84,14 @@ impl<'a> Rewriter<'a> {
             part_column(&self.schema.qualified_field(at).into(), passed).into()
         };
         if passed.len() < path.len() {
-            // If this expression moved into a scan, the scan would otherwise take the cast for a column of all rows.
+            // Without the marker, a scan that this expression moved into would turn the cast into a column, computed for all
+            // rows.
             Marker::Opaque.put(&mut part);
         }
         Ok(take(part, field, path, passed.len()))
     }
 
-    /// The leading steps that can be taken from an expression's first operand instead of its `result`.
+    /// Returns the leading steps of `path` that can be applied to an expression's first operand instead of its `result`.
     pub(super) fn passed<'p>(&self, expr: &Expr, result: &Field, path: &'p [Step]) -> Result<&'p [Step]> {
         let path = to_plain_field(result, path);
         let passes = match expr {
@@ -110,7 +111,7 @@ impl<'a> Rewriter<'a> {
         Ok(places(&expr.to_field(self.schema)?.1, path).count() == path.len())
     }
 
-    /// Whether a cast leaves a field in its place and with its values, as when a union merges two types of structs.
+    /// Returns whether a cast preserves the position and values of the field at `path`, as when a union merges two struct types.
     fn casts_by_field(&self, cast: &Cast, result: &Field, path: &[Step]) -> Result<bool> {
         let (_, operand) = cast.expr.to_field(self.schema)?;
         let shape = |whole| places(whole, path).map(|place| (place.position, place.is_in_list));
@@ -119,7 +120,7 @@ impl<'a> Rewriter<'a> {
         Ok(shape(&operand).eq(shape(result)) && (from.equals_datatype(&to) || cast_never_fails(&from, &to)))
     }
 
-    /// Rewrites an expression's operands, and takes the [`passed`](Self::passed) steps from the first.
+    /// Rewrites an expression's operands, and applies the [`passed`](Self::passed) steps to the first operand.
     fn operands(&mut self, expr: Expr, passed: &[Step]) -> Result<Expr> {
         let was_conditional = self.is_conditional;
         let variables = self.variables.len();
@@ -143,7 +144,7 @@ impl<'a> Rewriter<'a> {
             }
             _ => {}
         }
-        // `AND` and `OR` promise no order.
+        // `AND` and `OR` do not guarantee an evaluation order.
         let is_lazy = expr.short_circuits() && !matches!(expr, Expr::BinaryExpr(_));
         let rewritten = expr.map_children(|operand| {
             let operand = self.part(operand, &std::mem::take(&mut first));
@@ -155,7 +156,7 @@ impl<'a> Rewriter<'a> {
         Ok(rewritten?.data)
     }
 
-    /// The path to a part that has the lengths of a list of structs. It is empty for any other value.
+    /// Returns the path to a part from which the lengths of a list of structs can be read. The path is empty for any other type.
     pub(super) fn lengths_of(&self, list: &Expr) -> Result<Path> {
         let (_, field) = list.to_field(self.schema)?;
         if !matches!(field.data_type(), DataType::List(_) | DataType::LargeList(_)) {
@@ -166,7 +167,7 @@ impl<'a> Rewriter<'a> {
     }
 }
 
-/// Whether an expression may use only a part of an operand.
+/// Returns whether an expression may use only a part of an operand.
 pub(super) fn may_take_part(expr: &Expr) -> bool {
     match expr {
         Expr::ScalarFunction(call) => is_access(&call.func) || counts_items(call),
@@ -174,7 +175,7 @@ pub(super) fn may_take_part(expr: &Expr) -> bool {
     }
 }
 
-/// Whether an expression only selects from a column or a variable. Then it may be repeated for each part that is needed.
+/// Returns whether an expression only selects from a column or a variable, so that it can be repeated for each needed part.
 pub(super) fn is_selection(whole: &Expr) -> bool {
     let mut expr = whole;
     loop {
@@ -189,23 +190,24 @@ pub(super) fn is_selection(whole: &Expr) -> bool {
     }
 }
 
-/// A function of the same name may be a user's own.
+/// Returns whether a call is of one of `functions`. Names alone do not decide, because a user's function may have the same name.
 fn is_one_of(call: &ScalarFunction, functions: &[Arc<ScalarUDF>]) -> bool {
     let function = built_in(&call.func);
     !call.args.is_empty() && functions.iter().any(|known| known.name() == function.name() && **known == *function)
 }
 
-/// Whether a call returns items of a list by their positions.
+/// Returns whether a call selects items of a list by their positions.
 fn selects_items(call: &ScalarFunction) -> bool {
     is_one_of(call, &[extract::array_element_udf(), extract::array_slice_udf(), reverse::array_reverse_udf()])
 }
 
-/// Whether a call depends only on the lengths of a list.
+/// Returns whether a call depends only on the length of a list.
 fn counts_items(call: &ScalarFunction) -> bool {
     is_one_of(call, &[length::array_length_udf(), cardinality::cardinality_udf(), empty::array_empty_udf()])
 }
 
-/// Whether an aggregate or a window function returns its first argument of a row that does not depend on that argument.
+/// Returns whether an aggregate or window function returns its first argument from one row, where the choice of row does not
+/// depend on that argument.
 fn selects_row(name: &str, arguments: &[Expr], nulls: Option<NullTreatment>) -> bool {
     // The third argument of `lag` is a default.
     matches!(name, "first_value" | "last_value" | "nth_value" | "lag" | "lead")

@@ -18,13 +18,14 @@ use super::expressions::{Rewriter, add, is_selection};
 use super::steps::{Path, Step, get_field, part_type, take, to_plain_field};
 use crate::fields::{field_of_items, fields_within};
 
-/// The list is repeated for each member, so the size of an expression is exponential in the lambdas within its list.
+/// Maximum number of lambdas within the expression of a list that is zipped. That expression is repeated for each member, so its
+/// size grows exponentially with the number of lambdas.
 const MAX_LAMBDAS_IN_LIST: usize = 1;
 
 /// A parameter of a lambda.
 pub(super) struct Variable {
     name: String,
-    /// The members so far. `None` if its list is not zipped.
+    /// Paths of the zip members that the lambda has used so far. `None` if the parameter's list is not zipped.
     members: Option<Vec<Path>>,
 }
 
@@ -34,12 +35,12 @@ impl Variable {
     }
 }
 
-/// Whether a call returns items of its list.
+/// Returns whether a higher-order call only selects items from its list.
 pub(super) fn selects_items(call: &HigherOrderFunction) -> bool {
     matches!((call.name(), &call.args[..]), ("array_filter" | "array_first", [_, _]))
 }
 
-/// The name that `list_zip` gives a member.
+/// Returns the field name that `list_zip` gives the member at position `at`.
 fn member_name(at: usize) -> String {
     (at + 1).to_string()
 }
@@ -59,7 +60,8 @@ impl Rewriter<'_> {
             && matches!(list.get_type(self.schema)?, DataType::List(item) if fields_within(&item).is_some()))
     }
 
-    /// A part of a parameter. A zipped one has no type until [`zipped`](Self::zipped) knows all its members.
+    /// Returns an expression for a part of a lambda parameter. A zipped parameter has no type until [`zipped`](Self::zipped)
+    /// knows all its members.
     pub(super) fn variable(&mut self, variable: LambdaVariable, path: &[Step]) -> Result<Expr> {
         let Some(field) = variable.field.clone() else { return internal_err!("the parameter {} has no type", variable.name) };
         let known = self.variables.iter_mut().rfind(|known| known.name == variable.name);
@@ -71,7 +73,8 @@ impl Rewriter<'_> {
         Ok(take(get_field(zipped, &member_name(add(members, passed))), &field, path, passed.len()))
     }
 
-    /// The call over its zipped list. If it [`selects_items`], the result is the `passed` part of those.
+    /// Rewrites a call to run over its zipped list. If the call [`selects_items`], the result is the `passed` part of the
+    /// selected items.
     pub(super) fn zipped(&mut self, call: HigherOrderFunction, passed: &[Step]) -> Result<Expr> {
         let (_, result) = Expr::HigherOrderFunction(call.clone()).to_field(self.schema)?;
         let Ok([list, Expr::Lambda(Lambda { params, body })]) = <[Expr; 2]>::try_from(call.args) else {
@@ -102,7 +105,7 @@ impl Rewriter<'_> {
         let arguments = vec![arrays_zip_udf().call(lists), Expr::Lambda(Lambda::new(params, body.data))];
         let call = Expr::HigherOrderFunction(HigherOrderFunction::new(call.func, arguments));
 
-        // The casts restore the name of the items, and that they are never NULL.
+        // The casts restore the name of the list's item field, and its non-nullability.
         Ok(match result.data_type() {
             DataType::List(item) if passed.is_empty() && !item.is_nullable() => cast(call, result.data_type().clone()),
             _ if passed.is_empty() => call,

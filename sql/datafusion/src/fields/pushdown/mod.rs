@@ -1,9 +1,9 @@
-//! Moves accesses to fields down to the scans, so that no operator above carries a struct of which it uses a part.
+//! Pushes field accesses down to the scans, so that no operator carries a whole struct when only a part of it is used.
 //!
 //! 1. `nodes.rs` walks the optimised plan from its root, and tells each input which parts of its columns are needed.
 //! 2. `expressions.rs` replaces the accesses in a node's expressions by columns, and adds those to what the node needs.
-//! 3. Where a part can pass no further, a projection takes it. Above a scan, [`MergeFields`] then moves that projection into the
-//!    scan.
+//! 3. Where a part cannot be pushed down further, a projection extracts it. Above a scan, [`MergeFields`] then moves that
+//!    projection into the scan.
 //!
 //! For `SELECT l[1].x FROM t ORDER BY id`, the projection needs the field `x` of the items of `l`, and the sort passes that on:
 //!
@@ -17,8 +17,9 @@
 //! The name of a part follows from its column and its path. So parts are ambiguous only if their columns are, and equal plans
 //! stay equal.
 //!
-//! Taking a field cannot fail, and the field of a NULL is NULL. So it passes filters, limits, barriers and both sides of any
-//! join. The cast of a variant may fail. It stays above whatever removes rows, and only its path goes on.
+//! Accessing a field cannot fail, and the field of a NULL is NULL. So an access moves through filters, limits, barriers and both
+//! sides of any join. The cast of a variant may fail. The cast stays above any operator that removes rows, and only its path is
+//! pushed further down.
 
 mod expressions;
 mod lambdas;
@@ -49,9 +50,11 @@ pub use self::scans::MergeFields;
 use super::fields_within;
 use crate::table::is_cached;
 
-/// Moves accesses down, and hands the plan to another planner. `None` stands for `DataFusion`'s own.
+/// A query planner that pushes field accesses down, and then delegates to the wrapped planner, or to `DataFusion`'s default
+/// planner if that is `None`.
 ///
-/// It is no rule of the optimizer, whose next pass would merge the new projections with others and move filters through them.
+/// This is not an optimizer rule, because the optimizer's next pass would merge the new projections with others and move filters
+/// through them.
 #[derive(Debug)]
 pub struct FieldsPlanner(pub Option<Arc<dyn QueryPlanner + Send + Sync>>);
 
@@ -67,7 +70,8 @@ impl QueryPlanner for FieldsPlanner {
     }
 }
 
-/// Whether a plan may use only a part of a cached column. A plan without nested columns costs one look at each scan.
+/// Returns whether a plan may use only a part of a cached column. For a plan without nested columns, only the scans are
+/// inspected.
 fn may_narrow(plan: &LogicalPlan) -> Result<bool> {
     let scans_nested_column = |node: &LogicalPlan| {
         let LogicalPlan::TableScan(scan) = node else { return false };

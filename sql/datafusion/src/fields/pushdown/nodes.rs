@@ -14,13 +14,13 @@ use super::expressions::{Needs, Rewriter, add, is_selection};
 use super::steps::{Path, Step, infallible, is_part, part_column, take};
 use super::{scans, unnest};
 
-/// A plan with the same columns, whose inputs return only the parts that it uses.
+/// Rewrites a plan so that it keeps all its output columns, while its inputs return only the parts that it uses.
 pub(super) fn with_all_columns(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let needs = vec![vec![Path::new()]; plan.schema().fields().len()];
     narrow(plan, &needs).map(Transformed::yes)
 }
 
-/// A plan that has a column for each needed part. It may lack the other columns.
+/// Rewrites a plan to have a column for each needed part. The result may lack the other columns.
 fn narrow(plan: LogicalPlan, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     with_stack(|| {
         let schema = Arc::clone(plan.schema());
@@ -33,7 +33,8 @@ pub(super) fn narrow_input(input: Arc<LogicalPlan>, needs: &[Vec<Path>]) -> Resu
     narrow(Arc::unwrap_or_clone(input), needs).map(Arc::new)
 }
 
-/// A plan that has a column for each needed part, or for something that contains it.
+/// Passes `needs` to a node's inputs. For each needed part, the result has a column that holds the part or a value that contains
+/// it.
 fn pass_on(plan: LogicalPlan, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Projection(node) => projection(node, needs),
@@ -51,8 +52,8 @@ fn pass_on(plan: LogicalPlan, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     }
 }
 
-/// Adds a projection if the plan lacks a needed part, or has a part that is no longer needed. `needs` are by the positions of
-/// `schema`.
+/// Adds a projection if the plan lacks a needed part, or has a part that is no longer needed. `needs` has one entry for each
+/// column of `schema`.
 fn take_missing(plan: LogicalPlan, schema: &DFSchema, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     let present: HashSet<Column> = plan.schema().columns().into_iter().collect();
     let mut unused: HashSet<&Column> = present.iter().filter(|column| is_part(&column.name)).collect();
@@ -78,7 +79,8 @@ pub(super) fn named(expr: Expr, column: Column) -> Expr {
     SavedName::Saved { relation: column.relation, name: column.name }.restore(expr)
 }
 
-/// What may be computed for rows that are then removed.
+/// Returns `needs` with each path cut before its first cast that may fail. The result is safe to compute for rows that are later
+/// removed.
 pub(super) fn without_casts(needs: &[Vec<Path>]) -> Needs {
     needs.iter().map(|paths| distinct(paths.iter().map(|path| infallible(path)))).collect()
 }
@@ -91,7 +93,7 @@ pub(super) fn distinct<'a>(paths: impl Iterator<Item = &'a [Step]>) -> Vec<Path>
     distinct
 }
 
-/// Whether a node returns its input's columns, and lets the optimizer drop any of them. A barrier does.
+/// Returns whether a node passes its input's columns through, and lets the optimizer drop any of them, as a barrier does.
 fn passes_any_columns(Extension { node }: &Extension) -> bool {
     matches!(node.inputs()[..], [input] if Arc::ptr_eq(input.schema(), node.schema()))
         && node.expressions().is_empty()
@@ -169,7 +171,7 @@ fn join(mut node: Join, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     let mut sides = [Rewriter::new(&schemas[0], without_casts(left)), Rewriter::new(&schemas[1], without_casts(right))];
     for (left, right) in &mut node.on {
         for (key, side) in [left, right].into_iter().zip(&mut sides) {
-            // Such a cast only gives a computed key a name.
+            // A cast to the same type serves only to give a computed key a name.
             let is_idle = matches!(&*key, Expr::Cast(cast) if cast.expr.get_type(side.schema)? == key.get_type(side.schema)?);
             *key = match side.whole(std::mem::take(key))? {
                 Expr::Cast(cast) if is_idle && cast.expr.try_as_col().is_some() => *cast.expr,
@@ -190,7 +192,8 @@ fn join(mut node: Join, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
             }
         }
     }
-    // The column of a mark join is named for the table of the other side's columns.
+    // A mark join's output column takes its table qualifier from the other side's columns, so each side keeps at least one
+    // column.
     if matches!(node.join_type, JoinType::LeftMark | JoinType::RightMark) {
         for side in sides.iter_mut().filter(|side| side.needs.iter().all(Vec::is_empty)) {
             side.needs.iter_mut().take(1).for_each(|paths| paths.push(Path::new()));
@@ -201,7 +204,7 @@ fn join(mut node: Join, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     LogicalPlan::Join(node).recompute_schema()
 }
 
-/// Columns of a union go by position, so each input gets a projection of exactly the needed parts.
+/// Narrows a union. Its columns are matched by position, so each input gets a projection of exactly the needed parts.
 fn union(node: Union, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     let parts = |from: &DFSchema| {
         let wholes = from.columns().into_iter().zip(node.schema.iter()).zip(needs);

@@ -1,7 +1,7 @@
-//! Keeps the parameters of lambdas apart from columns, wherever a projection or a filter moves.
+//! Keeps the indices of lambda parameters from colliding with column indices when a projection or a filter moves.
 //!
 //! `DataFusion` numbers a parameter after the columns of the operator's input, and keeps that number when the operator merges
-//! with a projection below it. If the new input is wider, the lambda then takes a column for its parameter, and fails.
+//! with a projection below it. If the new input is wider, the lambda then mistakes a column for its parameter, and fails.
 
 use std::sync::Arc;
 
@@ -18,10 +18,11 @@ use datafusion::physical_plan::projection::ProjectionExec;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// No input has so many columns. A lambda needs only the order of its numbers.
+/// Offset that is added to the index of each lambda parameter. No input has this many columns, and a lambda depends only on the
+/// relative order of its indices.
 const FIRST_PARAMETER: usize = 1 << 30;
 
-/// Numbers parameters beyond all columns. It belongs before the first rule that moves projections.
+/// Renumbers lambda parameters to indices beyond all columns. This rule must run before the first rule that moves projections.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NumberParameters;
 

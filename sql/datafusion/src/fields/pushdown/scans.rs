@@ -1,8 +1,8 @@
-//! Filters, and the last step into a scan.
+//! Pushes field accesses through filters, and finally into scans.
 //!
-//! A filter that the scan can evaluate stays directly above it, and the parts are taken above the filter. Any other filter would
-//! then need whole columns, so the parts are taken below it. Those of its conjuncts that the scan can evaluate still get there,
-//! through the projection.
+//! A filter that the scan can evaluate stays directly above the scan, and the parts are extracted above the filter. For any other
+//! filter that would make the scan return whole columns, so the parts are extracted below the filter. The conjuncts that the scan
+//! can evaluate are still pushed into it, through the projection.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub(super) fn filter(node: Filter, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     }
     let mut rewriter = Rewriter::new(&schema, without_casts(needs));
     let rewritten = conjuncts.into_iter().enumerate().map(|(at, conjunct)| {
-        // A conjunct that stays here may keep rows from the casts of later ones.
+        // A conjunct that stays in this filter may remove rows for which a cast in a later conjunct would fail.
         rewriter.is_conditional = at >= at_scan;
         rewriter.whole(conjunct)
     });
@@ -51,7 +51,8 @@ pub(super) fn filter(node: Filter, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     rebuilt(conjuncts, narrow_input(node.input, &rewriter.needs)?)
 }
 
-/// How many of the first conjuncts a scan can evaluate. If a server then evaluates fewer, it only reads more.
+/// Returns the number of leading conjuncts that a scan can evaluate. If the actual server evaluates fewer, the scan only reads
+/// more data.
 fn leading_sayable(conjuncts: &[Expr], scanned: &DFSchema) -> usize {
     let is_sayable = |conjunct: &&Expr| {
         let physical = create_physical_expr(conjunct, scanned, &ExecutionProps::new(), &PhysicalPlanningContext::default());
@@ -60,10 +61,10 @@ fn leading_sayable(conjuncts: &[Expr], scanned: &DFSchema) -> usize {
     conjuncts.iter().take_while(is_sayable).count()
 }
 
-/// Moves a projection of columns and fields into the scan below it. It belongs right after `FilterPushdown`.
+/// Moves a projection of columns and fields into the scan below it. This rule must run right after `FilterPushdown`.
 ///
-/// `DataFusion`'s rule for projections comes too late: by then rows may be spread over partitions between the two, as whole
-/// structs.
+/// `DataFusion`'s projection pushdown runs too late: by then a repartition of whole structs may lie between the projection and
+/// the scan.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MergeFields;
 

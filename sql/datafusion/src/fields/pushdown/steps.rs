@@ -15,20 +15,20 @@ use crate::amended;
 use crate::fields::columns::is_access;
 use crate::fields::{FIELD_OF_ITEMS, field_of_items, fields_within};
 
-/// How the names of parts begin.
+/// Prefix of the names of columns that hold parts.
 const PART: &str = "__field.";
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Step {
     Field(String),
-    /// A part of a variant, and the function that takes it.
+    /// A part of a variant, and the function that extracts it.
     Variant(Arc<ScalarUDF>, Extraction),
 }
 
-/// No steps stand for the whole value.
+/// The steps from a value to one of its parts. An empty path means the whole value.
 pub(super) type Path = Vec<Step>;
 
-/// The column that holds a part of another.
+/// Returns the column that holds the part of `whole` at `path`.
 pub(super) fn part_column(whole: &Column, path: &[Step]) -> Column {
     let spelled = |name: &str| {
         if name.chars().all(|c| c.is_alphanumeric() || c == '_') { name.to_owned() } else { format!("{name:?}") }
@@ -51,7 +51,7 @@ pub(super) fn is_part(name: &str) -> bool {
     name.starts_with(PART)
 }
 
-/// The steps that a call takes from its first argument. `None` if it does anything else, such as looking up a map's key.
+/// Returns the path that a call accesses in its first argument, or `None` if the call does anything else, such as a map lookup.
 pub(super) fn of_call(call: &ScalarFunction, schema: &DFSchema) -> Option<Path> {
     let (whole, keys) = call.args.split_first().filter(|_| is_access(&call.func))?;
     let keys = keys.iter().map(|key| key.as_literal()?.try_as_str()?).collect::<Option<Vec<_>>>()?;
@@ -65,7 +65,8 @@ pub(super) fn of_call(call: &ScalarFunction, schema: &DFSchema) -> Option<Path> 
     (places.len() == path.len() && places.iter().all(fits)).then_some(path)
 }
 
-/// An extraction that may fail, such as `.a.b::INT`, is two steps: its path, which cannot fail, and its cast.
+/// Parses a variant extraction into steps. An extraction that may fail, such as `.a.b::INT`, becomes two steps: its path, which
+/// cannot fail, and its cast.
 fn of_extraction(function: &Arc<ScalarUDF>, text: &str) -> Option<Path> {
     let whole = Extraction::parse(text)?;
     let split = |(at, _)| {
@@ -76,20 +77,20 @@ fn of_extraction(function: &Arc<ScalarUDF>, text: &str) -> Option<Path> {
     Some(parts.into_iter().map(|part| Step::Variant(Arc::clone(function), part)).collect())
 }
 
-/// The leading steps that cannot fail.
+/// Returns the leading steps of `path` that cannot fail.
 pub(super) fn infallible(path: &[Step]) -> &[Step] {
     &path[..path.iter().take_while(|step| !matches!(step, Step::Variant(_, part) if part.may_fail())).count()]
 }
 
-/// Where a step leads.
+/// The field that a step leads to.
 pub(super) struct Place<'a> {
     pub(super) position: usize,
     pub(super) field: &'a Field,
-    /// The step is taken from the items of a list.
+    /// Whether the field is inside the items of a list.
     pub(super) is_in_list: bool,
 }
 
-/// The places of a path's leading steps, as far as they name fields of `whole`.
+/// Iterates over the fields that a path leads through, for as long as its steps name fields of `whole`.
 pub(super) fn places<'a>(whole: &'a Field, path: &'a [Step]) -> impl Iterator<Item = Place<'a>> {
     let mut parent = whole;
     let mut is_in_list = false;
@@ -102,25 +103,27 @@ pub(super) fn places<'a>(whole: &'a Field, path: &'a [Step]) -> impl Iterator<It
     })
 }
 
-/// The type of the part of `whole` that some fields lead to.
+/// Returns the type of the part of `whole` that the field steps of `path` lead to.
 pub(super) fn part_type(whole: &Field, path: &[Step]) -> DataType {
     flightcache_piece::field_type(whole.data_type(), &places(whole, path).map(|place| place.position).collect::<Vec<_>>())
 }
 
-/// Whether a field's values mean the same without the field. `unnest` and most functions drop an extension type.
+/// Returns whether a field's values keep their meaning without the field's metadata. `unnest` and most functions drop an
+/// extension type.
 fn is_plain(field: &Field) -> bool {
     field.extension_type_name().is_none() && !field.data_type().is_null() && !field.name().is_empty()
 }
 
-/// The most leading steps that lead to a plain field of `whole`.
+/// Returns the longest prefix of `path` that leads to a plain field of `whole`.
 pub(super) fn to_plain_field<'a>(whole: &Field, path: &'a [Step]) -> &'a [Step] {
     let last = places(whole, path).enumerate().filter(|(_, place)| is_plain(place.field)).last();
     &path[..last.map_or(0, |(at, _)| at + 1)]
 }
 
-/// A part of a list that has its lengths and its NULLs, and is cheap to read: one that is `needed` anyway, or else the narrowest.
+/// Returns the path to a cheap part of a list that has the list's lengths and NULLs. It prefers a part that is `needed` anyway,
+/// and otherwise takes the narrowest leaf.
 pub(super) fn to_lengths(list: &Field, needed: &[Path]) -> Path {
-    // Further lists would count in `cardinality`.
+    // The path must not lead through nested lists, because `cardinality` would count their items too.
     let fits = |path: &&Path| {
         let types: Vec<_> = places(list, path).map(|place| place.field.data_type()).collect();
         let is_flat = |(last, structs): (&&DataType, &[&DataType])| {
@@ -131,7 +134,7 @@ pub(super) fn to_lengths(list: &Field, needed: &[Path]) -> Path {
     needed.iter().find(fits).cloned().or_else(|| Some(narrowest(fields_within(list)?)?.1)).unwrap_or_default()
 }
 
-/// The estimated bytes of a value of the narrowest leaf, and its path.
+/// Returns the estimated bytes per value of the narrowest leaf field, and the path to that leaf.
 fn narrowest(fields: &Fields) -> Option<(usize, Path)> {
     const TEXT_BYTES: usize = 64;
     let is_first_of_name = |at: usize, field: &Field| fields.find(field.name()).is_some_and(|(first, _)| first == at);
@@ -150,7 +153,8 @@ fn narrowest(fields: &Fields) -> Option<(usize, Path)> {
     fields.iter().enumerate().filter_map(leaf).min_by_key(|(bytes, _)| *bytes)
 }
 
-/// Takes the rest of a `path` within `whole`. `expr` is the result of its first `taken` steps.
+/// Builds an expression that applies the remaining steps of `path` within `whole`. `expr` is the result of the first `taken`
+/// steps.
 pub(super) fn take(mut expr: Expr, whole: &Field, path: &[Step], taken: usize) -> Expr {
     let mut are_in_list = places(whole, path).map(|place| place.is_in_list).skip(taken);
     let mut steps = path[taken..].iter().peekable();
@@ -159,7 +163,7 @@ pub(super) fn take(mut expr: Expr, whole: &Field, path: &[Step], taken: usize) -
             Step::Field(name) if are_in_list.next() == Some(true) => field_of_items().call(vec![expr, lit(name)]),
             Step::Field(name) => get_field(expr, name),
             Step::Variant(function, first) => {
-                // A scan reads one extraction as one column.
+                // Merge consecutive extractions, so that a scan can read them as a single column.
                 let mut all = first.clone();
                 while let Some(Step::Variant(_, next)) = steps.peek()
                     && let Some(longer) = all.then(next)

@@ -1,4 +1,5 @@
-//! What the scans of a client's session return. `ci/tests/test_field_statements.py` has the server's statements, and their rows.
+//! Tests which fields the scans of a client's session return. `ci/tests/test_field_statements.py` tests the server's statements,
+//! and their rows.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::rules::with_rules;
 use crate::spread::cached_scan;
 use crate::{CachedTable, schema, statistics};
 
-/// A table of `id`, the struct `s` and the list of structs `l`. It is only planned for.
+/// A table with the column `id`, the struct `s` and the list of structs `l`. It is used only for planning.
 #[derive(Debug)]
 struct Nested;
 

@@ -1,7 +1,7 @@
 //! Unnests only the fields that are used.
 //!
-//! A list of structs becomes a list for each field, and those are unnested side by side. A struct needs no unnesting: its fields
-//! are accesses.
+//! A list of structs becomes one list for each field, and these lists are unnested side by side. Unnesting a struct is replaced
+//! by accesses to its fields.
 
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use super::nodes::{distinct, named, with_all_columns};
 use super::steps::{Path, Step, infallible, part_column, take, to_lengths, to_plain_field};
 use crate::fields::fields_within;
 
-/// Whether an access gives each column that unnesting a struct does. The column of a required field cannot hold the NULL of a
-/// NULL struct.
+/// Returns whether field accesses can replace the unnesting of each struct column.
+///
+/// They cannot for a required field of a nullable struct, whose column could not hold the NULL of a NULL struct.
 pub(super) fn can_narrow(node: &Unnest) -> bool {
     node.struct_type_columns.iter().map(|&at| node.input.schema().field(at)).all(|whole| {
         let is_accessible = |field: &FieldRef| !field.name().is_empty() && (field.is_nullable() || !whole.is_nullable());
@@ -34,7 +35,7 @@ pub(super) fn narrow(node: Unnest, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
         let mut paths = distinct(needs[at].iter().map(|path| infallible(path)));
         if let Some((_, list)) = lists.next_if(|(list, _)| *list == from) {
             paths = distinct(paths.iter().map(|path| to_plain_field(field, path)));
-            // A list of which nothing is used still decides the number of rows.
+            // Even a list with no used part determines the number of rows.
             if paths.is_empty() {
                 paths.push(to_lengths(field, &[]));
             }

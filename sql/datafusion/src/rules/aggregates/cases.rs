@@ -1,7 +1,7 @@
-//! Aggregates of a `CASE` or with a `FILTER`, as a choice between states.
+//! Rewrites aggregates over a `CASE` or with a `FILTER` as a choice between states.
 //!
-//! `sum(CASE WHEN d.is_holiday THEN f.price END)` reads both sides of a join. Among rows that agree on the condition, it is either
-//! `sum(f.price)` or the sum of nothing. So the condition becomes a key, and the `CASE` is applied to the states.
+//! `sum(CASE WHEN d.is_holiday THEN f.price END)` reads both sides of a join. Among rows that agree on the condition, it is
+//! either `sum(f.price)` or the sum of no rows. So the condition becomes a group key, and the `CASE` is applied to the states.
 
 use std::sync::Arc;
 
@@ -15,18 +15,19 @@ use super::grouping::{FinerKeys, Grouping, Measure};
 use super::{Expr, Plan};
 use crate::checked::may_fail;
 
-/// How the states of one aggregate follow from those of the finer grouping.
+/// Describes how to derive the states of one aggregate from the states of the finer grouping.
 struct Choice {
-    /// The key that says whether rows pass its filter.
+    /// The key that holds whether rows pass the aggregate's filter.
     filter: Option<Expr>,
-    /// The key that has the number of the branch.
+    /// The key that holds the number of the `CASE` branch that is taken.
     selector: Option<Expr>,
-    /// For each branch its aggregate in the finer grouping; none for a branch of NULL.
+    /// For each branch, the position of its aggregate in the finer grouping, or `None` if the branch is NULL.
     branches: Vec<Option<usize>>,
 }
 
-/// The output of `grouping`, from what `states_of` makes of a finer grouping without conditions. Both are over `schema`. `None` if there are
-/// no conditions to take out.
+/// Plans the output of `grouping` from a finer grouping in which its conditions are keys.
+///
+/// `states_of` plans the finer grouping. Both groupings are over `schema`. Returns `None` if there are no conditions to extract.
 pub(super) fn by_cases(grouping: &Grouping, schema: &SchemaRef, states_of: &dyn Fn(&Grouping) -> Option<Plan>) -> Option<Plan> {
     let has_condition =
         |measure: &Measure| measure.filter.is_some() || measure.arguments.iter().any(|one| branches(one).is_some());
@@ -44,7 +45,7 @@ pub(super) fn by_cases(grouping: &Grouping, schema: &SchemaRef, states_of: &dyn 
         }
         let argument = measure.arguments.first()?;
         let parts = branches(argument);
-        // As a key, a condition may be evaluated below a later join, where no statistics vouch for its arithmetic.
+        // As a key, a condition may be evaluated below a later join, where no statistics prove that its arithmetic cannot fail.
         if parts.iter().map(|(selector, _)| selector).chain(&measure.filter).any(may_fail) {
             return None;
         }
@@ -95,13 +96,14 @@ impl Choice {
     }
 }
 
-/// Whether an aggregate skips NULLs, and its states of no rows are NULL or a count of zero.
+/// Returns whether an aggregate skips NULLs, and has a state of NULL or a count of zero for no rows.
 fn is_simple(measure: &Measure) -> bool {
     let is_known = matches!(measure.planned.fun().name(), "avg" | "count" | "max" | "min" | "sum");
     is_known && !measure.planned.is_distinct() && measure.arguments.len() == 1
 }
 
-/// Of a `CASE`, or a cast of one: an expression for the number of the branch that is taken, and each branch's value unless that is NULL.
+/// Splits a `CASE`, or a cast of a `CASE`, into an expression for the number of the branch taken and the value of each branch. A
+/// NULL branch yields `None`.
 fn branches(argument: &Expr) -> Option<(Expr, Vec<Option<Expr>>)> {
     if let Some(cast) = argument.downcast_ref::<CastExpr>() {
         let (selector, mut values) = branches(cast.expr())?;
@@ -119,7 +121,9 @@ fn branches(argument: &Expr) -> Option<(Expr, Vec<Option<Expr>>)> {
     Some((selector, values.map(|value| value.filter(|value| !is_null(value)).cloned()).collect()))
 }
 
-/// Adds the function of `measure` over `value`, unless it is there, and returns its position. `None` if it has other states.
+/// Adds the function of `measure` over `value` to `measures` unless it is present, and returns its position.
+///
+/// Returns `None` if `value` has another type than the original argument, which would change the states.
 fn add(measures: &mut Vec<Measure>, measure: &Measure, value: Expr, schema: &SchemaRef) -> Option<usize> {
     let function = measure.planned.fun();
     let arguments = vec![value];

@@ -35,16 +35,18 @@ use super::grouping::{FinerKeys, Grouping, Measure, replace_parts};
 use super::scan_rows::ScanRows;
 use super::{Expr, Plan};
 
-/// Rows for each state that have to be known. A join's filter reaches the scan either way, and removes rows and groups alike.
+/// Minimum estimated number of rows per state for aggregating at the scan. A join's filter reaches the scan either way, and
+/// removes rows and groups alike.
 const MIN_REDUCTION: f64 = 4.0;
-/// The same above a join, which may have removed most of the rows.
+/// Minimum estimated number of rows per state for aggregating above a join, which may have removed most of the rows.
 const MIN_JOINED_REDUCTION: f64 = 32.0;
-/// Rows of a request below which a join costs less than one more operator.
+/// Minimum number of rows per request. Joining fewer rows costs less than an additional operator.
 const MIN_ROWS: f64 = 1_000.0;
 
-/// Moves a partial aggregate below joins, to the scan of the cache that its aggregates read, if statistics say that it reduces the rows.
+/// Moves a partial aggregate below joins, towards the cache scan that its aggregates read, if statistics show that this reduces
+/// the rows.
 ///
-/// To be applied after the sides of joins are chosen, and before filters and repartitions are placed:
+/// This rule must run after the sides of joins are chosen, and before filters and repartitions are placed.
 /// [`with_rules`](crate::rules::with_rules) puts it there.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EagerAggregation;
@@ -73,12 +75,12 @@ impl PhysicalOptimizerRule for EagerAggregation {
 
 struct Eager {
     partitions: usize,
-    /// The partial aggregate may stay above a join.
+    /// Whether the partial aggregate may be placed above a lower join, instead of directly above the scan.
     between_joins: bool,
 }
 
 impl Eager {
-    /// What replaces the partial aggregate under a final one.
+    /// If `plan` is a final aggregate, returns the plan that replaces the partial aggregate below it.
     fn input_of_final(&self, plan: &Plan) -> Option<Plan> {
         let last = plan.downcast_ref::<AggregateExec>()?;
         let partial = last.input().downcast_ref::<AggregateExec>()?;
@@ -91,14 +93,14 @@ impl Eager {
         self.states(&Grouping::of(partial).filter(Grouping::may_refine)?.inlined(&[])?, partial.input())
     }
 
-    /// The output of `grouping` over `rows`, from a partial aggregate over a scan below.
+    /// Plans the output of `grouping` over `rows`, with the partial aggregate moved down towards a scan.
     fn states(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
         if let Some(scan) = ScanRows::of(rows) {
             let estimator = Estimator::new(&scan, self.partitions)?;
             let over_table = grouping.inlined(&scan.columns)?;
             let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_REDUCTION;
             estimator.is_in_range(&over_table).then_some(())?;
-            // Without keys there are states of no rows too.
+            // An aggregate without keys would emit a state even for an empty input.
             return (pays && !grouping.keys.is_empty()).then(|| Some(Arc::new(grouping.partial(Arc::clone(rows))?) as Plan))?;
         }
         if rows.fetch().is_some() {
@@ -118,7 +120,8 @@ impl Eager {
         below(grouping).or_else(|| by_cases(grouping, &rows.schema(), &below))
     }
 
-    /// The output of `grouping` over `rows`, where a join has left the columns of one scan that it reads.
+    /// Places the partial aggregate directly above `rows`, a join result, if `grouping` reads the columns of only one scan and
+    /// reduces the rows enough.
     fn above_join(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
         (self.between_joins && !grouping.keys.is_empty() && ScanRows::of(rows).is_none()).then_some(())?;
         let (scan, over_table) = traced(grouping, rows)?;
@@ -141,7 +144,7 @@ impl Eager {
         grouping.projected(keys, finer.states(&states.schema()), Arc::new(states))
     }
 
-    /// With the input on `side` aggregated.
+    /// Plans the output of `grouping` over `join`, with the input on `side` aggregated before the join.
     fn below_join(&self, grouping: &Grouping, join: &HashJoinExec, side: JoinSide) -> Option<Plan> {
         let is_left = side == JoinSide::Left;
         let (is_padded, has_other) = role(*join.join_type(), is_left)?;
@@ -166,14 +169,15 @@ impl Eager {
             Some(filter) => Some(filter_of_keys(filter, side, &mut finer, &columns(&schema), &is_key)?),
             None => None,
         };
-        // A key over the join of the states, given where the columns of each side begin.
+        // Rewrites a key over the output of the new join, given the positions at which the columns of each side begin.
         let key_over = |finer: &mut FinerKeys, key: &Expr, input_at: usize, other_at: usize| {
             replace_parts(key, &mut |part| {
                 if !is_of_input(part) {
                     let index = origins[part.downcast_ref::<Column>()?.index()].index;
                     return Some(Arc::new(Column::new(other.schema().field(index).name(), other_at + index)));
                 }
-                // An outer join pads with NULLs, whatever an expression would make of those.
+                // An outer join pads with NULLs, which an expression might map to another value. So on a padded side only plain
+                // columns become keys.
                 let part = inlined(part, &to_input).filter(|part| is_key(part) && (!is_padded || part.is::<Column>()))?;
                 let added = finer.add(&part);
                 Some(Arc::new(Column::new(added.name(), input_at + added.index())))
@@ -206,13 +210,14 @@ impl Eager {
     }
 }
 
-/// Where each output column of a join comes from.
+/// Returns the side and the input index of each output column of a join.
 fn origins(join: &HashJoinExec) -> Vec<ColumnIndex> {
     let (_, all) = build_join_schema(&join.left().schema(), &join.right().schema(), join.join_type());
     join.projection.as_ref().map_or_else(|| all.clone(), |kept| kept.iter().map(|&index| all[index].clone()).collect())
 }
 
-/// The scan below joins that has all columns of a grouping, and the grouping over its table's columns.
+/// Finds the scan below joins that supplies all columns of a grouping. Returns the scan, and the grouping rewritten over its
+/// table's columns.
 fn traced<'a>(grouping: &Grouping, rows: &'a Plan) -> Option<(ScanRows<'a>, Grouping)> {
     if let Some(scan) = ScanRows::of(rows) {
         return grouping.inlined(&scan.columns).map(|over_table| (scan, over_table));
@@ -230,12 +235,15 @@ fn traced<'a>(grouping: &Grouping, rows: &'a Plan) -> Option<(ScanRows<'a>, Grou
     traced(&grouping.inlined(&columns_of_side(&origins, side, &input.schema()))?, input)
 }
 
-/// A join's output columns over its input on `side`. Those of the other side are never inlined.
+/// Maps a join's output columns to expressions over its input on `side`. Columns of the other side get a placeholder that is
+/// never inlined.
 fn columns_of_side(origins: &[ColumnIndex], side: JoinSide, input: &Schema) -> Vec<Expr> {
     origins.iter().map(|origin| if origin.side == side { column(input, origin.index) } else { lit(false) }).collect()
 }
 
-/// Whether a join pads an input with NULLs, and whether it returns the other's columns. `None` unless it returns the input's rows.
+/// Returns whether a join pads the given input with NULLs, and whether it returns the other input's columns.
+///
+/// Returns `None` for a mark join, and if the join does not return the given input's rows.
 fn role(join: JoinType, is_left: bool) -> Option<(bool, bool)> {
     match join {
         JoinType::Inner => Some((false, true)),
@@ -248,7 +256,7 @@ fn role(join: JoinType, is_left: bool) -> Option<(bool, bool)> {
     }
 }
 
-/// A join's condition, with the columns that it reads on `side` among the finer keys.
+/// Rewrites a join's condition to read its columns on `side` from the finer keys, to which it adds them.
 fn filter_of_keys(
     filter: &JoinFilter,
     side: JoinSide,
@@ -263,7 +271,8 @@ fn filter_of_keys(
     Some(JoinFilter::new(inlined(filter.expression(), &[])?, origins, Arc::clone(filter.schema())))
 }
 
-/// An aggregate's states above an outer join. Where the join has padded them with NULLs, they become the states of one row of NULLs.
+/// Returns an aggregate's states above an outer join. Where the join has padded the states with NULLs, they become the states of
+/// one row of NULLs.
 fn padded(measure: &Measure, states: Vec<Expr>) -> Option<Vec<Expr>> {
     let [argument] = &measure.arguments[..] else { return None };
     let is_constant = argument.downcast_ref::<Literal>().is_some_and(|literal| !literal.value().is_null());

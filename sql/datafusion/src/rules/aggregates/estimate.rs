@@ -1,6 +1,6 @@
-//! How many groups a grouping makes of a scan's rows, by the statistics of its columns.
+//! Estimates from column statistics how many groups a grouping produces from a scan's rows.
 //!
-//! Filters are left out. If they keep few rows, it matters little where those are aggregated.
+//! Filters are ignored. If they keep few rows, it matters little where those rows are aggregated.
 
 use std::sync::Arc;
 
@@ -18,39 +18,39 @@ use super::scan_rows::ScanRows;
 use crate::checked::{as_binary, never_fails};
 
 const DAY_SECONDS: f64 = 86_400.0;
-/// Seconds before and after 1970 that nanoseconds can count.
+/// Range of a nanosecond timestamp, in seconds before and after 1970.
 const MAX_NANOSECOND_SECONDS: f64 = 9.2e9;
-/// Files of about so few rows are not split among partitions.
+/// Approximate number of rows up to which a file is not split among partitions.
 const UNSPLIT_ROWS: usize = 100_000;
-/// Where a file has more ids, the next row groups are likely to bring others.
+/// Number of distinct ids in a file above which each further row group is likely to add new ids.
 const MANY_VALUES: f64 = 20_000.0;
 const SPARSE_SPAN_PER_ROW: f64 = 1_000.0;
-/// The state of a sketch costs as much as so many of sums.
+/// Cost of a sketch's state, relative to the state of a sum.
 const SKETCH_WEIGHT: f64 = 16.0;
 use crate::statistics::FileStatistics;
 
-/// Estimates for one request of a scan: for its largest file, or a partition's part of that.
+/// Makes estimates for one request of a scan, which reads the scan's largest file or one partition's part of that file.
 pub(super) struct Estimator<'a> {
     schema: &'a Schema,
     table: Statistics,
     file: Option<Arc<Statistics>>,
-    /// Rows of the request.
+    /// Estimated number of rows that the request reads.
     pub(super) rows: f64,
 }
 
 /// The statistics that an estimate is made from.
 struct Columns<'a> {
     schema: &'a Schema,
-    /// The first that says something of a column counts.
+    /// Statistics in order of preference. The first that has a value for a column is used.
     statistics: Vec<&'a Statistics>,
 }
 
-/// A number of distinct values.
+/// An estimated range for a number of distinct values.
 #[derive(Clone, Copy)]
 struct Distinct {
-    /// What it probably reaches.
+    /// Probable lower bound.
     least: f64,
-    /// What it probably stays below; infinite if unknown.
+    /// Probable upper bound, or infinity if unknown.
     most: f64,
 }
 
@@ -67,7 +67,7 @@ impl Distinct {
 }
 
 impl<'a> Estimator<'a> {
-    /// `None` if the scan's rows are not counted.
+    /// Creates an estimator, or returns `None` if the scan's row count is unknown.
     pub(super) fn new(scan: &ScanRows<'a>, partitions: usize) -> Option<Self> {
         let table = scan.config.statistics();
         let rows = |statistics: &Statistics| statistics.num_rows.get_value().copied();
@@ -78,21 +78,24 @@ impl<'a> Estimator<'a> {
         Some(Self { schema: &scan.source.table.schema, table, file, rows: rows as f64 })
     }
 
-    /// Rows for each state of a request, at least. 1 if nothing is known. `grouping` is over the table's columns.
+    /// Returns a lower estimate of the rows per state in a request, or 1 if nothing is known. `grouping` is over the table's
+    /// columns.
     pub(super) fn least_reduction(&self, grouping: &Grouping) -> f64 {
         let groups: f64 = self.of_request().of_keys(grouping).map(|distinct| distinct.most).product();
         let has_sketch = grouping.measures.iter().any(|measure| measure.planned.fun().name().starts_with("approx_"));
         self.reduction(if has_sketch { groups * SKETCH_WEIGHT } else { groups })
     }
 
-    /// Rows for each state of a request, at most. Keys may depend on each other, so all but the largest count by their square root.
+    /// Returns an upper estimate of the rows per state in a request. Keys may be correlated, so every distinct count but the
+    /// largest contributes only its square root.
     pub(super) fn most_reduction(&self, grouping: &Grouping) -> f64 {
         let counts: Vec<f64> = self.of_request().of_keys(grouping).map(|distinct| distinct.least).collect();
         let largest = counts.iter().copied().fold(1.0, f64::max);
         self.reduction((largest * counts.iter().product::<f64>()).sqrt())
     }
 
-    /// Whether a key is an integer with many values that are far apart, such as a random id. A row group has no shortcut for those.
+    /// Returns whether a key is an integer with many values that are far apart, such as a random id. The cache has no fast path
+    /// for grouping a row group by such a key.
     pub(super) fn has_sparse_key(&self, grouping: &Grouping) -> bool {
         let columns = self.of_request();
         let rows = self.table.num_rows.get_value().map_or(0.0, |&rows| rows as f64);
@@ -103,12 +106,13 @@ impl<'a> Estimator<'a> {
         })
     }
 
-    /// Groups of the whole table, at most.
+    /// Returns an upper estimate of the number of groups in the whole table.
     pub(super) fn most_groups(&self, grouping: &Grouping) -> f64 {
         Columns { schema: self.schema, statistics: vec![&self.table] }.of_keys(grouping).map(|distinct| distinct.most).product()
     }
 
-    /// Whether the table's bounds show that nothing overflows: no checked arithmetic of `grouping`, and no time that it casts to a finer unit.
+    /// Returns whether the table's bounds prove that nothing in `grouping` overflows, neither checked arithmetic nor the cast of
+    /// a time to a finer unit.
     pub(super) fn is_in_range(&self, grouping: &Grouping) -> bool {
         let fits =
             |bound: Option<&ScalarValue>| bound.and_then(magnitude).is_some_and(|seconds| seconds.abs() < MAX_NANOSECOND_SECONDS);
@@ -126,7 +130,7 @@ impl<'a> Estimator<'a> {
         Columns { schema: self.schema, statistics: self.file.as_deref().into_iter().chain([&self.table]).collect() }
     }
 
-    /// Rows for each group, if rows fall into `possible` groups at random (Cardenas, 1975).
+    /// Returns the expected rows per group, if rows fall into `possible` groups at random (Cardenas, 1975).
     fn reduction(&self, possible: f64) -> f64 {
         let ratio = self.rows / possible.max(1.0);
         if ratio > 0.0 { ratio / -(-ratio).exp_m1() } else { 1.0 }
@@ -134,7 +138,8 @@ impl<'a> Estimator<'a> {
 }
 
 impl Columns<'_> {
-    /// Of each key. The argument of a `DISTINCT` aggregate is one: the states list its values.
+    /// Estimates the distinct values of each key. The arguments of `DISTINCT` aggregates count as one more key, because the
+    /// states list their values.
     fn of_keys(&self, grouping: &Grouping) -> impl Iterator<Item = Distinct> {
         let listed = grouping.measures.iter().filter(|measure| measure.planned.is_distinct());
         let listed = listed.flat_map(|measure| &measure.arguments).map(|argument| self.distinct(argument));
@@ -157,7 +162,7 @@ impl Columns<'_> {
         distinct.at_most(self.steps(expr).map_or(f64::INFINITY, |steps| steps.floor() + 1.0))
     }
 
-    /// The steps between the least and the greatest value of an expression that takes its values in steps.
+    /// Returns the number of steps between the minimum and maximum of an expression with discrete values.
     fn steps(&self, expr: &Expr) -> Option<f64> {
         if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             match (call.name(), call.args()) {
@@ -179,7 +184,7 @@ impl Columns<'_> {
         }
     }
 
-    /// The greatest value of an expression less its least. Of times it is in seconds.
+    /// Returns the difference between the maximum and minimum of an expression. For times, the unit is seconds.
     fn span(&self, expr: &Expr) -> Option<f64> {
         if let Some(column) = expr.downcast_ref::<Column>() {
             let of = |statistics: &&Statistics| {
@@ -208,13 +213,13 @@ impl Columns<'_> {
             };
         }
         let input = *expr.children().first().filter(|_| expr.is::<CastExpr>() || expr.is::<TryCastExpr>())?;
-        // Between numbers and times the unit would change.
+        // A cast between a number and a time would change the unit.
         let is_time = |expr: &Expr| expr.data_type(self.schema).is_ok_and(|data_type| data_type.is_temporal());
         self.span(input).filter(|_| is_time(input) == is_time(expr))
     }
 }
 
-/// A number as it is, and a time in seconds.
+/// Converts a number to a float, and a date or timestamp to seconds since 1970.
 fn magnitude(value: &ScalarValue) -> Option<f64> {
     let (plain, factor) = match value.data_type() {
         DataType::Date32 => (DataType::Int32, DAY_SECONDS),
@@ -244,7 +249,7 @@ fn seconds_of_interval(stride: &Expr) -> Option<f64> {
     (seconds > 0.0).then_some(seconds)
 }
 
-/// The seconds of a unit of the calendar, and the values that `date_part` has for it.
+/// Returns the length of a calendar unit in seconds, and the number of values that `date_part` can return for it.
 fn calendar_unit(unit: &Expr) -> Option<(f64, f64)> {
     Some(match text(unit)?.as_str() {
         "second" => (1.0, 60.0),
@@ -261,7 +266,7 @@ fn calendar_unit(unit: &Expr) -> Option<(f64, f64)> {
     })
 }
 
-/// The text of a literal, in lower case.
+/// Returns the text of a string literal, in lower case.
 fn text(expr: &Expr) -> Option<String> {
     Some(expr.downcast_ref::<Literal>()?.value().try_as_str()??.to_ascii_lowercase())
 }

@@ -1,4 +1,4 @@
-//! What has to be known of an expression before it moves to another place of a plan.
+//! Checks whether an expression can safely be moved to another place in a plan.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,10 +18,10 @@ use crate::amended::built_in;
 use crate::checked::{Operation, may_fail};
 use crate::markers::Marker;
 
-/// Nodes of an expression after inlining, at most. Each projection may double them.
+/// Maximum number of nodes in an expression after inlining. Each projection may double the number.
 const MAX_NODES: usize = 10_000;
 
-/// Built-in functions that have a result for each value of a column. Those of times fail only beyond the calendar.
+/// Built-in functions that succeed for every input value. The time functions fail only outside the range of the calendar.
 const TOTAL_FUNCTIONS: [&str; 16] = [
     "btrim",
     "character_length",
@@ -41,17 +41,18 @@ const TOTAL_FUNCTIONS: [&str; 16] = [
     "upper",
 ];
 
-/// A column of a schema.
+/// Returns a reference to the column at `index` of a schema.
 pub(super) fn column(schema: &Schema, index: usize) -> Expr {
     Arc::new(Column::new(schema.field(index).name(), index))
 }
 
-/// All columns of a schema.
+/// Returns references to all columns of a schema.
 pub(super) fn columns(schema: &Schema) -> Vec<Expr> {
     (0..schema.fields().len()).map(|index| column(schema, index)).collect()
 }
 
-/// An expression with `inputs[i]` in place of its column `i`. `None` if the result is too large, or must not be evaluated elsewhere.
+/// Replaces each column `i` of an expression by `inputs[i]`. Returns `None` if the result is too large, or must not be evaluated
+/// elsewhere.
 pub(super) fn inlined(expr: &Expr, inputs: &[Expr]) -> Option<Expr> {
     let inlined = Arc::clone(expr).transform_up(|expr| {
         let input = expr.downcast_ref::<Column>().and_then(|column| inputs.get(column.index()));
@@ -67,12 +68,14 @@ pub(super) fn inlined(expr: &Expr, inputs: &[Expr]) -> Option<Expr> {
     (!is_refused.ok()? && !is_volatile(&inlined)).then_some(inlined)
 }
 
-/// Whether an expression may be a key of a finer grouping. Checked arithmetic is left above it, where it sees the rows that it would have seen.
+/// Returns whether an expression may be a key of a finer grouping. Checked arithmetic may not: it stays above the grouping, so
+/// that it is evaluated for the same rows as before.
 pub(super) fn is_finer_key(expr: &Expr, schema: &Schema) -> bool {
     !may_fail(expr) && cannot_fail(expr, schema) && is_exact_key(expr, schema)
 }
 
-/// Whether equal keys of a type are the same value to every expression. Zeros and NaNs of floats are not.
+/// Returns whether values of an expression that are equal as group keys are indistinguishable to every other expression. The
+/// zeros and NaNs of floats are not.
 fn is_exact_key(expr: &Expr, schema: &Schema) -> bool {
     let is_exact = |data_type: &DataType| !data_type.is_floating() && !data_type.is_nested();
     expr.data_type(schema).is_ok_and(|data_type| match &data_type {
@@ -81,7 +84,7 @@ fn is_exact_key(expr: &Expr, schema: &Schema) -> bool {
     })
 }
 
-/// Whether an expression is like `floor(extract(epoch FROM at) / 60)`: a float that is never NaN or a negative zero.
+/// Returns whether an expression is like `floor(extract(epoch FROM at) / 60)`: a float that is never NaN or a negative zero.
 fn is_bucket_number(expr: &Expr) -> bool {
     let call = |expr: &Expr, name: &str| expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == name);
     let quotient = expr.children().into_iter().next().and_then(|child| child.downcast_ref::<BinaryExpr>());
@@ -92,8 +95,10 @@ fn is_bucket_number(expr: &Expr) -> bool {
     })
 }
 
-/// Whether an expression has a value for every row, so that it may be evaluated for rows that a join, a filter or a `CASE` would spare it.
-/// Its [`refined_times`] and its checked arithmetic are taken to be in range: the caller checks that.
+/// Returns whether an expression succeeds for every row, so that it may be evaluated for rows that a join, a filter or a `CASE`
+/// would skip.
+///
+/// Its [`refined_times`] and its checked arithmetic are assumed to be in range, which the caller must check.
 pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
     let is_total = if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
         expr.data_type(schema).is_ok_and(|result| is_total_operation(binary, &result))
@@ -125,7 +130,9 @@ pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
     is_total && expr.children().into_iter().all(|child| cannot_fail(child, schema))
 }
 
-/// The times that an expression casts to a finer unit, as `DataFusion` does for `date_bin`. Nanoseconds end in the year 2262.
+/// Returns the timestamp operands that an expression casts to a finer unit, as `DataFusion` does for `date_bin`.
+///
+/// Such a cast may overflow, because nanosecond timestamps end in the year 2262.
 pub(super) fn refined_times<'a>(expr: &'a Expr, schema: &Schema) -> Vec<&'a Expr> {
     let mut times: Vec<&Expr> = expr.children().into_iter().flat_map(|child| refined_times(child, schema)).collect();
     if let Some(cast) = expr.downcast_ref::<CastExpr>()
@@ -137,7 +144,8 @@ pub(super) fn refined_times<'a>(expr: &'a Expr, schema: &Schema) -> Vec<&'a Expr
     times
 }
 
-/// A function of the same name may be a user's own.
+/// Returns whether a function is one of `DataFusion`'s. The name alone does not decide, because a user's function may have the
+/// same name.
 fn is_built_in(function: &ScalarUDF) -> bool {
     static ALL: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(datafusion::functions::all_default_functions);
     ALL.iter().any(|known| known.name() == function.name() && **known == *built_in(function))
@@ -149,9 +157,9 @@ fn is_total_operation(binary: &BinaryExpr, result: &DataType) -> bool {
     };
     match (binary.op(), result) {
         (And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom, _) => true,
-        // At the greatest precision the result may have been cut to it.
+        // At the maximum precision, the result type may have been capped, so the result may overflow.
         (Plus | Minus | Multiply, DataType::Decimal128(precision, _)) => *precision < DECIMAL128_MAX_PRECISION,
-        // Integers wrap, where a session has not made a checked call of the operator.
+        // Integer operators wrap around instead of failing, unless the session has replaced them by checked calls.
         (Plus | Minus | Multiply, _) => result.is_integer() || result.is_floating(),
         (Divide | Modulo, _) => {
             result.is_floating() || (result.is_integer() && number(binary.right()).is_some_and(|by| by > 0.0))
@@ -181,7 +189,7 @@ pub(crate) fn is_total_cast(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-/// Whether an expression is NULL in a row whose columns all are.
+/// Returns whether an expression is NULL for a row in which all columns are NULL.
 pub(super) fn is_null_of_nulls(expr: &Expr) -> bool {
     let is_arithmetic = |binary: &BinaryExpr| binary.op().is_numerical_operators();
     let passes_nulls = expr.is::<CastExpr>()
@@ -192,7 +200,7 @@ pub(super) fn is_null_of_nulls(expr: &Expr) -> bool {
     expr.is::<Column>() || (passes_nulls && expr.children().into_iter().any(is_null_of_nulls))
 }
 
-/// The value of a numeric literal.
+/// Returns the value of a numeric literal.
 pub(super) fn number(expr: &Expr) -> Option<f64> {
     let value = expr.downcast_ref::<Literal>()?.value();
     match value.data_type().is_numeric().then(|| value.cast_to(&DataType::Float64))? {

@@ -1,4 +1,4 @@
-//! A partial aggregate apart from its input, so that it can be placed over another.
+//! Describes a partial aggregate independently of its input, so that it can be placed over another input.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::aggregate::needed_version;
 /// The keys and aggregates of a partial aggregate. Its output is the keys, then the states of each aggregate.
 #[derive(Clone)]
 pub(super) struct Grouping {
-    /// Each with the name of its column.
+    /// The group keys, each with the name of its output column.
     pub(super) keys: Vec<(Expr, String)>,
     pub(super) measures: Vec<Measure>,
 }
@@ -26,14 +26,15 @@ pub(super) struct Grouping {
 /// One aggregate of a [`Grouping`].
 #[derive(Clone)]
 pub(super) struct Measure {
-    /// Gives the function, its name and the types. Its own arguments are over the input that it was planned with.
+    /// The aggregate as originally planned, which supplies the function, the name and the types. Its own arguments still refer to
+    /// the original input.
     pub(super) planned: Arc<AggregateFunctionExpr>,
     pub(super) arguments: Vec<Expr>,
     pub(super) filter: Option<Expr>,
 }
 
 impl Grouping {
-    /// `None` if `aggregate` has grouping sets, or an aggregate that no server computes.
+    /// Returns the grouping of `aggregate`, or `None` if it has grouping sets or a function that no server computes.
     pub(super) fn of(aggregate: &AggregateExec) -> Option<Self> {
         if aggregate.group_expr().has_grouping_set() {
             return None;
@@ -46,30 +47,30 @@ impl Grouping {
         Some(Self { keys: aggregate.group_expr().expr().to_vec(), measures })
     }
 
-    /// Whether the states of a finer grouping can stand for its own. `DataFusion` has other states of two functions where there
-    /// is no key.
+    /// Returns whether the states of a finer grouping can replace this grouping's states. `DataFusion` uses different states for
+    /// `approx_distinct` and `corr` when there is no group key.
     pub(super) fn may_refine(&self) -> bool {
         let has_other_states = |measure: &Measure| matches!(measure.planned.fun().name(), "approx_distinct" | "corr");
         !self.keys.is_empty() || !self.measures.iter().any(has_other_states)
     }
 
-    /// The arguments and filters of all aggregates.
+    /// Iterates over the arguments and filters of all aggregates.
     pub(super) fn operands(&self) -> impl Iterator<Item = &Expr> {
         self.measures.iter().flat_map(|measure| measure.arguments.iter().chain(&measure.filter))
     }
 
-    /// The input's columns that it reads, ascending.
+    /// Returns the indices of the input columns that the grouping reads, in ascending order.
     pub(super) fn columns(&self) -> Vec<usize> {
         let all = self.keys.iter().map(|(key, _)| key).chain(self.operands());
         all.flat_map(collect_columns).map(|column| column.index()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// The same grouping with `inputs[i]` in place of its column `i`.
+    /// Returns this grouping with each column `i` replaced by `inputs[i]`.
     pub(super) fn inlined(&self, inputs: &[Expr]) -> Option<Self> {
         self.rewritten(&mut |expr| inlined(expr, inputs))
     }
 
-    /// The same grouping with each key, argument and filter as `rewrite` makes it.
+    /// Returns this grouping with `rewrite` applied to each key, argument and filter.
     pub(super) fn rewritten(&self, rewrite: &mut dyn FnMut(&Expr) -> Option<Expr>) -> Option<Self> {
         let keys = self.keys.iter().map(|(key, name)| Some((rewrite(key)?, name.clone()))).collect::<Option<_>>()?;
         let measure = |measure: &Measure| {
@@ -85,12 +86,12 @@ impl Grouping {
         Some(Self { keys, measures: self.measures.iter().map(measure).collect::<Option<_>>()? })
     }
 
-    /// The same aggregates by other keys.
+    /// Returns a grouping with the same aggregates and different keys.
     pub(super) fn by(&self, keys: &FinerKeys) -> Self {
         Self { keys: keys.keys.clone(), measures: self.measures.clone() }
     }
 
-    /// The partial aggregate over `input`.
+    /// Builds the partial aggregate over `input`.
     pub(super) fn partial(&self, input: Plan) -> Option<AggregateExec> {
         let schema = input.schema();
         let aggregate = |Measure { planned, arguments, .. }: &Measure| {
@@ -104,7 +105,7 @@ impl Grouping {
         AggregateExec::try_new(AggregateMode::Partial, keys, aggregates, filters, input, schema).ok()
     }
 
-    /// This grouping's output from `input`, given its keys and its states as expressions over that.
+    /// Builds a projection of `input` that has this grouping's output columns. `keys` and `states` are expressions over `input`.
     pub(super) fn projected(&self, keys: Vec<Expr>, states: Vec<Expr>, input: Plan) -> Option<Plan> {
         let fields = self.measures.iter().map(|measure| measure.planned.state_fields().ok()).collect::<Option<Vec<_>>>()?;
         let names = self.keys.iter().map(|(_, name)| name).chain(fields.iter().flatten().map(|field| field.name()));
@@ -113,7 +114,8 @@ impl Grouping {
     }
 }
 
-/// The keys of a finer grouping: the parts of some expressions from which those can be computed later, once for each row of states.
+/// The keys of a finer grouping. They are subexpressions from which the original expressions can be computed later, once for each
+/// row of states.
 ///
 /// For `GROUP BY a || to_char(date_trunc('day', at), '%a')` they may be `a` and `date_trunc('day', at)`.
 #[derive(Default)]
@@ -129,7 +131,8 @@ impl FinerKeys {
     /// Adds a key unless it is there, and returns its column in the finer grouping's output.
     pub(super) fn add(&mut self, key: &Expr) -> Column {
         let at = self.keys.iter().position(|(known, _)| known == key).unwrap_or_else(|| {
-            // `DataFusion` moves a filter through an aggregate by name, so only a column itself may have its name.
+            // `DataFusion` pushes a filter through an aggregate by column name, so only a plain column key may keep a column's
+            // name.
             let own = key.downcast_ref::<Column>().map(Column::name);
             let own = own.filter(|own| !own.starts_with("__key_") && self.keys.iter().all(|(_, name)| name != own));
             let name = own.map_or_else(|| format!("__key_{}", self.keys.len()), str::to_owned);
@@ -139,19 +142,22 @@ impl FinerKeys {
         Column::new(&self.keys[at].1, at)
     }
 
-    /// An expression over the finer grouping's output. Its largest parts for which `is_key` holds become keys. `None` if it reads a column
-    /// outside those.
+    /// Rewrites an expression over the finer grouping's output.
+    ///
+    /// Its largest subexpressions for which `is_key` holds are added as keys. Returns `None` if it reads a column outside these
+    /// subexpressions.
     pub(super) fn split(&mut self, expr: &Expr, is_key: &dyn Fn(&Expr) -> bool) -> Option<Expr> {
         replace_parts(expr, &mut |part| is_key(part).then(|| Arc::new(self.add(part)) as Expr))
     }
 
-    /// The columns of states in the finer grouping's output.
+    /// Returns the state columns of the finer grouping's output.
     pub(super) fn states(&self, output: &Schema) -> Vec<Expr> {
         columns(output).split_off(self.len())
     }
 }
 
-/// Replaces the largest parts of an expression that read columns and for which `replacement` has one. `None` if a column remains.
+/// Replaces the largest subexpressions that read columns and for which `replacement` returns an expression. Returns `None` if a
+/// column is left unreplaced.
 pub(super) fn replace_parts(expr: &Expr, replacement: &mut dyn FnMut(&Expr) -> Option<Expr>) -> Option<Expr> {
     let mut has_column = false;
     let replaced = Arc::clone(expr).transform_down(|part| {

@@ -1,4 +1,4 @@
-//! The rule that spares approximate percentiles a sort of all rows.
+//! The rule that keeps approximate percentiles from sorting all rows.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use super::{Expr, Plan};
 
 /// Removes the order from the partial step of `approx_percentile_cont(p) WITHIN GROUP (ORDER BY x)`.
 ///
-/// `DataFusion` sorts all rows for that order, although a t-digest takes them in any. A descending order becomes
-/// the percentile `1 - p`: if the two steps are later combined into one, that has the partial step's arguments.
+/// `DataFusion` sorts all rows for that order, although a t-digest accepts rows in any order. A descending order becomes the
+/// percentile `1 - p`, because the partial step's arguments are used if the two steps are later combined into one.
 ///
-/// To be applied before sorts are planned: [`with_rules`](crate::rules::with_rules) puts it there.
+/// This rule must run before sorts are planned. [`with_rules`](crate::rules::with_rules) puts it there.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UnorderPercentiles;
 
@@ -44,7 +44,7 @@ impl PhysicalOptimizerRule for UnorderPercentiles {
     }
 }
 
-/// Of an approximate percentile with an order: the arguments that say the same without one.
+/// For an approximate percentile with an order, returns arguments that give the same result without the order.
 fn ascending_arguments(aggregate: &AggregateFunctionExpr) -> Option<Vec<Expr>> {
     let order = aggregate.order_bys().first().filter(|_| *aggregate.fun() == *approx_percentile_cont_udaf())?;
     let mut arguments = aggregate.expressions();

@@ -1,4 +1,4 @@
-//! The rule that has partial aggregates computed where the rows are.
+//! The rule that pushes partial aggregates into scans, so that the cache computes them.
 
 use std::sync::Arc;
 
@@ -28,18 +28,19 @@ use crate::aggregate::{PushedAggregate, can_say};
 use crate::fields::{has_costly_call, name_of_call};
 use crate::markers::unhidden;
 
-/// A request that is known to have fewer rows for each state returns its rows: their states would be grouped twice for little.
+/// Minimum number of rows per state. A request that is known to reduce less returns rows, because grouping twice would gain
+/// little.
 const MIN_REDUCTION: f64 = 2.0;
-/// Rows of a request below which that loss does not matter.
+/// Number of rows per request below which `MIN_REDUCTION` does not apply, because the extra work does not matter.
 const SMALL_REQUEST_ROWS: f64 = 65_536.0;
-/// Rows for each state that have to be known, where the scan groups by more than the statement does.
+/// Minimum estimated number of rows per state, if the scan groups by finer keys than the statement does.
 const MIN_FINER_REDUCTION: f64 = 8.0;
-/// Rows for each state that have to be known, where states are sorted in place of rows that came in order.
+/// Minimum estimated number of rows per state, if the states must be sorted whereas the rows would have arrived in order.
 const MIN_SORTED_REDUCTION: f64 = 32.0;
 
-/// Has the cache aggregate what is read only to be aggregated: the scan under a partial aggregate becomes one of its states.
+/// Replaces a partial aggregate over a scan by a scan that returns the aggregate's states, which the cache computes.
 ///
-/// To be applied after all other rules, which know nothing of such scans:
+/// This rule must run after all other rules, which do not understand such scans.
 /// [`SessionStateBuilder::with_physical_optimizer_rule`](datafusion::execution::session_state::SessionStateBuilder::with_physical_optimizer_rule)
 /// puts it there.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,7 +73,7 @@ impl PhysicalOptimizerRule for AggregatePushdown {
     }
 }
 
-/// What takes an aggregate's place, if it can be had from the cache.
+/// Returns the plan that replaces an aggregate, if the cache can compute its states.
 fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64]) -> Option<Plan> {
     let merging = match aggregate.mode() {
         AggregateMode::Partial => None,
@@ -87,7 +88,7 @@ fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64]) -> Option<Plan> {
         is_ordered: order.is_some(),
     };
     let mut states = pushdown.states(&Grouping::of(aggregate)?, aggregate.input())?;
-    // Something above may count on the order of groups, whose keys are the same columns of the states.
+    // An operator above may rely on the order of the groups, so sort the states. The keys have the same positions in the states.
     if let Some(order) = order {
         let keys = aggregate.group_expr().output_exprs();
         order.iter().all(|sort| keys.contains(&sort.expr)).then_some(())?;
@@ -96,7 +97,7 @@ fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64]) -> Option<Plan> {
     merging.map_or(Some(Arc::clone(&states)), |mode| merged(aggregate, states, mode))
 }
 
-/// The second step of an aggregate that had one.
+/// Builds the final step that merges `states`, to replace an aggregate that was planned as a single step.
 fn merged(single: &AggregateExec, states: Plan, mode: AggregateMode) -> Option<Plan> {
     if states.output_partitioning().partition_count() != 1 {
         return None;
@@ -110,18 +111,20 @@ fn merged(single: &AggregateExec, states: Plan, mode: AggregateMode) -> Option<P
     is_alike.then(|| Arc::new(merged.with_limit_options(single.limit_options())) as _)
 }
 
-/// The circumstances of one aggregate.
+/// The context for pushing down one aggregate.
 struct Pushdown<'a> {
-    /// The dynamic filters of sorts and aggregates. They learn nothing before all states have come, and would keep those from being reused.
+    /// Ids of the dynamic filters of sorts and aggregates, which are removed from a scan of states.
+    ///
+    /// These filters get no values until all states have arrived, and would prevent the states from being reused.
     dropped_filters: &'a [u64],
-    /// The aggregate ends once it has so many groups, whichever they are.
+    /// Number of groups after which the aggregate stops, if any groups will do.
     enough_groups: Option<usize>,
-    /// Its groups come in order.
+    /// Whether the aggregate returns its groups in order.
     is_ordered: bool,
 }
 
 impl Pushdown<'_> {
-    /// The output of `grouping` over `rows`, if some scan below computes it.
+    /// Plans the output of `grouping` over `rows`, if some scan below can compute it.
     fn states(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
         if let Some(scan) = ScanRows::of(rows) {
             return self.of_scan(grouping, &rows.schema(), &scan);
@@ -144,7 +147,8 @@ impl Pushdown<'_> {
         self.states(grouping, passed_on(rows)?)
     }
 
-    /// `grouping` is over the columns of `scan`, which have the schema `rows`.
+    /// Plans the output of `grouping` as a scan of states, if that is worthwhile. `grouping` is over the columns of `scan`, which
+    /// have the schema `rows`.
     fn of_scan(&self, grouping: &Grouping, rows: &Schema, scan: &ScanRows<'_>) -> Option<Plan> {
         let over_table = grouping.inlined(&scan.columns)?;
         let estimator = Estimator::new(scan, scan.config.file_groups.len());
@@ -156,7 +160,7 @@ impl Pushdown<'_> {
         if scan.has_hidden_rows
             || self.enough_groups.is_some_and(may_end_early)
             || estimator.as_ref().is_some_and(hardly_reduces)
-            // States that cross no network have to save work.
+            // In process there is no network transfer to save, so the pushdown must save computation.
             || (scan.source.cache.is_in_process() && estimator.as_ref().is_some_and(|known| known.has_sparse_key(&over_table)))
             || (self.is_ordered && !is_known_to_reduce(&over_table, MIN_SORTED_REDUCTION))
         {
@@ -164,7 +168,7 @@ impl Pushdown<'_> {
         }
         let direct = || scan.filters.is_empty().then(|| self.scan_of_states(grouping, rows, &scan.columns, scan))?;
         let finer = || self.by_finer_keys(grouping, &over_table, scan, estimator.as_ref()?);
-        // A costly key of a column with few values is computed least often above the states.
+        // An expensive key over a column with few values is cheaper to compute once per state than once per row.
         if over_table.keys.iter().any(|(key, _)| has_costly_call(key)) {
             finer().or_else(direct)
         } else {
@@ -172,7 +176,8 @@ impl Pushdown<'_> {
         }
     }
 
-    /// The scan groups by the parts of the keys and filters that it can be told. The rest is evaluated for its states.
+    /// Makes the scan group by the subexpressions of the keys and filters that the server supports. The rest of each expression
+    /// is evaluated on the states.
     fn by_finer_keys(
         &self,
         grouping: &Grouping,
@@ -188,7 +193,7 @@ impl Pushdown<'_> {
         let finer_grouping = over_table.by(&finer);
         let may_fail = !filters.is_empty() && !over_table.operands().all(|operand| cannot_fail(operand, &table.schema));
         let may_fail = may_fail || !known.is_in_range(&finer_grouping);
-        // Without keys there are states of no rows too.
+        // An aggregate without keys would emit a state even for an empty input.
         if may_fail || finer.len() == 0 || !grouping.may_refine() || known.least_reduction(&finer_grouping) < MIN_FINER_REDUCTION
         {
             return None;
@@ -200,7 +205,8 @@ impl Pushdown<'_> {
         grouping.projected(keys, finer.states(&states.schema()), states)
     }
 
-    /// The scan that returns the states of `grouping`. That is over `inputs`, which have the schema `rows` and are over the table's columns.
+    /// Builds the scan that returns the states of `grouping`. `grouping` is over `inputs`, which are expressions over the table's
+    /// columns and have the schema `rows`.
     fn scan_of_states(&self, grouping: &Grouping, rows: &Schema, inputs: &[Expr], scan: &ScanRows<'_>) -> Option<Plan> {
         let estimator = Estimator::new(scan, scan.config.file_groups.len());
         let most_states = estimator.zip(grouping.inlined(inputs)).map(|(known, over_table)| known.most_groups(&over_table));
@@ -231,7 +237,7 @@ impl Pushdown<'_> {
         source.most_states = most_states;
         let is_dropped = |expr: &Expr| Ok(expr.expression_id().is_some_and(|id| self.dropped_filters.contains(&id)));
         source.dynamic.retain(|filter| !filter.exists(is_dropped).unwrap_or(false));
-        // What is known of the files' rows does not hold for states.
+        // The statistics and ordering of the files' rows do not apply to states.
         let file = |file: &PartitionedFile| PartitionedFile { statistics: None, ordering: None, ..file.clone() };
         let groups = scan.config.file_groups.iter().map(|group| FileGroup::new(group.iter().map(file).collect())).collect();
         let statistics = Statistics::new_unknown(source.table_schema().table_schema());

@@ -19,16 +19,17 @@ use crate::spread::cached_scan;
 pub(super) struct ScanRows<'a> {
     pub(super) config: &'a FileScanConfig,
     pub(super) source: &'a CachedSource,
-    /// The plan's columns, over the table's.
+    /// The plan's output columns, as expressions over the table's columns.
     pub(super) columns: Vec<Expr>,
     /// The filters above the scan, over the table's columns, lowest first.
     pub(super) filters: Vec<Expr>,
-    /// Some of those filters lie below a barrier, so the scan returns hidden rows.
+    /// Whether some of `filters` lie below a barrier, in which case the scan returns rows that a view hides.
     pub(super) has_hidden_rows: bool,
 }
 
 impl<'a> ScanRows<'a> {
-    /// `None` if the plan does anything else, or its scan has a limit or returns states.
+    /// Describes a plan that only filters and projects one scan. Returns `None` if the plan does anything else, or if its scan
+    /// has a limit or returns states.
     pub(super) fn of(plan: &'a Plan) -> Option<Self> {
         if let Some((config, source)) = cached_scan(&**plan) {
             let is_whole = config.limit.is_none() && source.aggregate.is_none();
@@ -55,7 +56,7 @@ impl<'a> ScanRows<'a> {
     }
 }
 
-/// The input of a plan that only spreads rows over more partitions, or yields between them.
+/// Returns the input of an operator that only repartitions round-robin, or only yields to the runtime.
 pub(super) fn passed_on(plan: &Plan) -> Option<&Plan> {
     match plan.downcast_ref::<RepartitionExec>() {
         Some(spread) => matches!(spread.partitioning(), Partitioning::RoundRobinBatch(_)).then(|| spread.input()),
