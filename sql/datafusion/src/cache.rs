@@ -1,4 +1,4 @@
-//! What tables are read through.
+//! The `Cache` trait, through which tables are described and read.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,41 +21,46 @@ use crate::top::Top;
 type Batches = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
 type RowsByPartition = BoxFuture<'static, Result<Option<(RecordBatch, Vec<u64>)>>>;
 
-/// A cache, wherever it is.
+/// Access to a cache, either in this process or on remote servers.
 pub trait Cache: fmt::Debug + Send + Sync + 'static {
-    /// What a URL holds now: an object, a prefix or a glob.
+    /// Describes the table at a URL, which names an object, a prefix or a glob.
     fn table(&self, url: &str) -> BoxFuture<'static, Result<TableInfo>>;
 
-    /// The same, as the store has it now.
+    /// Describes the table at a URL as it is in the object store now, rather than from cached metadata.
     fn table_now(&self, url: &str) -> BoxFuture<'static, Result<TableInfo>> {
         self.table(url)
     }
 
-    /// A part of what a URL or a table's name holds now. All of it, unless the cache can say less.
+    /// Describes a part of the table with the given URL or name. The default implementation describes the whole table.
     fn table_part(&self, url: &str, _part: TablePart) -> BoxFuture<'static, Result<TableInfo>> {
         self.table(url)
     }
 
-    /// What [`Cache::table_part`] describes, if this cache keeps descriptions parsed. Only the server's own does.
+    /// Returns the result of [`Cache::table_part`] as a parsed snapshot. Only the server's in-process cache keeps snapshots;
+    /// other caches return `None`.
     #[doc(hidden)]
     fn snapshot(&self, _url: &str, _part: &TablePart) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
         None
     }
 
-    /// A table with only its first objects, which have so many rows. Only the server's own cache describes that.
+    /// Describes a table with only as many of its first objects as hold the given number of rows. Only the server's in-process
+    /// cache supports this; other caches return `None`.
     #[doc(hidden)]
     fn preview(&self, _url: &str, _rows: u64) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
         None
     }
 
-    /// The distinct values of some partition columns of an Iceberg or Delta table, and the number of rows that have each. Values
-    /// that do not match the predicate may be missing. `None` if metadata does not tell, and in any cache but the server's own.
+    /// Returns the distinct values of some partition columns of an Iceberg or Delta table, with the row count of each.
+    ///
+    /// Values that do not match the predicate may be missing. The result is `None` if the metadata is insufficient, and in any
+    /// cache but the server's in-process cache.
     #[doc(hidden)]
     fn rows_by_partition(&self, _url: &str, _columns: Vec<String>, _predicate: Option<Vec<u8>>) -> RowsByPartition {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    /// Whether every share is evaluated in this process. A predicate may then refer to a key set instead of holding its bytes.
+    /// Returns whether every share is evaluated in this process. A predicate may then refer to a key set instead of holding its
+    /// bytes.
     fn is_in_process(&self) -> bool {
         false
     }
@@ -72,22 +77,27 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// What may be read. Nothing, unless it says.
+    /// Returns the sources that may be read. The default implementation reports none.
     fn sources(&self) -> BoxFuture<'static, Result<SourcesInfo>> {
         Box::pin(std::future::ready(Ok(SourcesInfo::default())))
     }
 
-    /// Least and greatest values of a column of one object, by row group. Unsupported, unless it says.
+    /// Returns the minimum and maximum of a column in each row group of one object. The default implementation fails as
+    /// unsupported.
     fn bounds(&self, url: &str, _column: &str) -> BoxFuture<'static, Result<Bounds>> {
         let error = Error::new(ErrorKind::Unsupported, format!("{url}: bounds of row groups are not told"));
         Box::pin(std::future::ready(Err(error)))
     }
 
-    /// The rows of a share, in order. Its row groups are of one object, unless its plan has `object_runs`. Dropping the stream stops the work.
+    /// Streams the rows of a share, in order. Dropping the stream stops the work.
+    ///
+    /// The share's row groups belong to one object, unless its plan has `object_runs`.
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>>;
 
-    /// [`Cache::read`] as plans call it: the share has a stand-in for a `typed` predicate. A sort needs only the `top` rows, but others may
-    /// come too. The server's own cache labels its errors, which may have to reach another node.
+    /// The variant of [`Cache::read`] that plans call.
+    ///
+    /// If `typed` is given, the share holds only a placeholder for that predicate. `top` describes the rows that a sort needs,
+    /// but other rows may be returned too. The server's in-process cache labels its errors, which may have to reach another node.
     #[doc(hidden)]
     fn read_typed(&self, share: Share, typed: Option<TypedPredicate>, _top: Option<Arc<Top>>, stats: SharedScanStats) -> Batches {
         let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);
@@ -95,7 +105,7 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// What serving a share took so far.
+/// A shared handle to the statistics of reading a share, updated as the read proceeds.
 #[derive(Clone, Debug, Default)]
 pub struct SharedScanStats {
     stats: Arc<Mutex<ScanStats>>,

@@ -1,6 +1,7 @@
-//! Scans as bytes, for nodes that read parts of a table through a cache of their own.
+//! Serializes scans, so that other nodes can read parts of a table through their own cache.
 //!
-//! What `DataFusion` says of any scan of files it says itself. Beside that there are the objects, and what the cache filters by.
+//! `DataFusion` serializes the configuration that all file scans have. This module adds the objects, and the filters that the
+//! cache applies.
 
 use std::sync::Arc;
 
@@ -33,16 +34,16 @@ use crate::statistics::FileStatistics;
 struct ScanMessage {
     #[prost(message, optional, tag = "1")]
     config: Option<FileScanExecConf>,
-    /// Those of the configuration, in order.
+    /// One entry for each file of `config`, in the same order.
     #[prost(message, repeated, tag = "2")]
     files: Vec<FileMessage>,
-    /// What was asked for, for people.
+    /// The table's URL as it was requested, used for display.
     #[prost(string, tag = "3")]
     url: String,
-    /// Of all columns, as an IPC message.
+    /// The schema of all table columns, as an IPC message.
     #[prost(bytes = "vec", tag = "4")]
     schema: Vec<u8>,
-    /// For shares, where objects do not determine it.
+    /// The schema to send with each share, if the objects do not determine it.
     #[prost(bytes = "vec", optional, tag = "5")]
     ipc_schema: Option<Vec<u8>>,
     #[prost(message, repeated, tag = "6")]
@@ -51,12 +52,12 @@ struct ScanMessage {
     dynamic: Vec<PhysicalExprNode>,
     #[prost(message, optional, tag = "8")]
     order: Option<OrderMessage>,
-    /// The columns, by number, that the files' statistics are of: those that dynamic filters compare.
+    /// Indices of the columns for which the files carry statistics. These are the columns that dynamic filters compare.
     #[prost(uint32, repeated, tag = "9")]
     compared: Vec<u32>,
     #[prost(message, optional, tag = "10")]
     aggregate: Option<AggregateMessage>,
-    /// Of the predicates that all nodes read, also those that run no task.
+    /// The predicate version that all nodes support, including nodes that run no task.
     #[prost(uint32, tag = "11")]
     predicate_version: u32,
 }
@@ -67,7 +68,7 @@ struct AggregateMessage {
     /// A `flightcache.v1.Aggregation`.
     #[prost(bytes = "vec", tag = "1")]
     aggregation: Vec<u8>,
-    /// The table's columns that it reads.
+    /// Names of the table columns that the aggregation reads.
     #[prost(string, repeated, tag = "2")]
     columns: Vec<String>,
     /// The schema of the states, with the plan's names, as an IPC message.
@@ -87,7 +88,7 @@ struct FileMessage {
     row_groups: Vec<u32>,
 }
 
-/// Least values of a column first, or greatest; without a column, last row groups first.
+/// The order in which row groups are read: by the values of `column`, or last row group first if there is no column.
 #[derive(Clone, PartialEq, Message)]
 struct OrderMessage {
     #[prost(string, optional, tag = "1")]
@@ -96,7 +97,7 @@ struct OrderMessage {
     descending: bool,
 }
 
-/// A scan of a cache as bytes. `None` for all other plans.
+/// Serializes a scan of a cache. Returns `None` for any other plan.
 pub fn write(
     plan: &dyn ExecutionPlan,
     codec: &dyn PhysicalExtensionCodec,
@@ -118,7 +119,8 @@ pub fn write(
         Ok(FileMessage { object, row_groups })
     };
     let files = config.file_groups.iter().flat_map(unpacked).map(file).collect::<Result<_>>()?;
-    // Only filters that change while they are used are compared with statistics from here on. Those of all columns would be most of the message.
+    // From here on, only dynamic filters are compared with statistics. Send statistics only for their columns, because the
+    // statistics of all columns would make up most of the message.
     let mut compared: Vec<usize> =
         source.dynamic.iter().flat_map(collect_columns).filter_map(|column| table.schema.index_of(column.name()).ok()).collect();
     compared.sort_unstable();
@@ -160,7 +162,7 @@ pub fn write(
     Ok(Some(scan.encode_to_vec()))
 }
 
-/// The scan that bytes say, of a cache here.
+/// Deserializes a scan, which will read through the local `cache`.
 pub fn read(
     bytes: &[u8],
     cache: Arc<dyn Cache>,

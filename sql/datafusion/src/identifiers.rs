@@ -1,4 +1,4 @@
-//! Unquoted names find a column of any letter case, if exactly one matches.
+//! Resolves an unquoted name to a column in any letter case, if exactly one column matches.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use datafusion::sql::parser::Statement;
 use flightcache_frontend::identifiers::{self, FileNames};
 pub use flightcache_frontend::identifiers::{DialectRewrite, SyntaxRewrites, spell_as_in, table_spelling};
 
-/// The extension with which a session's `read_parquet` tells the files of a [`CachedTable`](crate::CachedTable).
+/// The session extension with which `read_parquet` adds a column of file names to a [`CachedTable`](crate::CachedTable).
 #[doc(hidden)]
 pub const FILE_NAMES: FileNames = FileNames(crate::table::with_file_names);
 

@@ -4,13 +4,15 @@
 //!  SQL --DataFusion--> DataSourceExec(CachedSource) --a share of row groups, a predicate--> Cache --> record batches
 //! ```
 //!
-//! The client library implements [`Cache`] over Arrow Flight, the server for its own SQL in its own process. Everything a plan needs
-//! comes from it: schema, objects, statistics. What is scanned is ordinary to `DataFusion`: a [`CachedSource`] is a `FileSource` under its own `DataSourceExec`, so partitions, ordering, repartitioning, dynamic filters and
-//! display are those of native Parquet.
+//! The client library implements [`Cache`] over Arrow Flight, and the server implements it in process for its own SQL. The cache
+//! supplies everything that a plan needs: the schema, the objects and the statistics. A [`CachedSource`] is an ordinary
+//! `FileSource` under `DataFusion`'s `DataSourceExec`, so partitions, ordering, repartitioning, dynamic filters and display work
+//! as they do for native Parquet.
 //!
-//! Reading order: [`CachedTable`] (what is registered), [`CachedSource`] (what a plan holds), `opener.rs` (what is asked, and when),
-//! [`predicate`] (filters on the wire), [`aggregate`] (states instead of rows), [`rules`] (what has plans read so), [`statistics`],
-//! [`spread`] and `codec` (scans in several places), [`checked`] (overflow is an error).
+//! Reading order: [`CachedTable`] (the table provider), [`CachedSource`] (the scan in a plan), `opener.rs` (which requests a scan
+//! sends, and when), [`predicate`] (filters on the wire), [`aggregate`] (partial aggregates computed by the cache), [`rules`]
+//! (optimizer rules), [`statistics`], [`spread`] and `codec` (scans distributed over several nodes), [`checked`] (overflow is an
+//! error).
 //! The tests in `sql/pipeline/src/faults` say when a workaround for a library can be deleted.
 
 pub mod aggregate;
@@ -48,7 +50,7 @@ mod table;
 #[doc(hidden)]
 pub mod top;
 
-/// The version of this library that the crate's signatures use.
+/// Re-export of the library version that this crate's public API uses.
 pub use {arrow, datafusion};
 
 pub use cache::{Cache, SharedScanStats};

@@ -1,4 +1,4 @@
-//! What is asked of the cache, and when.
+//! Opens the files of a scan, and decides which requests are sent to the cache and when.
 
 mod run;
 
@@ -33,9 +33,11 @@ use crate::statistics::FileStatistics;
 use crate::top::Top;
 use crate::{predicate, prune};
 
-/// Row groups of one request, while dynamic filters keep changing: the next request takes what they are by then.
+/// Number of row groups per request while dynamic filters keep changing. Small requests let each next request use the latest
+/// filters.
 const MIN_ROW_GROUPS: usize = 1;
-/// Row groups of one request while they stay what they are.
+/// Maximum number of row groups per request while dynamic filters may still change. The request size doubles up to this limit as
+/// long as they do not.
 const MAX_ROW_GROUPS: usize = 16;
 
 #[derive(Clone)]
@@ -43,11 +45,11 @@ pub(crate) struct Opener {
     pub(crate) cache: Arc<dyn Cache>,
     pub(crate) table: Arc<TableSnapshot>,
     pub(crate) columns: Vec<String>,
-    /// What comes of them.
+    /// Schema of the batches that the opener returns.
     pub(crate) schema: SchemaRef,
-    /// Asked for instead of rows.
+    /// The encoded aggregation whose states are requested instead of rows.
     pub(crate) aggregation: Option<Vec<u8>>,
-    /// How to read row groups, if not as they are.
+    /// The order in which to read row groups, or `None` for file order.
     pub(crate) order: Option<ReadOrder>,
     pub(crate) top: Option<Arc<Top>>,
     pub(crate) exact: Vec<Arc<dyn PhysicalExpr>>,
@@ -60,7 +62,7 @@ pub(crate) struct Opener {
     pub(crate) partition: usize,
 }
 
-/// The row groups of a file that are read, in order, where a plan names them.
+/// A file extension that lists the row groups to read, in order.
 #[derive(Clone, Debug)]
 pub(crate) struct RowGroups(pub(crate) Vec<u32>);
 
@@ -68,15 +70,15 @@ pub(crate) struct RowGroups(pub(crate) Vec<u32>);
 struct ObjectReader {
     opener: Opener,
     object: Arc<TableObject>,
-    /// Of all its rows, where they are known.
+    /// Statistics of the whole object, if known.
     statistics: Option<Arc<Statistics>>,
     /// The conditions that the joins' keys put on this object's rows.
     join_conditions: Vec<Arc<dyn PhysicalExpr>>,
     metrics: ScanMetrics,
-    /// In the order in which they are asked for.
+    /// The row groups not yet requested, in request order.
     left: VecDeque<u32>,
     at_a_time: usize,
-    /// What the dynamic filters were at the last request.
+    /// Generation of the dynamic filters at the time of the last request.
     generation: Option<u64>,
 }
 
@@ -97,7 +99,8 @@ impl FileOpener for Opener {
 }
 
 impl Opener {
-    /// What comes of row groups of an object, in this order unless another helps.
+    /// Streams the batches of an object's row groups. They are read in the given order, unless the scan's read order overrides
+    /// it.
     pub(crate) async fn batches(
         self,
         object: &Arc<TableObject>,
@@ -109,7 +112,7 @@ impl Opener {
             metrics.row_groups_ruled_out.add(groups.len());
             return futures::stream::empty().boxed();
         };
-        // What is learned of the first rows spares others only where filters tell it.
+        // Reading the most promising row groups first helps only if a dynamic filter can then skip the others.
         let groups = match self.order.as_ref().filter(|_| !self.dynamic.is_empty()) {
             Some(order) => order.row_groups(&self.cache, object, groups).await,
             None => groups,
@@ -131,12 +134,14 @@ impl Opener {
         batches.try_flatten().boxed()
     }
 
-    /// Waits for the keys of the joins above, and returns their conditions on rows with these statistics. `None` if no such row can match.
+    /// Waits for the keys of the joins above, and returns their conditions for rows with these statistics. Returns `None` if no
+    /// such row can match.
     async fn join_conditions(&self, statistics: Option<&Arc<Statistics>>) -> Option<Vec<Arc<dyn PhysicalExpr>>> {
         conditions_for(&self.join_filters, &self.table, statistics, self.aggregation.is_some(), self.cache.is_in_process()).await
     }
 
-    /// The batches of one request for `objects`, whose named row groups have `rows` rows. It has the dynamic filters as they are now.
+    /// Sends one request for `objects`, with the current values of the dynamic filters, and streams its batches. `rows` is the
+    /// total row count of the requested row groups.
     fn request(
         &self,
         url: &str,
@@ -148,7 +153,7 @@ impl Opener {
         let Self { cache, table, columns, schema, aggregation, exact, dynamic, limit, .. } = self;
         let options = HintOptions { server_version: table.predicate_version, is_in_process: cache.is_in_process(), rows };
         let Some(predicate) = predicate::write_with_hints(exact, dynamic, join_conditions, &table.schema, options) else {
-            // What was sayable when the plan was made still is: its values are the same.
+            // This should not happen: the exact filters could be encoded at planning time, and their values have not changed.
             return internal_err!("{}: a filter can no longer be said", table.url);
         };
         table.is_read.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -177,7 +182,7 @@ impl Opener {
         let batches = batches.filter_map(move |batch| {
             metrics.update();
             let Some(batch) = batch else {
-                // All came that will: the rest was left out.
+                // The response is complete, so the rows that were not returned were pruned.
                 metrics.scan.rows_pruned.add(rows_left_out.take().unwrap_or_default() as usize);
                 if let Some((history, shape)) = &history {
                     history.record(*shape, rows, bytes_returned);
@@ -201,7 +206,7 @@ impl Opener {
     }
 }
 
-/// The row groups that a file of a plan stands for.
+/// Returns the row groups that a file of a plan covers.
 pub(crate) fn row_groups_of(file: &PartitionedFile, object: &TableObject) -> Vec<u32> {
     if let Some(RowGroups(groups)) = file.extension() {
         return groups.clone();
@@ -210,7 +215,8 @@ pub(crate) fn row_groups_of(file: &PartitionedFile, object: &TableObject) -> Vec
     row_groups(object, range).collect()
 }
 
-/// The row groups of a range of an object's bytes: those whose middle lies in it, were they as long there as they are as Arrow.
+/// Returns the row groups whose midpoint lies in a byte range of an object. Positions are estimated by scaling the row groups'
+/// Arrow sizes to the object's size.
 fn row_groups(object: &TableObject, range: Option<Range<u64>>) -> Range<u32> {
     let Some(range) = range else { return 0..object.row_groups.len() as u32 };
     let length = |(_, bytes): &(u64, u64)| u128::from(*bytes).max(1);
@@ -230,15 +236,15 @@ fn row_groups(object: &TableObject, range: Option<Range<u64>>) -> Range<u32> {
 }
 
 impl ObjectReader {
-    /// Whether the dynamic filters, as they are now, leave nothing of the object. With the others statistics were compared when the
-    /// plan was made.
+    /// Returns whether the current dynamic filters rule out the whole object. The other filters were already compared with the
+    /// statistics at planning time.
     fn is_ruled_out(&self) -> bool {
         let Some(statistics) = &self.statistics else { return false };
         let filter = conjunction(self.opener.dynamic.clone());
         !prune::may_pass(filter, &self.opener.table.schema, std::slice::from_ref(statistics)).contains(&true)
     }
 
-    /// The batches of the next row groups; `None` after the last.
+    /// Requests the next row groups and returns their batches, or `None` if no row groups remain.
     fn next(&mut self) -> Result<Option<BoxStream<'static, Result<RecordBatch>>>> {
         if self.left.is_empty() {
             return Ok(None);
@@ -264,7 +270,7 @@ impl ObjectReader {
     }
 }
 
-/// A batch in the plan's schema: what is announced may say less of its columns, such as that they hold no NULL.
+/// Gives a batch the plan's schema. The response's schema may be less specific, for example about whether a column is nullable.
 fn shaped(batch: &RecordBatch, schema: &SchemaRef, url: &str) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     RecordBatch::try_new_with_options(Arc::clone(schema), batch.columns().to_vec(), &options)
@@ -273,7 +279,7 @@ fn shaped(batch: &RecordBatch, schema: &SchemaRef, url: &str) -> Result<RecordBa
 
 type StatField = fn(&ScanStats) -> u64;
 
-/// The figures of one request, added as far as they are known: also of an answer that nobody reads to its end.
+/// Adds one request's statistics to the scan's metrics as they arrive, including for a response that is dropped before its end.
 struct RequestMetrics {
     scan: ScanMetrics,
     stats: SharedScanStats,
@@ -292,12 +298,12 @@ impl Drop for RequestMetrics {
     }
 }
 
-/// The cache's figures as metrics of the plan.
+/// The plan metrics that report the cache's scan statistics.
 #[derive(Clone)]
 struct ScanMetrics {
-    /// Rows that were asked for, and were not wanted where they lie.
+    /// Number of rows in the requested row groups that the cache filtered out.
     rows_pruned: Count,
-    /// Row groups that were not asked for.
+    /// Number of row groups that were skipped without a request.
     row_groups_ruled_out: Count,
     counts: [(Count, StatField); 11],
     times: [(Time, StatField); 4],
@@ -332,7 +338,7 @@ impl ScanMetrics {
         }
     }
 
-    /// Adds what is new since `counted`.
+    /// Adds the difference between `now` and `counted` to the metrics, and updates `counted`.
     fn add(&self, counted: &mut ScanStats, now: ScanStats) {
         for (count, of) in &self.counts {
             count.add(of(&now).saturating_sub(of(counted)) as usize);

@@ -1,4 +1,5 @@
-//! The order in which what a `LIMIT` will cut is read: what may hold the first rows comes first, so that the rest need not.
+//! Orders the files and row groups below `ORDER BY … LIMIT`. Those that may hold the first rows are read first, so that the rest
+//! can be skipped.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,18 +18,19 @@ use crate::cache::Cache;
 use crate::monotone::without_canonical;
 use crate::statistics::{self, FileStatistics};
 
-/// How to read files and row groups whose rows will be sorted.
+/// The order in which to read files and row groups whose rows will be sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReadOrder {
-    /// Least values of a column first, or greatest.
+    /// Smallest values of `column` first, or largest first if `descending`.
     By { column: String, descending: bool },
     /// Last row groups first.
     Backwards,
 }
 
 impl ReadOrder {
-    /// How to read rows that are wanted in an order, and whether they come so then; none where they do as they are. Follows what
-    /// native scans of Parquet do (`ParquetSource::try_pushdown_sort`).
+    /// Chooses a read order for a requested sort order, and reports whether the rows then arrive exactly sorted.
+    ///
+    /// The read order is `None` if the rows are already sorted. Mirrors `ParquetSource::try_pushdown_sort`.
     pub(crate) fn for_sort(
         order: &[PhysicalSortExpr],
         properties: &EquivalenceProperties,
@@ -38,7 +40,7 @@ impl ReadOrder {
             return Ok(SortOrderPushdownResult::Exact { inner: None });
         }
         for end in 1..order.len() {
-            // A prefix of it holds as it is, which is worth more than what could be done.
+            // The rows are already sorted by a prefix of the order, which is worth more than an approximate reordering.
             if properties.ordering_satisfy(order[..end].iter().cloned())? {
                 return Ok(SortOrderPushdownResult::Unsupported);
             }
@@ -58,7 +60,7 @@ impl ReadOrder {
         Ok(SortOrderPushdownResult::Inexact { inner: Some(Self::Backwards) })
     }
 
-    /// Files whose statistics promise most first; those that promise nothing last.
+    /// Sorts files into this order by their statistics. Files without a usable bound come last.
     pub(crate) fn files(&self, mut files: Vec<PartitionedFile>, columns: &arrow::datatypes::Schema) -> Vec<PartitionedFile> {
         match self {
             Self::Backwards => files.reverse(),
@@ -67,7 +69,7 @@ impl ReadOrder {
                 let bound = |file: &PartitionedFile| -> Option<ScalarValue> {
                     let statistics = FileStatistics::of(file)?.column(at)?;
                     let bound = if *descending { &statistics.max_value } else { &statistics.min_value };
-                    // Of other types they would not compare.
+                    // Bounds of another type would not be comparable.
                     let is_of_column = |value: &&ScalarValue| value.data_type() == *columns.field(at).data_type();
                     bound.get_value().filter(|value| !value.is_null()).filter(is_of_column).cloned()
                 };
@@ -77,7 +79,7 @@ impl ReadOrder {
         files
     }
 
-    /// Row groups of an object likewise. What cannot be learned of them leaves them as they are.
+    /// Sorts an object's row groups into this order. If their bounds are unavailable, their order is unchanged.
     pub(crate) async fn row_groups(&self, cache: &Arc<dyn Cache>, object: &TableObject, mut groups: Vec<u32>) -> Vec<u32> {
         match self {
             Self::Backwards => {
@@ -114,7 +116,7 @@ fn sorted(bounds: &[u8], groups: &[u32], descending: bool) -> Option<Vec<u32>> {
     Some(order.values().iter().map(|&at| groups.value(at as usize)).collect())
 }
 
-/// How soon a file is worth reading.
+/// The sort key that decides how early a file is read.
 struct FileRank {
     bound: Option<ScalarValue>,
     descending: bool,

@@ -1,4 +1,4 @@
-//! Rows that come as they come, as a plan: it can be executed once.
+//! Wraps a stream of record batches in a plan that can be executed once.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
-/// A plan of these rows. Executed again, it fails.
+/// Returns a plan that yields `rows`. Executing the plan a second time fails.
 pub fn single_pass(schema: &SchemaRef, rows: BoxStream<'static, Result<RecordBatch>>) -> Result<Arc<dyn ExecutionPlan>> {
     let rows = SinglePassRows { schema: Arc::clone(schema), rows: Mutex::new(Some(rows)) };
     Ok(Arc::new(StreamingTableExec::try_new(Arc::clone(schema), vec![Arc::new(rows)], None, [], false, None)?))

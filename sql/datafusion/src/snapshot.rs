@@ -1,4 +1,4 @@
-//! What is known of a table at one time: its schema, its objects, their statistics.
+//! A snapshot of a table's metadata: its schema, its objects and their statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -19,34 +19,35 @@ use crate::fields::{CALLS_VERSION, FieldColumns};
 use crate::statistics::{ColumnArrays, StatisticsSource};
 use crate::{prune, schema, statistics};
 
-/// A table as it was at one time. A clone shares all that grows with its objects.
+/// A table's metadata at one point in time. Clones share all data whose size depends on the number of objects.
 #[derive(Clone, Debug)]
 pub struct TableSnapshot {
     pub(crate) url: String,
-    /// Without the files' metadata, which is not true of what statements compute.
+    /// The table's schema, without the files' schema metadata, which would not apply to query results.
     pub(crate) schema: SchemaRef,
-    /// The server stated a snapshot, so it takes requests for parts of the table.
+    /// Whether the server reported a snapshot id, which means that it accepts requests for parts of the table.
     pub(crate) has_parts: bool,
-    /// Of an Iceberg or Delta table: the text that names this very state.
+    /// For an Iceberg or Delta table, the identifier that pins exactly this version of the table.
     pub(crate) pinned: Option<String>,
-    /// It was opened without objects, so nothing is known of its rows.
+    /// Whether the table was opened without its objects, so that nothing is known about its rows.
     pub(crate) is_undescribed: bool,
-    /// The only columns by which a filter leaves objects undescribed, in lower case. `None` if any column may.
+    /// Lower-case names of the only columns whose filters are sent to select the objects of a scan. `None` if filters on any
+    /// column are sent.
     pub(crate) partition_columns: Option<Arc<[String]>>,
-    /// A plan has begun to read it.
+    /// Whether a plan has begun to read this snapshot.
     pub(crate) is_read: Arc<AtomicBool>,
-    /// Of the predicates that the server reads.
+    /// The newest predicate version that the server supports.
     pub(crate) predicate_version: u32,
-    /// Of the aggregations that it reads.
+    /// The newest aggregation version that the server supports.
     pub(crate) aggregation_version: u32,
     /// The version of ticket options that the server reads, or zero if it reads none.
     pub(crate) options_version: u32,
-    /// For shares: the schema as an IPC message, where objects do not determine it.
+    /// The schema to send with each share, as an IPC message, if the objects do not determine it.
     pub(crate) ipc_schema: Option<Vec<u8>>,
     pub(crate) objects: Arc<Objects>,
-    /// The statistics that are loaded, by the number of their column.
+    /// The column statistics that are loaded, by column index.
     pub(crate) columns: BTreeMap<usize, Arc<ColumnArrays>>,
-    /// It has the statistics of the other columns.
+    /// The source from which the statistics of further columns are loaded.
     pub(crate) source: Option<Arc<dyn StatisticsSource>>,
     /// See [`TableSnapshot::objects`].
     pub(crate) of_objects: Arc<OnceLock<Vec<Arc<Statistics>>>>,
@@ -70,12 +71,12 @@ impl Objects {
 }
 
 impl TableSnapshot {
-    /// The versions of predicates and of aggregations that its server reads.
+    /// Returns the predicate version and the aggregation version that the table's server supports.
     pub fn versions(&self) -> (u32, u32) {
         (self.predicate_version, self.aggregation_version)
     }
 
-    /// Its objects, each with its statistics.
+    /// Iterates over the table's objects, each with its statistics.
     pub fn objects(&self) -> impl Iterator<Item = (&Arc<TableObject>, &Arc<Statistics>)> {
         let of_objects = self.of_objects.get_or_init(|| {
             (0..self.objects.all.len()).map(|object| Arc::new(self.of_object(object, self.schema.fields().len()))).collect()
@@ -83,36 +84,36 @@ impl TableSnapshot {
         self.objects.all.iter().zip(of_objects)
     }
 
-    /// The same table with these objects, each with its statistics.
+    /// Replaces the table's objects, and their statistics.
     pub fn with_objects(self, objects: impl IntoIterator<Item = (Arc<TableObject>, Arc<Statistics>)>) -> Result<Self> {
         let (objects, of_objects): (Vec<_>, Vec<Arc<Statistics>>) = objects.into_iter().unzip();
         let columns = statistics::by_column(&self.schema, &of_objects.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
         Ok(Self { columns: numbered(columns), of_objects: Arc::new(of_objects.into()), ..self.with_bare_objects(objects) })
     }
 
-    /// The same table with these objects, and no statistics of their columns.
+    /// Replaces the table's objects by objects without column statistics.
     #[doc(hidden)]
     #[must_use]
     pub fn with_bare_objects(self, objects: Vec<Arc<TableObject>>) -> Self {
         Self { objects: Objects::new(objects), columns: BTreeMap::new(), source: None, of_objects: Arc::default(), ..self }
     }
 
-    /// The same table, which asks `source` for the statistics of the columns that are used.
+    /// Sets the source from which column statistics are loaded on demand.
     #[doc(hidden)]
     #[must_use]
     pub fn with_statistics_from(self, source: Arc<dyn StatisticsSource>) -> Self {
         Self { source: Some(source), ..self }
     }
 
-    /// The same table, whose scans ask for their objects only with the filters on these columns. Scans that differ in other
-    /// filters then get the same description.
+    /// Makes scans send only the filters on these columns when they look up their objects. Scans that differ only in other
+    /// filters then get the same table description.
     #[doc(hidden)]
     #[must_use]
     pub fn partitioned_by(self, columns: &[Field]) -> Self {
         Self { partition_columns: Some(columns.iter().map(|field| field.name().to_lowercase()).collect()), ..self }
     }
 
-    /// Parses a description.
+    /// Parses a table description from a server.
     pub fn read(url: &str, mut info: TableInfo) -> Result<Self> {
         let objects: Vec<_> = std::mem::take(&mut info.objects).into_iter().map(Arc::new).collect();
         let written = std::mem::take(&mut info.statistics);
@@ -124,7 +125,7 @@ impl TableSnapshot {
         Ok(Self { columns: numbered(columns), ..table.with_bare_objects(objects) })
     }
 
-    /// Parses a description, and ignores its objects and statistics.
+    /// Parses a table description, ignoring its objects and statistics.
     #[doc(hidden)]
     pub fn without_objects(url: &str, info: TableInfo) -> Result<Self> {
         let unreadable = |e| to_datafusion(Error::internal(format!("{url}: the server's schema: {e}")));
@@ -148,7 +149,7 @@ impl TableSnapshot {
         })
     }
 
-    /// The same table with the statistics of these columns too.
+    /// Returns a snapshot in which the statistics of `columns` are loaded too.
     pub(crate) async fn with_columns(self: Arc<Self>, mut columns: BTreeSet<usize>) -> Result<Arc<Self>> {
         columns.retain(|column| *column < self.schema.fields().len() && !self.columns.contains_key(column));
         let Some(source) = self.source.as_ref().filter(|_| !columns.is_empty() && !self.objects.all.is_empty()) else {
@@ -161,12 +162,12 @@ impl TableSnapshot {
         Ok(Arc::new(table))
     }
 
-    /// The statistics of all objects together, if they are loaded for this column.
+    /// Returns a column's statistics merged over all objects, or `None` if they are not loaded.
     pub(crate) fn column_statistics(&self, column: usize) -> Option<ColumnStatistics> {
         Some(self.columns.get(&column)?.of_all(&self.objects.rows))
     }
 
-    /// The statistics of all objects together.
+    /// Returns the statistics merged over all objects.
     pub(crate) fn statistics(&self) -> Statistics {
         if self.is_undescribed {
             return Statistics::new_unknown(&self.schema);
@@ -174,7 +175,7 @@ impl TableSnapshot {
         self.statistics_by(self.objects.total_rows, self.schema.fields().len(), &|column| column.of_all(&self.objects.rows))
     }
 
-    /// The statistics of some objects together. Each has rows.
+    /// Returns the statistics merged over the given objects, none of which may be empty.
     pub(crate) fn merged(&self, objects: &[usize]) -> Statistics {
         let rows = objects.iter().map(|&object| self.objects.rows.value(object)).sum();
         if rows == self.objects.total_rows {
@@ -183,12 +184,12 @@ impl TableSnapshot {
         self.statistics_by(rows, self.schema.fields().len(), &|column| column.merged(objects, &self.objects.rows))
     }
 
-    /// The number of columns up to the last one whose statistics are loaded.
+    /// Returns the number of columns up to and including the last column whose statistics are loaded.
     pub(crate) fn loaded_width(&self) -> usize {
         self.columns.last_key_value().map_or(0, |(last, _)| last + 1)
     }
 
-    /// The statistics of the first `columns` of an object.
+    /// Returns an object's statistics for the first `columns` columns.
     pub(crate) fn of_object(&self, object: usize, columns: usize) -> Statistics {
         self.statistics_by(self.objects.rows.value(object), columns, &|column| column.get(object))
     }
@@ -200,13 +201,14 @@ impl TableSnapshot {
             column_statistics.push(of_column(column));
         }
         column_statistics.resize_with(columns, ColumnStatistics::new_unknown);
-        // As of native Parquet, the bytes of columns are known and those of objects are not. Joins are ordered by what both
-        // sides know.
+        // As for native Parquet, report the byte sizes of columns but no total. Join ordering uses only statistics that both
+        // sides have.
         Statistics { num_rows: Precision::Exact(rows as usize), total_byte_size: Precision::Absent, column_statistics }
     }
 
-    /// Expressions over its columns, with their fields and costly calls as columns of their own if its server reads those apart.
-    /// Also returns the schema that they are over then.
+    /// Replaces the field accesses and expensive calls in expressions by columns, if the table's server can read them separately.
+    ///
+    /// Returns the new expressions and the schema that they refer to.
     pub(crate) fn with_field_columns(
         &self,
         exprs: impl IntoIterator<Item = Arc<dyn PhysicalExpr>>,
@@ -220,7 +222,7 @@ impl TableSnapshot {
         Ok((exprs.into_iter().map(of_fields).collect::<Result<_>>()?, columns.schema()))
     }
 
-    /// The objects that may have rows that all of these are true for.
+    /// Returns the indices of the objects that may have rows that pass all `filters`.
     pub(crate) fn may_pass(&self, filters: &[Arc<dyn PhysicalExpr>]) -> Vec<usize> {
         let rows = self.objects.rows.values();
         let mut objects: Vec<usize> = match conjunction_opt(filters.iter().cloned()) {
@@ -231,14 +233,14 @@ impl TableSnapshot {
         objects
     }
 
-    /// The same with its first columns alone, and nothing known of them.
+    /// Keeps only the first `columns` columns of the table, and drops the loaded column statistics.
     pub(crate) fn first_columns(self, columns: usize) -> Result<Self> {
         let first: Vec<_> = (0..columns.min(self.schema.fields().len())).collect();
         let schema = Arc::new(self.schema.project(&first)?);
         Ok(Self { schema, columns: BTreeMap::new(), of_objects: Arc::default(), ..self })
     }
 
-    /// Columns that are read through a cache, of objects that are yet to be known.
+    /// Creates a snapshot that has only a schema, for a table whose objects are not yet known.
     pub(crate) fn of_columns(url: &str, schema: SchemaRef, server: &SourcesInfo) -> Self {
         Self {
             url: url.to_owned(),

@@ -1,4 +1,4 @@
-//! A scan as several, each of some of its row groups: for plans that run on several nodes.
+//! Splits a scan into several scans of disjoint row groups, for plans that run on several nodes.
 
 use std::sync::Arc;
 
@@ -14,21 +14,21 @@ use crate::object_runs::unpacked;
 use crate::opener::{RowGroups, row_groups_of};
 use crate::source::CachedSource;
 
-/// What a scan of a cache reads.
+/// The estimated size of a scan of a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanSize {
-    /// Bytes as Arrow, about, of the columns that are read.
+    /// Approximate size in bytes of the columns that are read, as Arrow arrays.
     pub bytes: u64,
-    /// It ends after some rows, whichever they are.
+    /// Whether the scan has a limit, and so may stop early.
     pub is_limited: bool,
 }
 
-/// The scan of a cache that a plan is. `None` for all others.
+/// Returns the configuration and the source of a scan of a cache, or `None` for any other plan.
 pub(crate) fn cached_scan(plan: &dyn ExecutionPlan) -> Option<(&FileScanConfig, &CachedSource)> {
     plan.downcast_ref::<DataSourceExec>()?.downcast_to_file_source::<CachedSource>()
 }
 
-/// What a plan reads, if it is a scan of a cache.
+/// Returns the estimated size of what a plan reads, if it is a scan of a cache.
 pub fn size(plan: &dyn ExecutionPlan) -> Option<ScanSize> {
     let (config, source) = cached_scan(plan)?;
     let groups =
@@ -39,19 +39,22 @@ pub fn size(plan: &dyn ExecutionPlan) -> Option<ScanSize> {
     Some(ScanSize { bytes: all / columns * read, is_limited: config.limit.is_some() })
 }
 
-/// The objects that a plan reads, each with its row groups, if it is a scan of a cache. An object may come several times.
+/// Returns the objects that a plan reads, each with its row groups, if it is a scan of a cache. An object may appear several
+/// times.
 pub fn objects(plan: &dyn ExecutionPlan) -> Option<impl Iterator<Item = (&TableObject, Vec<u32>)>> {
     let files = cached_scan(plan)?.0.file_groups.iter().flat_map(unpacked);
     Some(files.filter_map(|file| file.extension::<Arc<TableObject>>().map(|object| (&**object, row_groups_of(file, object)))))
 }
 
-/// The text that names the snapshot which a plan reads, if it is a scan of an Iceberg or Delta table.
+/// Returns the identifier of the snapshot that a plan reads, if it is a scan of an Iceberg or Delta table.
 pub fn pinned(plan: &dyn ExecutionPlan) -> Option<&str> {
     cached_scan(plan)?.1.table.pinned.as_deref()
 }
 
-/// The same scan in parts: of each row group, given its object's URL and its number, `part` says which one reads it. Each part has as many
-/// partitions as the whole, whose rows come in the same order.
+/// Splits a scan into `count` scans.
+///
+/// `part` maps an object's URL and a row group's number to the index of the scan that reads the row group. Each new scan has as
+/// many partitions as the original, and returns its rows in the same order.
 pub fn parts(plan: &dyn ExecutionPlan, count: usize, part: impl Fn(&str, u32) -> usize) -> Result<Vec<Arc<dyn ExecutionPlan>>> {
     let Some((config, _)) = cached_scan(plan) else { return internal_err!("{} is no scan of a cache", plan.name()) };
     let of_part = |at: usize| {
@@ -69,12 +72,13 @@ pub fn parts(plan: &dyn ExecutionPlan, count: usize, part: impl Fn(&str, u32) ->
     Ok((0..count).map(of_part).collect())
 }
 
-/// The scans of a cache below a plan, as requests over their tables. With each, whether filters that come later may spare it row groups.
+/// Returns a request for each scan of a cache in a plan. Each request comes with a flag for whether dynamic or join filters may
+/// let the scan skip row groups.
 pub fn requests(plan: &dyn ExecutionPlan) -> Vec<(ScanRequest, bool)> {
     requests_with_objects(plan).into_iter().map(|(request, may_skip, _)| (request, may_skip)).collect()
 }
 
-/// The same, each with the objects that statistics have left it. An object may come several times.
+/// Like `requests`, but also returns the objects of each scan that remain after pruning. An object may appear several times.
 #[doc(hidden)]
 pub fn requests_with_objects(plan: &dyn ExecutionPlan) -> Vec<(ScanRequest, bool, Vec<Arc<TableObject>>)> {
     let Some((config, source)) = cached_scan(plan) else {

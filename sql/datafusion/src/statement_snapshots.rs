@@ -1,7 +1,8 @@
 //! One snapshot of an Iceberg or Delta table for all its scans in one statement.
 //!
-//! `DataFusion` plans each scan by itself, and tells a table nothing of the statement but its session and its start. Through the FFI, not even the
-//! start is known. So two scans count as of one statement if those agree, and the first one's plan still exists and has not begun to run.
+//! `DataFusion` plans each scan separately, and gives a table provider only the statement's session and start time. Through the
+//! FFI, not even the start time is known. So two scans are treated as part of one statement if their session and start time
+//! agree, and the first scan's plan still exists and has not begun to run.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -11,7 +12,8 @@ use datafusion::catalog::Session;
 
 use crate::snapshot::TableSnapshot;
 
-/// Where the start is unknown, a plan that is kept and never run holds later statements to its snapshot for no longer than this.
+/// Maximum time for which a plan that is kept but never run pins later statements to its snapshot, if the statement's start time
+/// is unknown.
 const MAX_PLANNING: Duration = Duration::from_secs(10);
 
 /// The first scans of the statements that are being planned. The lock guards the list only.
@@ -25,13 +27,13 @@ struct FirstScan {
 }
 
 impl StatementSnapshots {
-    /// The text of the state that an earlier scan of this statement reads.
+    /// Returns the identifier of the snapshot that an earlier scan of this statement reads.
     pub(crate) fn pinned(&self, state: &dyn Session) -> Option<String> {
         let statement = statement(state);
         self.planning().iter().find(|scan| scan.statement == statement)?.snapshot.upgrade()?.pinned.clone()
     }
 
-    /// Notes the snapshot of a statement's scan.
+    /// Records the snapshot of a statement's scan.
     pub(crate) fn note(&self, state: &dyn Session, snapshot: &Arc<TableSnapshot>) {
         self.planning().push(FirstScan {
             statement: statement(state),

@@ -22,15 +22,17 @@ use self::distinct::merge_distinct_counts;
 pub use self::distinct::{DistinctCount, values_between};
 pub(crate) use self::file::FileStatistics;
 
-/// Columns for each of the table's.
+/// Number of statistics columns for each table column.
 const FIGURES: usize = 5;
 const MIN_IS_EXACT: u8 = 1;
 const MAX_IS_EXACT: u8 = 2;
-/// The metadata of each column's first field has the estimated distinct values under this key: a number or nothing for each object, with commas
-/// between. Released readers refuse further columns, and ignore metadata.
+/// Metadata key, on the first statistics field of each column, of the estimated distinct counts.
+///
+/// The value is a comma-separated list with a number or an empty entry for each object. Metadata is used because released readers
+/// ignore it, but reject additional columns.
 const DISTINCT: &str = "distinct";
 
-/// Writes the columns' statistics of objects, each of which has one for each column of the table.
+/// Encodes the column statistics of objects as an Arrow IPC stream. Each object has one entry for each column of the table.
 pub fn write(table: &Schema, objects: &[Statistics]) -> Result<Vec<u8>> {
     let mut fields: Vec<Field> = Vec::new();
     let mut columns: Vec<ArrayRef> = Vec::new();
@@ -56,7 +58,8 @@ pub fn write(table: &Schema, objects: &[Statistics]) -> Result<Vec<u8>> {
     Ok(writer.into_inner()?)
 }
 
-/// The arrays of each column of a table. An object may lack the last columns.
+/// Transposes the statistics of objects into arrays for each column of a table. An object may lack statistics for the last
+/// columns.
 pub(crate) fn by_column(table: &Schema, objects: &[&Statistics]) -> Result<Vec<ColumnArrays>> {
     let unknown = ColumnStatistics::new_unknown();
     let of_column = |(number, field): (usize, &Arc<Field>)| {
@@ -83,7 +86,8 @@ pub(crate) fn read_bounds(bytes: &[u8]) -> Result<[ArrayRef; 2]> {
     Ok([Arc::clone(least), Arc::clone(greatest)])
 }
 
-/// Reads what [`write()`] wrote, once or several times: for each object the statistics of all columns. Rows and bytes are left unknown.
+/// Decodes one or more concatenated outputs of [`write()`] into the column statistics of each object. Row counts and total byte
+/// sizes are left unknown.
 pub fn read(table: &Schema, bytes: &[u8]) -> Result<Vec<Statistics>> {
     let (objects, columns) = read_columns(table, bytes)?;
     let of_object = |object| Statistics {
@@ -94,7 +98,7 @@ pub fn read(table: &Schema, bytes: &[u8]) -> Result<Vec<Statistics>> {
     Ok((0..objects).map(of_object).collect())
 }
 
-/// The same by column, after the number of objects.
+/// Decodes the same input as `read`, and returns the number of objects and the arrays of each column.
 pub(crate) fn read_columns(table: &Schema, bytes: &[u8]) -> Result<(usize, Vec<ColumnArrays>)> {
     let mut streams = Cursor::new(bytes);
     let mut parts = Vec::new();
@@ -120,7 +124,7 @@ pub(crate) fn read_columns(table: &Schema, bytes: &[u8]) -> Result<(usize, Vec<C
 }
 
 fn read_batch(table: &Schema, batch: &RecordBatch) -> Result<Vec<ColumnArrays>> {
-    // Older servers do not tell of bytes.
+    // Older servers do not report byte sizes.
     let figures = if batch.num_columns() == (FIGURES - 1) * table.fields().len() { FIGURES - 1 } else { FIGURES };
     if batch.num_columns() != figures * table.fields().len() {
         return internal_err!("statistics of {} columns for a table of {}", batch.num_columns(), table.fields().len());

@@ -1,4 +1,4 @@
-//! Tables: an object, a prefix or a glob, as `DataFusion` knows tables.
+//! The `TableProvider` for a cached object, prefix or glob.
 
 mod file_columns;
 mod generic;
@@ -40,28 +40,28 @@ use crate::source::CachedSource;
 use crate::statement_snapshots::StatementSnapshots;
 use crate::statistics::FileStatistics;
 
-/// A scan gives `DataFusion` the statistics of its files if those have no more values than this. Otherwise it gives only those
-/// by which files are found to follow each other.
+/// Maximum number of per-file column statistics (files times columns) that a scan gives `DataFusion`. Above this limit, it gives
+/// only those that are needed to order the files.
 const MAX_FILE_STATISTICS: usize = 1 << 15;
 
-/// A table of a cache. Its schema is that of when it was opened; its objects are looked up anew by each query.
+/// A table that is read through a cache. Its schema is fixed when it is opened, and each query looks up its objects again.
 pub struct CachedTable {
     cache: Arc<dyn Cache>,
     url: String,
     schema: SchemaRef,
-    /// Orders that the rows of each object come in.
+    /// The declared sort orders of the rows within each object.
     sorted_by: Vec<Vec<SortExpr>>,
-    /// What was last known of it.
+    /// The most recent snapshot of the table.
     known: Mutex<Arc<TableSnapshot>>,
     statements: Arc<StatementSnapshots>,
-    /// Of [`Self::described_for`]: the filters for which `known` has the objects.
+    /// For a table returned by [`Self::described_for`], the filters for which `known` holds the objects.
     described_filters: Option<Vec<Arc<dyn PhysicalExpr>>>,
     /// The filters that [`Self::hiding`] keeps from the planner.
     hidden_filters: Option<Vec<Arc<dyn PhysicalExpr>>>,
 }
 
 impl CachedTable {
-    /// Looks a URL up: an object, a prefix or a glob. It may also be the name of a server's table.
+    /// Opens the table at a URL, which names an object, a prefix or a glob. `url` may also be the name of a table on the server.
     pub async fn open(cache: Arc<dyn Cache>, url: &str) -> Result<Self> {
         let known = Arc::new(TableSnapshot::open(&cache, url).await?);
         Ok(Self {
@@ -76,7 +76,8 @@ impl CachedTable {
         })
     }
 
-    /// The same table, of whose objects it is known that the rows of each are sorted so, as `file_sort_order` says of listing tables.
+    /// Returns a copy of the table that declares the rows of each object to be sorted by `orders`, as `file_sort_order` does for
+    /// listing tables.
     #[must_use]
     pub fn sorted_by(&self, orders: Vec<Vec<SortExpr>>) -> Self {
         Self {
@@ -91,16 +92,18 @@ impl CachedTable {
         }
     }
 
-    /// The table for one scan of the statement that `state` plans. Its statistics are those of the objects that the scan may read, even if this
-    /// table was opened without objects. The scan reads those objects and does not look them up again, so use it for no other statement.
+    /// Returns a copy of the table for one scan of the statement that `state` plans.
+    ///
+    /// The copy's statistics cover the objects that the scan may read, even if this table was opened without objects. The scan
+    /// does not look up these objects again, so do not use the copy for another statement.
     pub async fn described_for(&self, state: &dyn Session, columns: Option<&Vec<usize>>, filters: &[Expr]) -> Result<Self> {
         let filters = self.physical_filters(state, filters)?;
         let known = Mutex::new(self.snapshot(state, columns, &filters).await?);
         Ok(Self { known, described_filters: Some(filters), ..self.sorted_by(self.sorted_by.clone()) })
     }
 
-    /// Has the statistics of a cache's table include these columns, or else all. The server's own tables load only those that are
-    /// asked for.
+    /// Loads the statistics of `columns`, or of all columns if `None`, into a cached table. The server's own tables load
+    /// statistics only on demand.
     #[doc(hidden)]
     pub async fn load_statistics(table: &dyn TableProvider, columns: Option<&Vec<usize>>) -> Result<()> {
         let Some(table) = as_cached(table) else { return Ok(()) };
@@ -109,8 +112,9 @@ impl CachedTable {
         Ok(())
     }
 
-    /// A scan of all columns, for a caller that moves `filters` and a projection to `columns` into it. Until then it applies neither: they only
-    /// choose its objects, and tell the server what will be read.
+    /// Plans a scan of all columns, for a caller that will push `filters` and a projection to `columns` into it.
+    ///
+    /// The returned scan applies neither. They only select its objects, and tell the server what will be read.
     pub async fn scan_to_narrow(
         &self,
         state: &dyn Session,
@@ -124,7 +128,7 @@ impl CachedTable {
         columns.map_or_else(|| (0..self.schema.fields().len()).collect(), |columns| columns.iter().copied().collect())
     }
 
-    /// The objects as they are now, with the statistics of `columns`, of those in `filters`, and of their sort columns.
+    /// Returns a current snapshot with statistics for `columns`, for the columns in `filters`, and for the sort columns.
     async fn snapshot(
         &self,
         state: &dyn Session,
@@ -140,7 +144,7 @@ impl CachedTable {
         now.with_columns(used).await
     }
 
-    /// The objects as they are now, for a reader of `columns` and `filters`.
+    /// Looks up the current objects for a scan with these `columns` and `filters`.
     async fn look_up(
         &self,
         state: &dyn Session,
@@ -159,15 +163,16 @@ impl CachedTable {
         if now.pinned.is_some() && pinned.is_none() {
             self.statements.note(state, &now);
         }
-        // With filters, it may be only some of the table's objects. Only plans may hold a pinned snapshot, so that it ends with them.
-        // The server's own table has one state for its whole statement, and keeps the statistics that it has loaded.
+        // Keep the snapshot only if it is complete, which it may not be with filters. Only plans may hold a pinned snapshot, so
+        // that it is dropped with them. The server's own table has one version for its whole statement, and keeps the statistics
+        // that it has loaded.
         if filters.is_empty() && now.pinned.is_none() && (now.source.is_none() || self.known().is_undescribed) {
             *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
         }
         Ok(now)
     }
 
-    /// A scan that returns `projection`, of the objects as they are now for a reader of `columns` and `filters`.
+    /// Plans a scan that returns `projection`. `columns` and `filters` select the current objects and the statistics to load.
     async fn plan(
         &self,
         state: &dyn Session,
@@ -189,7 +194,7 @@ impl CachedTable {
         }
         let statistics = now.merged(&objects);
         if objects.len() > 1 {
-            // Least and greatest values, by which objects follow each other, tell nothing of NULL and NaN.
+            // Objects are ordered by their minimum and maximum, which do not account for NULL and NaN.
             ordering.retain(|order| order.iter().all(|sort| has_bounds_only(&sort.expr, &self.schema, &statistics)));
         }
         let mut width = now.loaded_width();
@@ -209,7 +214,8 @@ impl CachedTable {
         Ok(DataSourceExec::from_data_source(config))
     }
 
-    /// Objects over partitions; those of one partition one after the other, where statistics say that they are so and it is wanted.
+    /// Distributes files over partitions. With `split_file_groups_by_statistics`, the files of each partition follow each other
+    /// in `order`, if statistics allow it.
     fn groups(&self, files: Vec<PartitionedFile>, order: Option<&LexOrdering>, state: &dyn Session) -> Vec<FileGroup> {
         let partitions = state.config().target_partitions();
         let files = FileGroup::new(files);
@@ -223,7 +229,7 @@ impl CachedTable {
         files.split_files(partitions)
     }
 
-    /// What cannot be evaluated here is left out, and evaluated above the scan.
+    /// Converts filters to physical expressions. A filter that cannot be converted is omitted, and is evaluated above the scan.
     fn physical_filters(&self, state: &dyn Session, filters: &[Expr]) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
         let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
         Ok(filters.iter().filter_map(|filter| state.create_physical_expr(filter.clone(), &schema).ok()).collect())
@@ -254,8 +260,10 @@ impl TableProvider for CachedTable {
         Some(self.known().statistics())
     }
 
-    /// Inexact, although the scan may evaluate them: joins are selected before filters move into scans, and by how selective the
-    /// filters above these are. They move when the physical plan is optimised.
+    /// Reports all filters as inexact, although the scan may evaluate them.
+    ///
+    /// Join selection relies on the selectivity of the filters above scans, so filters move into scans only later, when the
+    /// physical plan is optimised.
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
         Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
@@ -281,7 +289,7 @@ impl TableProvider for CachedTable {
     }
 }
 
-/// What the rows of each of these objects are sorted by, as they say themselves.
+/// Returns the longest sort order that the metadata of all these objects declares.
 fn order_of_all<'a>(schema: &Schema, objects: impl Iterator<Item = &'a [SortedBy]>) -> Option<LexOrdering> {
     let common = |a: &'a [SortedBy], b: &'a [SortedBy]| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()];
     let by = objects.reduce(common)?.iter().map_while(|by| {
@@ -293,7 +301,8 @@ fn order_of_all<'a>(schema: &Schema, objects: impl Iterator<Item = &'a [SortedBy
     LexOrdering::new(by.collect::<Vec<_>>())
 }
 
-/// Whether all values of a column lie between its least and greatest.
+/// Returns whether an expression is a column whose values all lie between its minimum and maximum, so that it has no NULL and no
+/// NaN.
 fn has_bounds_only(expr: &Arc<dyn PhysicalExpr>, schema: &Schema, statistics: &Statistics) -> bool {
     expr.downcast_ref::<Column>().is_some_and(|column| {
         let nulls = statistics.column_statistics.get(column.index()).map(|column| column.null_count);
@@ -301,7 +310,7 @@ fn has_bounds_only(expr: &Arc<dyn PhysicalExpr>, schema: &Schema, statistics: &S
     })
 }
 
-/// An object as a file of the plan, with the statistics of its first `columns`.
+/// Returns the plan's file for the object at index `at`, with statistics for the first `columns` columns.
 fn file(table: &Arc<TableSnapshot>, at: usize, columns: usize) -> PartitionedFile {
     let object = &table.objects.all[at];
     let path = object.url.split_once("://").map_or(object.url.as_str(), |(_, path)| path);

@@ -48,30 +48,30 @@ use crate::snapshot::TableSnapshot;
 use crate::table::{GenericScan, ROW_INDEX_COLUMN, row_index_field};
 use crate::top::Top;
 
-/// What a plan reads from a table: under `DataFusion`'s own `DataSourceExec`.
+/// The `FileSource` that reads a table from the cache, under `DataFusion`'s own `DataSourceExec`.
 #[derive(Clone, Debug)]
 pub struct CachedSource {
     pub(crate) cache: Arc<dyn Cache>,
     pub(crate) table: Arc<TableSnapshot>,
-    /// The files of a native plan, where it reads those.
+    /// The files of the native Parquet scan, if this scan was rerouted from one.
     pub(crate) routed: Option<Arc<RoutedFiles>>,
-    /// Of the rows, whatever becomes of them.
+    /// Schema of the table's rows, even if the scan returns aggregate states.
     rows_schema: TableSchema,
     table_schema: TableSchema,
     pub(crate) projection: SplitProjection,
-    /// Evaluated by the cache: rows for which one is not true do not come.
+    /// Filters that the cache evaluates exactly. Only rows that pass all of them are returned.
     pub(crate) exact: Vec<Arc<dyn PhysicalExpr>>,
-    /// Evaluated above, and by the cache as far as it can be told.
+    /// Filters that an operator above evaluates. The cache also applies the parts that can be encoded.
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
     /// Filters with scalar subqueries. They are treated like `dynamic` once the scan starts and their values are known.
     with_subqueries: Vec<Arc<dyn PhysicalExpr>>,
     /// The keys of joins above. The scan waits for them, and sends them as hints.
     pub(crate) join_filters: Vec<ScanFilter>,
-    /// Asked for instead of rows.
+    /// The partial aggregate whose states are requested instead of rows.
     pub(crate) aggregate: Option<Arc<PushedAggregate>>,
     /// An upper estimate of the number of groups of `aggregate`, if statistics give one.
     pub(crate) most_states: Option<f64>,
-    /// How to read row groups, if not as they are.
+    /// The order in which to read row groups, or `None` for file order.
     pub(crate) order: Option<ReadOrder>,
     /// The only rows that the sort above needs.
     pub(crate) top: Option<Arc<Top>>,
@@ -106,7 +106,8 @@ impl CachedSource {
         }
     }
 
-    /// What reads the files of a native scan, given their object store's URL. `None` if its filters cannot be said.
+    /// Creates a source that reads the files of a native scan, given their object store's URL. Returns `None` if the scan has an
+    /// exact filter that cannot be encoded.
     pub(crate) fn routed(cache: &Arc<dyn Cache>, store: &str, server: &SourcesInfo, parquet: &ParquetSource) -> Option<Self> {
         let schema = parquet.table_schema().clone();
         let table = Arc::new(TableSnapshot::of_columns(store, Arc::clone(schema.table_schema()), server));
@@ -118,18 +119,18 @@ impl CachedSource {
             if is_exact && (source.table.predicate_version < predicate::FIRST_VERSION || !source.can_say_too([&filter])) {
                 return None;
             }
-            // Otherwise it is evaluated above, and only spares work here.
+            // A filter that is not exact is evaluated above the scan, and only saves work here.
             if is_exact { source.exact.push(filter) } else { source.dynamic.push(filter) }
         }
         Some(source)
     }
 
-    /// Of the rows, whatever becomes of them.
+    /// Returns the schema of the table's rows, even if the scan returns aggregate states.
     pub(crate) fn rows_schema(&self) -> &TableSchema {
         &self.rows_schema
     }
 
-    /// What reads the states of `pushed` instead of these rows.
+    /// Returns a copy of this source that reads the states of `pushed` instead of rows.
     pub(crate) fn aggregated(&self, pushed: impl Into<Arc<PushedAggregate>>) -> Self {
         let pushed: Arc<PushedAggregate> = pushed.into();
         Self {
@@ -146,7 +147,8 @@ impl CachedSource {
         Self { top: Some(top), order: None, ..self.clone() }
     }
 
-    /// The rows that it reads of its table, and whether it has dynamic filters. `None` if it reads the files of a native plan.
+    /// Returns a request for the rows that this scan reads, and whether the scan has dynamic or join filters. Returns `None` for
+    /// a rerouted native scan.
     pub(crate) fn request(&self, limit: Option<usize>) -> Option<(ScanRequest, bool)> {
         if self.routed.is_some() {
             return None;
@@ -168,7 +170,8 @@ impl CachedSource {
         Some((request, !self.dynamic.is_empty() || !self.join_filters.is_empty()))
     }
 
-    /// Its projection over the columns and fields that it asks for, and the schema of these. The index of the row comes last.
+    /// Returns the projection rewritten over the columns and fields that the scan requests, and their schema. The row index
+    /// column comes last.
     fn projection_of_fields(&self) -> Result<(SplitProjection, SchemaRef)> {
         let file_schema = self.table_schema.file_schema();
         let is_nested = |&column: &usize| file_schema.field(column).data_type().is_nested();
@@ -190,13 +193,16 @@ impl CachedSource {
         (!all.is_empty()).then(|| conjunction(all))
     }
 
-    /// Whether filters can be said beside those that are.
+    /// Returns whether `filters` can be encoded in one predicate together with the existing exact filters.
     pub(crate) fn can_say_too<'a>(&'a self, filters: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>) -> bool {
         let all: Vec<_> = self.exact.iter().chain(filters).collect();
         write_for(self.table.predicate_version, all, [], &self.table.schema).is_some_and(|predicate| predicate.is_some())
     }
 
-    /// Which of many filters can be said, if all those fit together. Writing the predicate anew with each of thousands would take minutes.
+    /// Returns, for each of many filters, whether it can be encoded.
+    ///
+    /// Returns `None` if there are only a few filters, or if the encodable filters do not fit one predicate. Re-encoding the
+    /// growing predicate for each of thousands of filters would take minutes.
     fn sayable_of_many(&self, filters: &[Arc<dyn PhysicalExpr>]) -> Option<Vec<bool>> {
         const MAX_FILTERS_ONE_BY_ONE: usize = 16;
         if filters.len() <= MAX_FILTERS_ONE_BY_ONE {
@@ -246,7 +252,7 @@ impl FileSource for CachedSource {
             aggregation: self.aggregate.as_ref().map(|pushed| pushed.aggregation.clone()),
             exact: self.exact.clone(),
             join_filters: self.join_filters.clone(),
-            // A filter that is evaluated above needs more rows than come out of it.
+            // A filter above the scan may remove rows, so the scan must not stop at the limit.
             limit: limit.filter(|_| dynamic.is_empty()),
             dynamic,
             metrics: self.metrics.clone(),
@@ -264,13 +270,15 @@ impl FileSource for CachedSource {
         self.top.is_none()
     }
 
-    /// The cache's batches are of a size of their own: cut by bytes.
+    /// Ignores the batch size, because the cache sizes its batches by bytes.
     fn with_batch_size(&self, _: usize) -> Arc<dyn FileSource> {
         Arc::new(self.clone())
     }
 
-    /// A scan of states tells none, as what holds for rows says nothing of those. Nor does the scan of a generic plan, whose
-    /// properties must be the same in each run.
+    /// Returns the scan's filters.
+    ///
+    /// A scan of states reports none, because conditions on rows do not apply to states. The scan of a generic plan reports none
+    /// either, because its properties must be the same in each run.
     fn filter(&self) -> Option<Arc<dyn PhysicalExpr>> {
         if self.aggregate.is_some() || self.generic.is_some() { None } else { self.all_filters() }
     }
@@ -309,12 +317,12 @@ impl FileSource for CachedSource {
     ) -> Result<FilterPushdownPropagation<Arc<dyn FileSource>>> {
         let mut source = self.clone();
         let mut answers = Vec::new();
-        // A filter that stays above may be there to keep rows from the arithmetic of a later one.
+        // A filter that stays above the scan may remove rows for which the arithmetic of a later filter would fail.
         let mut is_one_left = false;
         let sayable = self.sayable_of_many(&filters);
         for (at, filter) in filters.into_iter().enumerate() {
             answers.push(if self.table.predicate_version < predicate::FIRST_VERSION || self.aggregate.is_some() {
-                // The server would not understand; or they are of states.
+                // Either the server supports no predicates, or the filters are over aggregate states.
                 PushedDown::No
             } else if DynamicFilterTracking::classify(&filter).contains_dynamic_filter() {
                 source.dynamic.push(filter);

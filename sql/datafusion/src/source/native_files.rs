@@ -1,7 +1,8 @@
-//! Files of a native plan that are not read through the cache after all.
+//! Reads a file of a rerouted scan directly from its store, when the cache cannot supply the planned types.
 //!
-//! The Parquet library decodes INT96 as nanoseconds and INTERVAL as days and milliseconds. The cache has microseconds and months, from which a
-//! native plan's values cannot be restored. A plan does not tell which files have such columns, so this is decided when a file is opened.
+//! The Parquet library decodes INT96 as nanoseconds and INTERVAL as days and milliseconds. The cache has microseconds and months,
+//! from which a native plan's values cannot be restored. A plan does not record which files have such columns, so this is decided
+//! when a file is opened.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use datafusion::object_store::ObjectStore;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr_adapter::PhysicalExprAdapterFactory;
 
-/// Whether the cache has a column in another type than the plan, where that may be for INT96 or INTERVAL.
+/// Returns whether a column's cached type differs from its planned type in a way that INT96 or INTERVAL decoding may have caused.
 pub(super) fn is_retyped(planned: &FieldRef, cached: &FieldRef) -> bool {
     let count = |field: &FieldRef, is_it: fn(&DataType) -> bool| {
         Schema::new([Arc::clone(field)]).flattened_fields().iter().filter(|field| is_it(field.data_type())).count()
@@ -33,7 +34,7 @@ pub(super) fn is_retyped(planned: &FieldRef, cached: &FieldRef) -> bool {
 
 /// Reads a file from its store, as the plan would without the cache.
 pub(super) struct NativeFile<'a> {
-    /// The source that was planned.
+    /// The Parquet source of the original plan.
     pub(super) planned: &'a ParquetSource,
     pub(super) store: &'a Arc<dyn ObjectStore>,
     pub(super) adapters: &'a Arc<dyn PhysicalExprAdapterFactory>,
@@ -41,7 +42,7 @@ pub(super) struct NativeFile<'a> {
 }
 
 impl NativeFile<'_> {
-    /// These columns of the plan's table. Rows that `pruning` is not true for may be left out.
+    /// Reads the given columns of the plan's table. Rows for which `pruning` is not true may be omitted.
     pub(super) fn read(&self, columns: Vec<usize>, pruning: Option<Arc<dyn PhysicalExpr>>) -> Result<SendableRecordBatchStream> {
         let mut source = ParquetSource::new(self.planned.table_schema().clone())
             .with_table_parquet_options(self.planned.table_parquet_options().clone());
@@ -51,7 +52,7 @@ impl NativeFile<'_> {
         if let Some(pruning) = pruning {
             source = source.with_predicate(pruning);
         }
-        // A context of its own, whose only store is the plan's.
+        // Use a separate context, whose only object store is the plan's.
         let (context, url) = (TaskContext::default(), ObjectStoreUrl::local_filesystem());
         context.runtime_env().register_object_store(url.as_ref(), Arc::clone(self.store));
         let scan = FileScanConfigBuilder::new(url, Arc::new(source))

@@ -1,4 +1,4 @@
-//! Files of a native plan as objects of the cache.
+//! Resolves the files of a native plan to objects of the cache.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -18,28 +18,28 @@ use crate::snapshot::TableSnapshot;
 
 type ResolveFuture = Shared<BoxFuture<'static, Result<Arc<ResolvedFile>, Error>>>;
 
-/// The files of one scan, each looked up when it is first opened: whatever is read of it is of one version.
+/// The files of one rerouted scan. Each file is looked up once, when it is first opened, so that all reads of it see one version.
 #[derive(Debug)]
 pub(crate) struct RoutedFiles {
     cache: Arc<dyn Cache>,
     /// URL of the plan's object store.
     store: String,
-    /// The source that was planned.
+    /// The Parquet source of the original plan.
     pub(super) native: ParquetSource,
     resolved: Mutex<HashMap<String, ResolveFuture>>,
 }
 
-/// An object of the cache that a file is.
+/// The cache object to which a file resolves.
 #[derive(Debug)]
 pub(super) struct ResolvedFile {
     pub(super) object: Arc<TableObject>,
-    /// Its own columns.
+    /// A snapshot with only the columns that the object itself stores.
     pub(super) table: Arc<TableSnapshot>,
 }
 
-/// What the cache calls a file.
+/// Returns the URL by which the cache identifies a file.
 pub(crate) fn file_url(store: &str, file: &PartitionedFile) -> String {
-    // Of `file:///`, whose host is empty, two stay.
+    // Strip only one slash, so that `file:///`, whose host is empty, keeps two.
     format!("{}/{}", store.strip_suffix('/').unwrap_or(store), file.path())
 }
 
@@ -48,7 +48,7 @@ impl RoutedFiles {
         Self { cache, store: store.to_owned(), native, resolved: Mutex::default() }
     }
 
-    /// The object that a file is, of the version that was planned with.
+    /// Looks up the cache object for a file. Fails if the object is not the version that the plan was made for.
     pub(super) async fn resolve(&self, file: &PartitionedFile) -> Result<Arc<ResolvedFile>> {
         let url = file_url(&self.store, file);
         let resolved = {
@@ -57,7 +57,7 @@ impl RoutedFiles {
             resolved.entry(url.clone()).or_insert_with(ask).clone()
         };
         resolved.await.map_err(|error| {
-            // Whoever executes the plan again may have more luck.
+            // Do not keep the error, so that another execution of the plan retries the lookup.
             self.resolved.lock().unwrap_or_else(PoisonError::into_inner).remove(&url);
             to_datafusion(error)
         })
@@ -67,7 +67,7 @@ impl RoutedFiles {
 async fn ask(cache: Arc<dyn Cache>, url: String, file: PartitionedFile) -> Result<Arc<ResolvedFile>, Error> {
     let mut info = cache.table(&url).await?;
     if !is_of(&file, &info) {
-        // The server may not have looked for a while.
+        // The server's cached metadata may be stale.
         info = cache.table_now(&url).await?;
     }
     if !is_of(&file, &info) {
@@ -83,17 +83,17 @@ async fn ask(cache: Arc<dyn Cache>, url: String, file: PartitionedFile) -> Resul
     Ok(Arc::new(ResolvedFile { table: Arc::new(table.map_err(|e| Error::internal(e.strip_backtrace()))?), object }))
 }
 
-/// Whether an object is the version of a file that was planned with, as far as the plan says.
+/// Returns whether `info` describes the version of a file that the plan was made for, as far as the size and the `ETag` show.
 fn is_of(file: &PartitionedFile, info: &TableInfo) -> bool {
     let [object] = &info.objects[..] else { return false };
     let meta = &file.object_meta;
     let tags = (meta.e_tag.as_deref(), object.version.as_deref().and_then(|version| version.strip_prefix("etag:")));
-    // Weak tags are no version.
+    // A weak ETag does not identify a version.
     let is_tagged = |tag: &str| !tag.is_empty() && !tag.starts_with("W/");
     meta.size == object.bytes && !matches!(tags, (Some(planned), Some(now)) if is_tagged(planned) && planned != now)
 }
 
-/// The row groups of a range of a file's bytes: those that begin in it, as native scans have it.
+/// Returns the row groups that begin in a byte range of a file, which is how native scans assign them.
 pub(super) fn row_groups(object: &TableObject, range: Option<&Range<i64>>) -> Vec<u32> {
     let offsets = object.offsets.iter().enumerate();
     let within = |offset: &u64| range.is_none_or(|range| i64::try_from(*offset).is_ok_and(|at| range.contains(&at)));

@@ -1,4 +1,4 @@
-//! Reading the files of a native plan: what is planned over the table's columns is asked over the object's own.
+//! Reads the files of a rerouted native scan. Expressions over the table's columns are adapted to each object's own columns.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,9 +35,9 @@ type Batches = BoxStream<'static, Result<RecordBatch>>;
 pub(super) struct RoutedOpener {
     pub(super) source: CachedSource,
     pub(super) routed: Arc<RoutedFiles>,
-    /// Of the plan.
+    /// The object store of the native plan.
     pub(super) store: Arc<dyn ObjectStore>,
-    /// Of the plan.
+    /// The expression adapter factory of the native plan.
     pub(super) adapters: Arc<dyn PhysicalExprAdapterFactory>,
     pub(super) limit: Option<u64>,
     pub(super) partition: usize,
@@ -54,7 +54,7 @@ impl FileOpener for RoutedOpener {
     }
 }
 
-/// Expressions of a table as ones of one of its objects.
+/// Adapts expressions over a table's columns to the columns of one of its objects.
 struct FileExprAdapter {
     literals: HashMap<String, ScalarValue>,
     adapter: Arc<dyn PhysicalExprAdapter>,
@@ -64,8 +64,8 @@ struct FileExprAdapter {
 impl FileExprAdapter {
     fn dynamic(&self, expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
         let expr = self.adapter.rewrite(replace_columns_with_literals(Arc::clone(expr), &self.literals)?)?;
-        // Adapters cast to the table's fields, also where only what a field says beside its type differs, and such casts cannot be
-        // said. What comes of them gets the plan's schema in any case.
+        // Adapters cast to the table's fields even where only nullability or metadata differs, and such casts cannot be encoded.
+        // Remove or simplify them; the output gets the plan's schema in any case.
         let plain = |expr: Arc<dyn PhysicalExpr>| {
             let Some(cast) = expr.downcast_ref::<CastExpr>() else { return Ok(Transformed::no(expr)) };
             if !cast.has_explicit_metadata() || cast.cast_type().is_nested() {
@@ -86,11 +86,11 @@ impl FileExprAdapter {
     }
 }
 
-/// The filters of a scan, fitted.
+/// The filters of a scan, adapted to one file.
 struct FileFilters {
     exact: Vec<Arc<dyn PhysicalExpr>>,
     dynamic: Vec<Arc<dyn PhysicalExpr>>,
-    /// What fitting made unsayable.
+    /// Exact filters that cannot be encoded after adaptation, and are evaluated locally.
     here: Vec<Arc<dyn PhysicalExpr>>,
 }
 
@@ -155,7 +155,7 @@ impl RoutedOpener {
             aggregation,
             top: None,
             order: self.source.order.clone(),
-            // A filter that is evaluated above, or here, needs more rows than come out of it.
+            // A filter that is evaluated locally or above the scan may remove rows, so the request must not stop at the limit.
             limit: self.limit.filter(|_| filters.dynamic.is_empty() && filters.here.is_empty()),
             exact: filters.exact,
             dynamic: filters.dynamic,
@@ -168,7 +168,7 @@ impl RoutedOpener {
         opener.batches(&resolved.object, None, groups).await
     }
 
-    /// Rows of a file: `exprs` over its columns.
+    /// Streams the values of `exprs`, which are over a file's columns, for the rows that pass the filters.
     async fn rows(
         &self,
         file: &PartitionedFile,
@@ -185,7 +185,8 @@ impl RoutedOpener {
         filtered_and_projected(batches, &read, &here, exprs, output)
     }
 
-    /// What comes of a file from its store, if the scan needs a column that the cache has retyped.
+    /// Reads a file directly from its store, if the scan needs a column that the cache decodes to another type. Returns `None`
+    /// otherwise.
     fn native_batches(&self, file: &PartitionedFile, cached: &Schema) -> Result<Option<Batches>> {
         let source = &self.source;
         let table = source.rows_schema().table_schema();
@@ -218,7 +219,7 @@ impl RoutedOpener {
     }
 }
 
-/// The indexes of the columns that expressions use, ascending.
+/// Returns the indices of the columns that expressions use, in ascending order.
 fn columns_of<'a>(exprs: impl Iterator<Item = &'a Arc<dyn PhysicalExpr>>) -> Vec<usize> {
     let mut indices: Vec<usize> = exprs.flat_map(collect_columns).map(|column| column.index()).collect();
     indices.sort_unstable();
@@ -226,7 +227,7 @@ fn columns_of<'a>(exprs: impl Iterator<Item = &'a Arc<dyn PhysicalExpr>>) -> Vec
     indices
 }
 
-/// `exprs` over the rows that all `filters` are true for. Both find their columns in `read` by name.
+/// Keeps the rows that pass all `filters`, and projects them to `exprs`. Both resolve their columns in `read` by name.
 fn filtered_and_projected(
     batches: Batches,
     read: &SchemaRef,
@@ -244,14 +245,14 @@ fn filtered_and_projected(
             batch = batch_filter(&batch, filter)?;
         }
         let projected = projector.project_batch(&batch)?;
-        // The plan's schema may say more of its columns, or less.
+        // The plan's schema may differ in nullability or metadata.
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         Ok(RecordBatch::try_new_with_options(Arc::clone(&output), projected.columns().to_vec(), &options)?)
     });
     Ok(batches.boxed())
 }
 
-/// What could not be asked for of one file.
+/// Computes a partial aggregate locally, for a file whose states could not be requested from the cache.
 fn aggregated_here(exec: &AggregateExec, rows: Batches) -> Result<Batches> {
     let schema = exec.input_schema();
     let rows = single_pass(&schema, rows)?;

@@ -1,4 +1,4 @@
-//! What is asked of a server follows from what it says that it reads.
+//! Tests that a scan pushes filters down only if the server reports that it supports them.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema};

@@ -17,7 +17,7 @@ use crate::scalars::scalars_to_array;
 
 /// Supplies the statistics of a table whose description has none.
 pub trait StatisticsSource: fmt::Debug + Send + Sync {
-    /// The arrays of these columns, in the same order.
+    /// Loads the statistics of the given columns, and returns them in the same order.
     fn columns<'a>(&'a self, columns: &'a [usize]) -> BoxFuture<'a, flightcache_proto::Result<Vec<Arc<ColumnArrays>>>>;
 }
 
@@ -29,15 +29,15 @@ pub struct ColumnArrays {
     pub(crate) nulls: UInt64Array,
     pub(super) bytes: UInt64Array,
     pub(super) distinct: UInt64Array,
-    /// Values of one width take what they take. The bytes of others are estimated.
+    /// Whether the column's type has a fixed width, in which case its byte sizes are exact rather than estimated.
     pub(super) has_width: bool,
     pub(super) of_all: OnceLock<ColumnStatistics>,
 }
 
-/// The least or the greatest values.
+/// The minimum, or the maximum, of a column in each object.
 #[derive(Debug)]
 pub(crate) struct BoundArray {
-    /// They have the column's type, or the NULL type if none is known.
+    /// One bound for each object. The array has the column's type, or the NULL type if no bound is known.
     pub(super) values: ArrayRef,
     pub(super) is_exact: BooleanBuffer,
 }
@@ -58,7 +58,7 @@ impl BoundArray {
         value.map_or(Precision::Absent, if self.is_exact.value(object) { Precision::Exact } else { Precision::Inexact })
     }
 
-    /// The values that are exact, and NULL for the others.
+    /// Returns the bounds, with NULL in place of each inexact bound.
     pub(crate) fn exact(&self, data_type: &DataType) -> Option<ArrayRef> {
         if self.values.data_type().is_null() {
             return ScalarValue::try_from(data_type).ok()?.to_array_of_size(self.values.len()).ok();
@@ -68,7 +68,7 @@ impl BoundArray {
 }
 
 impl ColumnArrays {
-    /// The arrays of a column of this type, from its statistics in each object.
+    /// Builds the arrays for a column of type `data_type` from its statistics in each object.
     pub fn new(objects: &[&ColumnStatistics], data_type: &DataType) -> Result<Self> {
         let counts = |count: fn(&ColumnStatistics) -> Option<&usize>| {
             objects.iter().map(|object| count(object).map(|&count| count as u64)).collect::<UInt64Array>()
@@ -84,7 +84,7 @@ impl ColumnArrays {
         })
     }
 
-    /// The statistics of one object.
+    /// Returns the column's statistics in one object.
     pub fn get(&self, object: usize) -> ColumnStatistics {
         let count = |counts: &UInt64Array, is_exact: bool| match counts.is_valid(object).then(|| counts.value(object) as usize) {
             Some(count) if is_exact => Precision::Exact(count),
@@ -106,7 +106,8 @@ impl ColumnArrays {
         size_of::<Self>() + counts.iter().chain(&bounds).sum::<usize>()
     }
 
-    /// The statistics of some objects together. `rows` has the rows of all, and `objects` names only those that have rows.
+    /// Returns the statistics merged over `objects`, none of which may be empty. `rows` holds the row count of every object in
+    /// the table.
     pub(crate) fn merged(&self, objects: &[usize], rows: &UInt64Array) -> ColumnStatistics {
         let of_object = |&object: &usize| Statistics {
             num_rows: Precision::Exact(rows.value(object) as usize),
@@ -121,7 +122,7 @@ impl ColumnArrays {
         table.column_statistics.pop().unwrap_or_default()
     }
 
-    /// The same for all objects that have rows. It is computed once.
+    /// Returns the statistics merged over all non-empty objects. The result is computed once.
     pub(crate) fn of_all(&self, rows: &UInt64Array) -> ColumnStatistics {
         let with_rows = || (0..rows.len()).filter(|&object| rows.value(object) > 0).collect::<Vec<_>>();
         self.of_all.get_or_init(|| self.merged(&with_rows(), rows)).clone()

@@ -1,14 +1,15 @@
-//! The distinct values of a column, estimated from those of its parts: row groups, or objects.
+//! Estimates the distinct count of a column from the distinct counts of its parts, which are row groups or objects.
 
 use datafusion::common::stats::Precision;
 use datafusion::common::{ScalarValue, Statistics};
 
-/// A part with so many distinct values for each row is taken as unique. The counts of parts are estimates too.
+/// Ratio of distinct values to rows at which a part is treated as unique. It is below 1 because the parts' counts are estimates
+/// too.
 const UNIQUE: f64 = 0.9;
-/// Steps of the bisection: they fix a number up to 2⁶⁴ to within a millionth.
+/// Number of bisection steps, enough to find a number up to 2⁶⁴ with a relative error of a millionth.
 const STEPS: usize = 26;
 
-/// Adds up the parts of a column, in their order.
+/// Estimates a column's distinct count from its parts, which are added in order.
 ///
 /// 1. A part whose range does not overlap that of the part before it has new values, and begins a new *run*. A range that has
 ///    moved by a third of its width counts as a third of a run, as with dates of shipping in the order of sales.
@@ -19,10 +20,11 @@ const STEPS: usize = 26;
 pub struct DistinctCount {
     parts: f64,
     runs: f64,
-    /// Sums over the parts.
+    /// Sums, over all parts, of the non-NULL values and of the distinct counts.
     values: f64,
     distinct: f64,
-    /// The sum of each part's distinct values times its values, and of its values squared: large parts say more.
+    /// Sums, over all parts, of the distinct count and of the value count, each weighted by the value count, so that large parts
+    /// count more.
     weighted: [f64; 2],
     largest: f64,
     last_bounds: Option<(ScalarValue, ScalarValue)>,
@@ -30,7 +32,7 @@ pub struct DistinctCount {
 }
 
 impl DistinctCount {
-    /// Adds a part with `values` that are not NULL.
+    /// Adds a part. `values` is the number of its non-NULL values.
     pub fn add(&mut self, values: u64, distinct: Option<u64>, bounds: Option<(ScalarValue, ScalarValue)>) {
         if values == 0 {
             return;
@@ -56,7 +58,7 @@ impl DistinctCount {
         self.largest = self.largest.max(distinct);
     }
 
-    /// The estimate for a column with these bounds. It is absent if a part has no count.
+    /// Returns the estimated distinct count of a column with these bounds. The estimate is absent if any part has no count.
     pub fn estimate(&self, min: &Precision<ScalarValue>, max: &Precision<ScalarValue>) -> Precision<usize> {
         if self.is_unknown {
             return Precision::Absent;
@@ -73,14 +75,15 @@ impl DistinctCount {
     }
 }
 
-/// The share of its width by which both ends of a range have moved in one direction.
+/// Returns how far both ends of a range have moved in the same direction, as a fraction of the range's width.
 fn moved_share((min, max): &(ScalarValue, ScalarValue), (last_min, last_max): &(ScalarValue, ScalarValue)) -> Option<f64> {
     let distance = |a, b| values_between(a, b).map(|values| values - 1);
     let moved = distance(min, last_min)?.min(distance(max, last_max)?);
     ((min > last_min) == (max > last_max)).then_some((moved as f64 / values_between(min, max)? as f64).min(1.0))
 }
 
-/// How many integers, dates or decimals lie between two, both included. For other types, 1 if the two are equal.
+/// Returns the number of integers, dates or decimals from `min` to `max`, inclusive. For other types, returns 1 if the two are
+/// equal, and `None` otherwise.
 pub fn values_between(min: &ScalarValue, max: &ScalarValue) -> Option<u64> {
     let distance = match (min, max) {
         _ if min == max => 0,
@@ -92,7 +95,7 @@ pub fn values_between(min: &ScalarValue, max: &ScalarValue) -> Option<u64> {
     distance.checked_add(1)
 }
 
-/// Sets a table's distinct counts from those of its objects. Its bounds are merged already.
+/// Sets a table's distinct counts from the counts of its objects. The table's bounds must already be merged.
 pub(super) fn merge_distinct_counts(table: &mut Statistics, objects: &[Statistics]) {
     for (at, column) in table.column_statistics.iter_mut().enumerate() {
         let mut count = DistinctCount::default();
@@ -110,12 +113,12 @@ pub(super) fn merge_distinct_counts(table: &mut Statistics, objects: &[Statistic
     }
 }
 
-/// The distinct values among `draws` from `population` values that are equally likely.
+/// Returns the expected number of distinct values in `draws` draws from `population` equally likely values.
 fn drawn(population: f64, draws: f64) -> f64 {
     population * -(-draws / population).exp_m1()
 }
 
-/// The inverse of [`drawn`].
+/// Returns the population size for which [`drawn`] yields `distinct`.
 fn population(distinct: f64, draws: f64) -> f64 {
     let mut low = distinct;
     let mut high = u64::MAX as f64;
@@ -134,7 +137,7 @@ fn population(distinct: f64, draws: f64) -> f64 {
 mod tests {
     use super::*;
 
-    /// Of ten parts of 100,000 values, whose bounds `bounds` gives by their number.
+    /// Returns the estimate for ten parts of 100,000 values each. `bounds` maps a part's number to its bounds.
     fn estimate(distinct: u64, bounds: impl Fn(i64) -> (i64, i64)) -> usize {
         let mut count = DistinctCount::default();
         for (min, max) in (0..10).map(&bounds) {

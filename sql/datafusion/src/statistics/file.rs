@@ -9,21 +9,21 @@ use datafusion::datasource::listing::PartitionedFile;
 
 use crate::snapshot::TableSnapshot;
 
-/// An extension of a file: the statistics of its rows, even if the scan returns states.
+/// A file extension with the statistics of the file's rows, which is present even if the scan returns states.
 #[derive(Clone)]
 pub(crate) enum FileStatistics {
-    /// With the file's position among the table's objects.
+    /// The table that holds the statistics, and the file's position among its objects.
     InTable(Arc<TableSnapshot>, usize),
     Given(Arc<Statistics>),
 }
 
 impl FileStatistics {
-    /// The file of a native plan has no extension, and only its own.
+    /// Returns a file's statistics. A file of a native plan has no such extension, so its own `statistics` are used.
     pub(crate) fn of(file: &PartitionedFile) -> Option<Self> {
         file.extension::<Self>().cloned().or_else(|| file.statistics.clone().map(Self::Given))
     }
 
-    /// They end with the last column that the scan uses.
+    /// Returns the statistics, which may omit the columns after the last column that the scan uses.
     pub(crate) fn get(&self) -> Arc<Statistics> {
         match self {
             Self::InTable(table, at) => Arc::new(table.of_object(*at, table.loaded_width())),

@@ -1,7 +1,8 @@
-//! A table with more columns: the URL or the path of each row's file, and the row's index in it.
+//! Adds columns to a table: the URL or the path of each row's file, and the row's index in that file.
 //!
-//! They are part of the scan's projection, where `DataFusion` replaces `input_file_name()` by the path of each file that it opens, and our
-//! source asks the cache for `file_row_index()`. So filters and projections of the other columns reach the cache as they do without them.
+//! The added columns are part of the scan's projection. There `DataFusion` replaces `input_file_name()` by the path of each file
+//! that it opens, and our source requests `file_row_index()` from the cache. So filters and projections of the other columns
+//! reach the cache as usual.
 
 use std::sync::Arc;
 
@@ -25,9 +26,10 @@ use super::CachedTable;
 use crate::spread::cached_scan;
 
 const PATH_COLUMN: &str = "__flightcache_file_path";
-/// A share that names this column last gets the index of each row in its file. Deleted rows count.
+/// Name of the column that holds each row's index in its file. A share must request it as its last column. The index counts
+/// deleted rows too.
 pub const ROW_INDEX_COLUMN: &str = "__flightcache_row_index";
-/// The functions that only a scan can compute, each with its column.
+/// The functions that only a scan can compute, each with the name of its column.
 pub const FILE_FUNCTIONS: [(&str, &str); 2] = [("input_file_name", PATH_COLUMN), ("file_row_index", ROW_INDEX_COLUMN)];
 
 #[derive(Debug)]
@@ -37,7 +39,7 @@ struct FileColumnsTable {
     schema: SchemaRef,
 }
 
-/// Whether a table is one of a cache, with or without added columns.
+/// Returns whether a table is a `CachedTable`, with or without added columns.
 pub(crate) fn is_cached(table: &dyn TableProvider) -> bool {
     as_cached(table).is_some()
 }
@@ -46,7 +48,7 @@ pub(super) fn as_cached(table: &dyn TableProvider) -> Option<&CachedTable> {
     table.downcast_ref().or_else(|| Some(&table.downcast_ref::<FileColumnsTable>()?.table))
 }
 
-/// Adds a column of URLs. `None` if it is no table of a cache.
+/// Returns the table with an added column of file URLs, or `None` if it is not a cached table.
 pub(crate) fn with_file_names(table: &Arc<dyn TableProvider>, column: &str) -> Option<Arc<dyn TableProvider>> {
     with_fields(&**table, &[Field::new(column, DataType::Utf8, true)])
 }
@@ -84,7 +86,7 @@ impl TableProvider for FileColumnsTable {
         Some(statistics)
     }
 
-    /// Those of added columns cannot be bound to the table's own columns, and so choose no objects.
+    /// Delegates to the wrapped table. Filters on the added columns cannot be bound to its columns, so they prune no objects.
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
         self.table.supports_filters_pushdown(filters)
     }

@@ -1,7 +1,7 @@
 //! Generic plans: the operators above one scan, planned once for all values of some of its filters.
 //!
-//! 1. [`CachedTable::hiding`] gives the planner a table that has only the rows of those filters. It tells no filter, no order, no
-//!    bound and no exact count, so no rule can conclude anything from a value or a snapshot.
+//! 1. [`CachedTable::hiding`] gives the planner a table that has only the rows that pass these filters. The table reports no
+//!    filter, order, bound or exact count, so no rule can depend on a filter's value or on a snapshot.
 //! 2. [`GenericPlan::of`] keeps the operators, and what they have moved into the scan. It keeps no table, file or caller.
 //! 3. [`GenericPlan::bind`] makes the scan of one run, and copies the operators with a new state.
 //!
@@ -33,7 +33,8 @@ use crate::spread::cached_scan;
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// These operators share no state with a copy that has another input. Only the sort needs `reset_state` for that.
+/// Names of the operators that share no state with a copy that has another input. `SortExec` is supported too, but needs
+/// `reset_state` first.
 const OPERATORS: [&str; 10] = [
     "AggregateExec",
     "BoundedWindowAggExec",
@@ -47,16 +48,17 @@ const OPERATORS: [&str; 10] = [
     "WindowAggExec",
 ];
 
-/// A scan's part in a generic plan.
+/// The role of a scan in a generic plan.
 #[derive(Clone, Debug)]
 pub(crate) enum GenericScan {
-    /// It lacks its hidden filters, and must not run. The planner has asked its table for these columns and filters.
+    /// The scan lacks its hidden filters, and must not run. Holds the columns and filters that the planner passed to the table.
     Planned(Option<Vec<usize>>, Vec<Expr>),
     Bound,
 }
 
 impl CachedTable {
-    /// The table for planning a [`GenericPlan`] in one partition. The files that pass `filters` supply its estimates.
+    /// Returns a copy of the table for planning a [`GenericPlan`] in one partition. Its estimates come from the files that pass
+    /// `filters`.
     #[doc(hidden)]
     #[must_use]
     pub fn hiding(&self, filters: Vec<Expr>) -> Self {
@@ -84,13 +86,13 @@ impl CachedTable {
     }
 }
 
-/// Operators that any number of runs copy. They never run themselves.
+/// A template of operators that each run copies. The template itself is never executed.
 #[derive(Debug)]
 pub struct GenericPlan {
-    /// The lowest comes first. It reads from `no_rows`, which has the scan's columns.
+    /// The operators, lowest first. The lowest reads from `no_rows`, which has the scan's columns.
     operators: Vec<Plan>,
     no_rows: Plan,
-    /// These two choose a run's files, together with its hidden filters.
+    /// The columns and filters that select a run's files, together with the run's hidden filters.
     columns: Option<Vec<usize>>,
     filters: Vec<Expr>,
     versions: (u32, u32),
@@ -103,7 +105,8 @@ pub struct GenericPlan {
 }
 
 impl GenericPlan {
-    /// `None` unless the plan is a chain of known operators above the scan of a [`CachedTable::hiding`].
+    /// Extracts a template from a plan. Returns `None` unless the plan is a chain of supported operators above the scan of a
+    /// [`CachedTable::hiding`].
     pub fn of(plan: &Plan) -> Option<Self> {
         let mut chain: Vec<&Plan> = std::iter::successors(Some(plan), |plan| plan.children().first().copied()).collect();
         let scan = chain.pop()?;
@@ -131,13 +134,16 @@ impl GenericPlan {
         })
     }
 
-    /// Whether its scan returns the states of an aggregate.
+    /// Returns whether the plan's scan returns the states of an aggregate.
     pub fn reads_states(&self) -> bool {
         self.aggregate.is_some()
     }
 
-    /// The operators of a run over the rows of `table` that pass `hidden`. The table must have the schema that was planned for.
-    /// Its files are read in so many `partitions`, at least one. `None` if the cache cannot evaluate those filters.
+    /// Builds an executable plan over the rows of `table` that pass `hidden`. Returns `None` if the cache cannot evaluate these
+    /// filters.
+    ///
+    /// The table must have the schema that the template was planned for. Its files are read in `partitions` partitions, which
+    /// must be at least one.
     pub async fn bind(
         &self,
         table: &CachedTable,
@@ -168,7 +174,7 @@ impl GenericPlan {
         SkipRowGroups.optimize(plan, state.config_options()).map(Some)
     }
 
-    /// Gives a sort a new filter, and adds that to `dynamic` if the scan had the old one.
+    /// Gives a sort a new dynamic filter, and adds the new filter to `dynamic` if the scan used the old filter.
     fn renewed(&self, operator: &Plan, dynamic: &mut Vec<Expr>) -> Result<Plan> {
         if !operator.is::<SortExec>() {
             return Ok(Arc::clone(operator));
@@ -182,7 +188,7 @@ impl GenericPlan {
         Ok(sort)
     }
 
-    /// Reads files in so many partitions, and returns their rows in one.
+    /// Builds a scan that reads `files` in up to `partitions` partitions, and merges their rows into one partition.
     fn scan(&self, source: CachedSource, files: Vec<PartitionedFile>, partitions: usize) -> Plan {
         let mut groups = FileGroup::new(files).split_files(partitions);
         if groups.len() < partitions {
@@ -207,24 +213,24 @@ fn with_input(operator: &Plan, input: &Plan) -> Result<Plan> {
 pub struct OnlyScan(Plan);
 
 impl OnlyScan {
-    /// `None` if the chain ends in no scan of a cache.
+    /// Finds the scan at the bottom of a plan, or returns `None` if the lowest operator is not a scan of a cache.
     pub fn of(plan: &Plan) -> Option<Self> {
         let lowest = std::iter::successors(Some(plan), |plan| plan.children().first().copied()).last()?;
         cached_scan(&**lowest).map(|_| Self(Arc::clone(lowest)))
     }
 
-    /// The bytes of the files that statistics have left it.
+    /// Returns the total size in bytes of the scan's files that remain after pruning.
     pub fn file_bytes(&self) -> u64 {
         let groups = cached_scan(&*self.0).into_iter().flat_map(|(config, _)| &config.file_groups);
         groups.flat_map(FileGroup::iter).map(PartitionedFile::effective_size).sum()
     }
 
-    /// Whether it returns the states of an aggregate.
+    /// Returns whether the scan returns the states of an aggregate.
     pub fn reads_states(&self) -> bool {
         cached_scan(&*self.0).is_some_and(|(_, source)| source.aggregate.is_some())
     }
 
-    /// The rows or states that it has returned so far.
+    /// Returns the number of rows or states that the scan has returned so far.
     pub fn output_rows(&self) -> usize {
         self.0.metrics().and_then(|metrics| metrics.output_rows()).unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! Asks the cache for a table's snapshot.
+//! Requests a table's snapshot from the cache.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::snapshot::TableSnapshot;
 use crate::{predicate, schema};
 
 impl TableSnapshot {
-    /// What a table is opened with: all its objects, unless its columns may be stated without them or some object cannot be read.
+    /// Requests the snapshot with which a table is opened. It lists all objects, unless the schema can be determined without them
+    /// or some object cannot be read.
     pub(super) async fn open(cache: &Arc<dyn Cache>, url: &str) -> Result<Self> {
         let is_url = url.contains("://") && !url.starts_with('{');
         let table = match Self::of_part(cache, url, if is_url { TablePart::Open } else { TablePart::Schema }).await {
@@ -29,7 +30,8 @@ impl TableSnapshot {
         Ok(Self { is_undescribed: table.objects.all.is_empty(), ..table })
     }
 
-    /// The table as it is now, with at least the objects that a scan of these columns and filters reads. `pinned` names another state.
+    /// Requests a current snapshot with at least the objects that a scan of these columns and filters reads. If `pinned` is
+    /// given, that version of the table is requested instead.
     pub(super) async fn for_scan(
         &self,
         cache: &Arc<dyn Cache>,
@@ -56,14 +58,15 @@ impl TableSnapshot {
             self.partition_columns.as_deref().is_none_or(is_among)
         };
         let filters: Vec<_> = filters.iter().filter(selects_objects).collect();
-        // As with dynamic filters, what cannot be said is left out.
+        // As with dynamic filters, omit any part that cannot be encoded.
         let predicate = predicate::write_for(self.predicate_version, [], filters, &self.schema).flatten();
         let predicate = predicate.map(|typed| typed.encode().to_bytes());
         let table = Self::of_part(cache, pinned.unwrap_or(&self.url), TablePart::Scan { columns, predicate }).await;
         Ok(Self { url: self.url.clone(), partition_columns: self.partition_columns.clone(), ..table.map_err(to_datafusion)? })
     }
 
-    /// The table with only the objects that so many rows take. `None` unless it was opened without objects, and its cache tells those.
+    /// Requests a snapshot with only as many objects as are needed for `rows` rows. Returns `None` unless the table was opened
+    /// without objects and the cache supports previews.
     pub(super) async fn for_rows(&self, cache: &Arc<dyn Cache>, rows: usize) -> Result<Option<Self>> {
         let is_readable = self.is_undescribed && self.schema.fields().iter().all(|field| schema::conflict(field).is_none());
         let Some(table) = is_readable.then(|| cache.preview(&self.url, rows as u64)).flatten() else { return Ok(None) };
@@ -71,9 +74,9 @@ impl TableSnapshot {
         Ok(Some(table).filter(|table| table.schema.fields() == self.schema.fields()))
     }
 
-    /// A snapshot of the server's own cache, for one request that has named it by this URL.
+    /// Prepares a snapshot from the server's in-process cache for one request, which named the table by `url`.
     fn asked_by(self, url: &str) -> Self {
-        // The server states an older version while its nodes differ.
+        // The server reports an older version while its nodes run different releases.
         let predicate_version = if self.predicate_version >= FIELDS_VERSION { CALLS_VERSION } else { self.predicate_version };
         Self { url: url.to_owned(), is_read: Arc::default(), predicate_version, ..self }
     }

@@ -12,8 +12,8 @@ use crate::error::to_datafusion;
 use crate::predicate;
 
 impl CachedTable {
-    /// The number of rows that match an analysed filter over unqualified columns. `None` unless metadata and partition values
-    /// tell it.
+    /// Returns the number of rows that match an analysed filter over unqualified columns. Returns `None` unless metadata and
+    /// partition values determine that number.
     #[doc(hidden)]
     pub async fn stated_rows(&self, state: &dyn Session, filter: Option<&Expr>) -> Result<Option<u64>> {
         if self.known().pinned.is_none() || filter.is_some_and(Expr::is_volatile) {
@@ -37,7 +37,8 @@ impl CachedTable {
     }
 }
 
-/// `None` if the filter has a subquery, or fails. An error is for the scan to report, if a row meets it.
+/// Evaluates a filter on partition values. Returns `None` if the filter has a subquery or fails. The scan then reports the error,
+/// if a row triggers it.
 fn evaluated(filter: &Expr, values: &RecordBatch, state: &dyn Session) -> Option<BooleanArray> {
     let schema = DFSchema::try_from(values.schema()).ok()?;
     let filter = create_physical_expr(filter, &schema, state.execution_props(), &PhysicalPlanningContext::default()).ok()?;
