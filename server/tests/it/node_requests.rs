@@ -45,6 +45,7 @@ fn orders(file: i64, factor: i64) -> Vec<u8> {
         ("id", Arc::new(ids().collect::<Int64Array>()) as ArrayRef),
         ("number", Arc::new(StringArray::from_iter_values(ids().map(number)))),
         ("shop", Arc::new(ids().map(|id| id % 5).collect::<Int64Array>())),
+        ("item", Arc::new(ids().map(|id| cents(id) % 100 * 3).collect::<Int64Array>())),
         ("cents", Arc::new(ids().map(|id| cents(id) * factor).collect::<Int64Array>())),
     ])
     .unwrap();
@@ -260,6 +261,22 @@ async fn a_clients_datafusion_receives_only_top_rows() {
     // Each other owner sends at most ten rows to the node that was asked, and that node sends ten.
     assert!(cluster.total(served_rows) - before <= 30);
     drop(context);
+    cluster.stop().await;
+}
+
+/// A response that is resumed skips the number of rows that were delivered. If an owner applied a weak join filter to only some
+/// row groups, the second response would have other rows than the first.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_owner_applies_a_weak_join_filter_to_all_of_its_rows() {
+    let cluster = Cluster::start("weak-filter", |settings| settings).await;
+    let is_joined = |id: &i64| cents(*id) % 20 != 7;
+    let items: Vec<String> = (0..100).filter(|item| item % 20 != 7).map(|item| format!("({})", item * 3)).collect();
+    let sql = format!("SELECT id FROM (VALUES {}) i(item) JOIN '{ORDERS}' o USING (item) ORDER BY id", items.join(", "));
+    let others = || cluster.three.servers[1..].iter().map(served_rows).sum::<u64>();
+    cluster.requests((sql, (0..ROWS).filter(is_joined).collect())).await;
+    let expected: u64 = (0..ROWS).filter(is_joined).map(|id| cluster.is_elsewhere(id)).sum();
+    until("the owners have counted their rows", || others() >= expected).await;
+    assert_eq!(others(), expected);
     cluster.stop().await;
 }
 

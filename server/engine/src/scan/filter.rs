@@ -107,7 +107,7 @@ impl Scanner {
         unit: PlannedUnit<'_>,
         group: &RowGroupRef,
     ) -> Result<BooleanBuffer> {
-        let mut steps = order::steps(&rest.conjuncts, group.row_group);
+        let mut steps = order::steps(&rest.conjuncts, group.row_group, unit.plan.may_skip_hints());
         let postponed = order::postpone_calls(&mut steps, &unit.object.columns);
         if steps.is_empty() || rest.rows.is_empty() {
             return Ok(mask_of(&rest.rows.split_front(usize::MAX), group.rows()));

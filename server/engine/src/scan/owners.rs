@@ -123,7 +123,7 @@ impl OwnerRead {
         Self {
             scanner: Arc::clone(scanner),
             units: part.units().collect(),
-            part: Arc::new(part),
+            part: Arc::new(part.resumable()),
             owner,
             meter: Arc::clone(meter),
             options: ShareOptions::new(None, None),

@@ -65,6 +65,9 @@ pub struct ScanPlan {
     /// The request's predicate, if the server's own SQL built it. `request` then holds a placeholder, so tickets must use
     /// `encoded_request`.
     typed: Option<Arc<TypedPredicate>>,
+    /// Whether the reader may resume the scan by skipping the number of rows that it has. Every run must then return the same rows.
+    /// Only the server's own SQL is known not to resume a scan.
+    is_resumable: bool,
     /// The schema of the scan's rows.
     pub schema: SchemaRef,
     /// All columns of the table, followed by the fields that the scan reads as columns.
@@ -252,6 +255,16 @@ impl ScanPlan {
             }
         };
         self.of_objects(units.chunk_by(|a, b| a.object == b.object).map(of_object).collect())
+    }
+
+    /// Returns the plan for a scan that continues another node's response.
+    pub(crate) fn resumable(self) -> Self {
+        Self { is_resumable: true, ..self }
+    }
+
+    /// Returns whether a hint that removes few rows may be skipped. That depends on earlier row groups, so it varies between runs.
+    pub(crate) fn may_skip_hints(&self) -> bool {
+        !self.is_resumable || self.aggregate.is_some()
     }
 
     /// Returns a plan of one unit for another aggregate over `columns`, without the conjuncts in the bit set `left_out`.

@@ -336,6 +336,7 @@ impl Catalog {
         let fields = columns.paths().map(with_calls).collect::<Result<_>>()?;
         Ok(ScanPlan {
             request,
+            is_resumable: typed.is_none(),
             typed,
             schema,
             table: columns.schema(),

@@ -23,9 +23,10 @@ const DECODED_COST: f64 = 40.0;
 /// Conjuncts of the same columns that are evaluated in one pass over them, such as the two bounds of a range. Never empty.
 pub(super) type Step = Vec<Arc<Conjunct>>;
 
-pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32) -> Vec<Step> {
+pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints: bool) -> Vec<Step> {
     let is_useless = |conjunct: &Conjunct| {
-        conjunct.is_hint()
+        may_skip_hints
+            && conjunct.is_hint()
             && !row_group.is_multiple_of(HINT_PROBE_INTERVAL)
             && conjunct.selectivity().is_some_and(|share| share > MAX_HINT_SELECTIVITY)
     };
