@@ -108,7 +108,6 @@ def test_a_session_works_on_any_server(servers):
     for statement, zone, hour in [
         ("SET TimeZone = 'asia/tokyo'", "Asia/Tokyo", 9),
         ("SET TIME ZONE -3", "-03:00", 21),
-        ("SET TIME ZONE 1.999", "+02:00", 2),
         ("RESET TimeZone", "UTC", 0),
         ("SET SESSION TIME ZONE INTERVAL '+05:30' HOUR TO MINUTE", "+05:30", 5),
         ("SET TIME ZONE DEFAULT", "UTC", 0),

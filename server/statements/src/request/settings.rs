@@ -300,3 +300,15 @@ fn is_own_search_path(path: &str) -> bool {
     let mut schemas = path.split(',').map(|schema| schema.trim().trim_matches('"'));
     schemas.clone().any(is_own_schema) && schemas.all(|schema| is_own_schema(schema) || matches!(schema, "$user" | "pg_catalog"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_numeric_time_zone_is_rounded_to_minutes() {
+        for (hours, zone) in [("5.5", "+05:30"), ("-3", "-03:00"), ("1.999", "+02:00")] {
+            assert_eq!(&*postgres_time_zone(hours).unwrap(), zone);
+        }
+    }
+}
