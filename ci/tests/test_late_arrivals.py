@@ -121,6 +121,21 @@ def test_a_deleted_prefix_leaves_the_list_of_tables(local: tuple[Clients, pathli
     assert "doomed" not in str(clients.sql("SHOW TABLES"))
 
 
+@pytest.mark.parametrize("runs", [0, 4])
+def test_a_deleted_prefix_no_longer_hides_a_later_schema(local: tuple[Clients, pathlib.Path], runs: int) -> None:
+    clients, root = local
+    table = f"hidden{runs}"
+    upload(root / table)
+    upload(root / "acme" / table)
+    (root / "acme" / table / "part-1.parquet").write_bytes(ONE)
+    clients.sql(f"REFRESH TABLE acme.{table}")
+    with psycopg.connect(clients.server.postgres, autocommit=True, options="-c search_path=acme,public") as connection:
+        count = f"SELECT count(*) FROM {table}".encode()
+        assert [connection.execute(count).fetchone() for _ in range(runs)] == [(2,)] * runs
+        clients.doors.run("rm", f"file://{root}/acme/{table}/", "--recursive")
+        assert connection.execute(count).fetchone() == (1,)
+
+
 def test_local_files_cost_and_save_no_dollars(local: tuple[Clients, pathlib.Path]) -> None:
     clients, root = local
     upload(root / "free")

@@ -150,6 +150,7 @@ impl AnalysedStatement {
     pub(super) async fn holds_for(&self, resolver: &NameResolver) -> Result<bool, DataFusionError> {
         let Some(tables) = &self.tables else { return Ok(false) };
         for (name, schema) in tables {
+            resolver.scope.tables.names.discover_if_gone(&name.schema, &name.table).await;
             let table = match resolver.scope.tables.table(name).await? {
                 Some(table) => Some(table.provider()),
                 None => Box::pin(resolver.table(name)).await?.filter(|view| view.is::<GrantedView>()),

@@ -158,8 +158,18 @@ impl Names {
         schema.split(SCHEMA_SEPARATOR).filter_map(in_schema).find(|name| !matches!(self.named(name), Ok(None)))
     }
 
-    /// Searches the sources for a table of the server's own catalog, if the table's name is unknown.
+    /// Searches the sources again if a name refers to a discovered table that may have been deleted.
+    pub(crate) async fn discover_if_gone(&self, schema: &str, table: &str) {
+        if self.registry.discovers()
+            && let Some(name) = self.registered_name(schema, table)
+        {
+            self.registry.discover_if_gone(&name, &self.caller).await;
+        }
+    }
+
+    /// Searches the sources for a table of the server's own catalog, if the table's name is unknown or outdated.
     pub(crate) async fn discover(&self, schema: &str, table: &str) {
+        self.discover_if_gone(schema, table).await;
         let is_known =
             |name: String| self.given.contains_key(&name) || !matches!(self.registry.find(&name, &self.caller), Ok(None));
         // Monitors poll these built-in tables, whose names are first tried among the users' tables.

@@ -252,6 +252,14 @@ impl Discovery {
         Arc::clone(&self.names.borrow())
     }
 
+    /// Returns whether the whole table with this name was deleted or replaced after the last search began.
+    pub(crate) fn may_be_gone(&self, name: &str) -> bool {
+        let names = self.names();
+        let Some(Discovered { url, .. }) = names.get(name) else { return false };
+        let is_dropped = |search: &Search| search.changes.covering(url, &[Demand::Drop]) > search.found_at;
+        self.searches().iter().any(|search| url.starts_with(search.walk.root()) && is_dropped(search))
+    }
+
     /// Returns the roots of the sources in which tables may have been missed, each with the cause.
     pub(crate) fn gaps(&self) -> Vec<(String, String)> {
         let gap = |search: &Search| {

@@ -23,6 +23,14 @@ impl TableRegistry {
         }
     }
 
+    /// Searches the sources again if `name` is a discovered table that may have been deleted since the last search.
+    #[doc(hidden)]
+    pub async fn discover_if_gone(&self, name: &str, caller: &Caller) {
+        if self.discovers() && exempt(|| self.discovery.may_be_gone(&name.to_lowercase().replace('.', "/"))) {
+            self.discover(caller).await;
+        }
+    }
+
     /// Searches the sources for a table whose name is unknown. `names` holds each possible reading of that name, in the form
     /// `table`, `schema.table` or `schema/table`.
     #[doc(hidden)]
