@@ -71,7 +71,7 @@ pub fn run(flags: &Flags) -> ExitCode {
     }
     // Connections and spill files each need a file descriptor, and the usual default limit is only 1,024.
     if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "the limit of open files stays as it is: it cannot be raised");
     }
     flightcache_base::cores::limit(settings.cores);
     let runtime = match flightcache_base::cores::runtime().enable_all().build() {
@@ -93,7 +93,7 @@ async fn serve(flags: &Flags, settings: &Settings, lines: &LogWriter) -> ExitCod
             Ok(server) => server,
             Err(error) => return fail(&error.message, 1),
         },
-        () = signals.next() => return fail("stopped before it served", 1),
+        () = signals.next() => return fail("a signal arrived, so the server stopped before it was ready", 1),
     };
     let memory = std::sync::Arc::clone(server.engine().store().memory());
     let scratch_bytes = settings.scratch_memory_bytes();

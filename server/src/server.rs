@@ -534,7 +534,7 @@ async fn keep_keys_current(access: &Access, keys: Option<GossipKeys>) {
     loop {
         tokio::time::sleep(KEYS_INTERVAL).await;
         if let Err(error) = keys.replace(&access.cluster_secrets()) {
-            tracing::error!(%error, "gossip keeps its keys");
+            tracing::error!(%error, "gossip keeps its keys: new ones cannot be derived from the cluster secrets");
         }
     }
 }

@@ -209,7 +209,7 @@ impl Membership {
 
     pub(super) async fn stop(self) {
         if let Err(error) = self.handle.shutdown().await {
-            flightcache_base::log!(debug, %error, "gossip ended before");
+            flightcache_base::log!(debug, %error, "gossip had already ended before it was shut down");
         }
     }
 

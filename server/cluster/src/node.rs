@@ -362,7 +362,7 @@ impl ThisNode {
             map.ranges();
             let is_newer = map.epoch() > current.map.epoch();
             if let Err(error) = is_newer.then(|| identity.keep_epoch(epoch)).transpose() {
-                flightcache_base::log!(warn, %error, "the slot map's epoch was not kept");
+                flightcache_base::log!(warn, %error, "the slot map's epoch was not kept in the data directory");
             }
             current.next(map, me, now)
         });
@@ -391,7 +391,7 @@ impl ThisNode {
 
     /// Restarts gossip with a higher incarnation, and retries until that succeeds.
     async fn restart(&mut self, why: &str) {
-        flightcache_base::log!(error, why, "gossip begins anew");
+        flightcache_base::log!(error, why, "gossip is restarting");
         self.membership.abort();
         loop {
             tokio::time::sleep(PAUSE).await;

@@ -19,7 +19,11 @@ pub(crate) struct Triggers(Option<Signal>);
 impl Triggers {
     /// Installs the signal handler. After this call, SIGHUP no longer terminates the process.
     pub(crate) fn listen() -> Self {
-        Self(signal(SignalKind::hangup()).inspect_err(|error| tracing::warn!(%error, "SIGHUP is not heard")).ok())
+        Self(
+            signal(SignalKind::hangup())
+                .inspect_err(|error| tracing::warn!(%error, "SIGHUP is not handled: its signal handler cannot be installed"))
+                .ok(),
+        )
     }
 
     pub(crate) async fn next(&mut self) -> Trigger {
@@ -44,7 +48,7 @@ impl LastFailure {
     /// Records the outcome of a reload. A failure is logged when it is new, and on each SIGHUP.
     pub(crate) fn record(&mut self, section: &str, trigger: Trigger, error: Option<Error>) {
         if let Some(error) = error.as_ref().filter(|error| trigger == Trigger::Hangup || self.0.as_ref() != Some(*error)) {
-            tracing::error!(%error, "{section} stays as it was");
+            tracing::error!(%error, "{section} cannot be reloaded, and stays as it was");
         }
         self.0 = error;
     }

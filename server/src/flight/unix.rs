@@ -73,7 +73,7 @@ impl Drop for SocketFile {
     fn drop(&mut self) {
         let is_ours = std::fs::symlink_metadata(&self.path).is_ok_and(|file| Some(identity(&file)) == self.device_and_inode);
         if is_ours && let Err(error) = remove(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "the socket's file stays");
+            tracing::warn!(path = %self.path.display(), %error, "the socket's file stays: it cannot be removed");
         }
     }
 }

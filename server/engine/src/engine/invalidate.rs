@@ -160,7 +160,8 @@ impl Engine {
             let Ok(body) = serde_json::to_vec(&seen) else { continue };
             for (node, answer) in engine.peers.act_on_all(action::RENEWED, &body, STALL).await {
                 if let Err(error) = answer {
-                    tracing::debug!(target: LOG_TARGET, node = node.id, cause = %error, "not told of overwritten objects");
+                    tracing::debug!(target: LOG_TARGET, node = node.id, cause = %error, "a peer was not told of overwritten \
+                        objects");
                 }
             }
         }

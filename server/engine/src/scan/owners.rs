@@ -307,7 +307,8 @@ impl OwnerRead {
             }
             return Err(error);
         }
-        flightcache_base::log!(debug, url = self.part.request.url, cause = %error, "read here instead of at its owner");
+        flightcache_base::log!(debug, url = self.part.request.url, cause = %error, "a part of a scan is read here instead of at \
+            its owner");
         let part = self.next_part();
         let positions = (0..).zip(part.units()).collect();
         let delivery = Delivery { is_inner: true, ..Delivery::default() };

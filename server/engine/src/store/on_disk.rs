@@ -217,7 +217,9 @@ impl Store {
         let is_kept = reason != WriteReason::Loaded || self.is_in_memory(key, entry);
         let (kept, read) = (is_kept.then(|| Arc::clone(entry)), Arc::downgrade(entry));
         let parts = move || {
-            let entry = kept.or_else(|| read.upgrade()).ok_or_else(|| Error::internal("its readers have let it go"))?;
+            let entry = kept
+                .or_else(|| read.upgrade())
+                .ok_or_else(|| Error::internal("the chunk was freed before the write: its readers have let it go"))?;
             super::pages::to_record(&entry.chunk)
         };
         self.disk.write(&key.to_record(), entry.weight_bytes(), reason, is_wanted, parts)

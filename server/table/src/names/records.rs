@@ -155,7 +155,11 @@ impl Records {
             let is_one_more = url.is_some() && self.by_name.get(name).is_none_or(|known| known.text.is_none());
             let is_full = if is_ledger(name) { self.ledgers >= MAX_LEDGERS } else { self.count() >= MAX_REPLICATED };
             if is_later && is_one_more && is_full {
-                flightcache_base::log!(warn, name, "a table that was made on another server finds no room here");
+                flightcache_base::log!(
+                    warn,
+                    name,
+                    "a table that was made on another server finds no room here: the limit of names is reached"
+                );
             } else if is_later {
                 self.set(name, url.as_deref(), *at);
             }

@@ -125,7 +125,8 @@ impl Directory {
         let lock = lock.ok_or_else(|| Error::invalid(format!("disk: {path}: another server uses it")))?;
         let forgotten = match tombstones::read(&files) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                flightcache_base::log!(warn, directory = path, %error, "it is not known what was evicted: all segments are removed");
+                flightcache_base::log!(warn, directory = path, %error, "the tombstones are damaged, so it is not known what was \
+                    evicted: all segments are removed");
                 remove_all(&files).map_err(failed)?;
                 ForgottenObjects::default()
             }
@@ -310,7 +311,8 @@ impl Directory {
         let failure = match timeout_in_steps(patience, read).await {
             Ok(Ok(Ok((value, bytes)))) => {
                 if self.state.reads.succeeded() {
-                    flightcache_base::log!(info, directory = %self.path().display(), "read from again");
+                    flightcache_base::log!(info, directory = %self.path().display(), "the disk cache directory can be read from \
+                        again");
                 }
                 self.state.metrics.disk_read_bytes.inc_by(bytes);
                 return Some(value);
@@ -331,7 +333,8 @@ impl Directory {
                     self.index().remove_at(key, location);
                 }
                 if let Some(pause) = self.state.reads.failed() {
-                    flightcache_base::log!(error, %directory, %error, ?pause, "reads keep failing: the store is asked instead");
+                    flightcache_base::log!(error, %directory, %error, ?pause, "disk cache reads keep failing: the store is asked \
+                        instead");
                 }
             }
             // The record was erased during the read.
@@ -339,7 +342,7 @@ impl Directory {
             ReadFailure::Damaged(error) => {
                 self.state.metrics.disk_errors.with_label_values(&["damaged"]).inc();
                 self.index().remove_at(key, location);
-                flightcache_base::log!(warn, %directory, url, error, "a damaged record is forgotten");
+                flightcache_base::log!(warn, %directory, url, error, "a damaged record is dropped from the disk cache");
             }
         }
         None
@@ -355,7 +358,8 @@ impl Directory {
         if self.is_busy() && self.progress.since_last() > WRITE_TIMEOUT {
             let directory = self.path().display();
             if let Some(pause) = self.state.writes.failed() {
-                flightcache_base::log!(error, %directory, ?pause, "nothing was written for long: nothing more is accepted for a while");
+                flightcache_base::log!(error, %directory, ?pause, "nothing was written for too long, so the disk cache pauses \
+                    writes: nothing more is accepted for a while");
             }
         }
         let share = if key.part == RecordPart::Footer { 2 } else { 1 };
@@ -426,7 +430,8 @@ impl Directory {
             let _ = finished.await;
         }
         if let Err(error) = self.state.lock.lock().unwrap_or_else(PoisonError::into_inner).unlock() {
-            flightcache_base::log!(warn, directory = %self.path().display(), %error, "it stays locked until this process ends");
+            flightcache_base::log!(warn, directory = %self.path().display(), %error, "the disk cache directory cannot be \
+                unlocked: it stays locked until this process ends");
         }
     }
 
@@ -469,7 +474,8 @@ impl Directory {
             self.threads.run(move || super::refreshed::write(&state.files, urls).map(|()| drop(writing))).await?
         };
         if let Err(error) = timeout(FORGET_TIMEOUT, write).await.unwrap_or_else(|late| Err(late.into())) {
-            flightcache_base::log!(warn, directory = %self.path().display(), %error, "a refresh may not outlast a restart");
+            flightcache_base::log!(warn, directory = %self.path().display(), %error, "a refresh was not recorded on disk, and \
+                may not outlast a restart");
         }
     }
 

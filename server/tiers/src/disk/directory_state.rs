@@ -86,7 +86,8 @@ impl DirectoryState {
         self.tombstones.close();
         self.index().clear();
         *lock = new_lock;
-        flightcache_base::log!(warn, directory = %self.files.directory().display(), "it was removed, and begins empty");
+        flightcache_base::log!(warn, directory = %self.files.directory().display(), "the disk cache directory was recreated \
+            because it was removed, and begins empty");
         Ok(())
     }
 

@@ -184,7 +184,7 @@ impl Writer {
         let parts = match parts.unwrap_or_else(|_| Err(Error::internal("making its record panicked"))) {
             Ok(parts) => parts,
             Err(error) => {
-                flightcache_base::log!(debug, url = &*key.object.url, %error, "not written to disk");
+                flightcache_base::log!(debug, url = &*key.object.url, %error, "a record is not written to disk");
                 return self.directory.index().abandon(&key, number);
             }
         };
@@ -411,7 +411,8 @@ impl Writer {
                     let _stays = self.remove(number, Some(&records));
                 }
                 if self.directory.writes.succeeded() {
-                    flightcache_base::log!(info, directory = %self.directory.files.directory().display(), "written to again");
+                    flightcache_base::log!(info, directory = %self.directory.files.directory().display(), "the disk cache \
+                        directory can be written to again");
                 }
             }
             Err(error) => {

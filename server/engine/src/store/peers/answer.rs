@@ -116,6 +116,6 @@ impl PeerAnswer {
             }
         };
         let sets = self.group.chunk_sets(&Arc::new(chunks), MAX_SET_BYTES);
-        sets.ok_or_else(|| self.group.error(ErrorKind::Unsupported, "too large to be sent as it rests"))
+        sets.ok_or_else(|| self.group.error(ErrorKind::Unsupported, "too large to be sent as it is cached"))
     }
 }

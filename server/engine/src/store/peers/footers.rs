@@ -155,7 +155,8 @@ impl PeerPool {
         self.metrics.peer_bytes.inc_by(bytes.len() as u64);
         // The age was measured after the request was sent, so this time errs on the early side.
         let confirmed_at = asked_at.checked_sub(Duration::from_millis(head.age_ms));
-        let confirmed_at = confirmed_at.ok_or_else(|| Error::internal("a footer that is older than clocks tell"))?;
+        let confirmed_at = confirmed_at
+            .ok_or_else(|| Error::internal("the peer sent a footer that is older than this node's clock can represent"))?;
         let tail = head.pieces.iter().map(|&(start, len)| ByteSegments::at(start, bytes.split_to(len as usize))).collect();
         Ok(PeerFooter { version: head.version.parse()?, size: head.size, tail, confirmed_at })
     }

@@ -214,7 +214,7 @@ impl<'a> ReceivedChunks<'a> {
     fn begin(&mut self, schema: &Schema) -> Result<()> {
         let footer = &self.group.footer;
         if !self.sent.is_empty() {
-            return Err(Error::internal("a second schema"));
+            return Err(Error::internal("the peer sent a second schema"));
         }
         self.sent = columns_of(footer, self.columns, schema)?;
         self.types = self.sent.iter().map(|&column| footer.field(column).data_type().clone()).collect();
@@ -233,7 +233,7 @@ impl<'a> ReceivedChunks<'a> {
         let (announced, mut bytes) = match self.partial.take() {
             Some(partial) => partial,
             None if part.total_bytes > MAX_SET_BYTES || self.rows as u64 + part.rows > rows as u64 => {
-                return Err(Error::internal("more than was asked for"));
+                return Err(Error::internal("the peer sent more than was asked for"));
             }
             None => {
                 if !self.transit.try_grow(part.total_bytes) {
@@ -245,7 +245,7 @@ impl<'a> ReceivedChunks<'a> {
         };
         let is_next = part.offset == bytes.len() as u64 && (ChunkSetPart { offset: 0, ..part.clone() }) == announced;
         if !is_next || body.len() as u64 > announced.total_bytes - part.offset {
-            return Err(Error::internal("other bytes than were announced"));
+            return Err(Error::internal("the peer sent other bytes than were announced"));
         }
         bytes.extend_from_slice(body);
         if (bytes.len() as u64) < announced.total_bytes {
@@ -274,7 +274,7 @@ impl<'a> ReceivedChunks<'a> {
             let chunk = match parquet {
                 Some(chunk) if pieces.is_empty() => chunk,
                 None => Chunk::Pieces(pieces.into_iter().collect::<PieceList>()),
-                Some(_) => return Err(Error::internal("a chunk in two forms")),
+                Some(_) => return Err(Error::internal("the peer sent a chunk in two forms")),
             };
             let chunk = chunk.into_own_memory()?;
             let held = self.transit.split(chunk.weight_bytes() as u64 + CHUNK_OVERHEAD_BYTES);
@@ -292,5 +292,7 @@ fn columns_of(footer: &Arc<Footer>, wanted: &[usize], schema: &Schema) -> Result
         Some(left.swap_remove(at))
     };
     let columns: Option<Vec<usize>> = schema.fields().iter().map(|field| field.name()).map(column).collect();
-    columns.filter(|columns| !columns.is_empty()).ok_or_else(|| Error::internal("other columns than were asked for"))
+    columns
+        .filter(|columns| !columns.is_empty())
+        .ok_or_else(|| Error::internal("the peer sent other columns than were asked for"))
 }
