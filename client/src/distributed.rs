@@ -48,7 +48,7 @@ impl Client {
             std::future::ready(match payload {
                 Payload::Batch(batch) => Ok(Some(batch)),
                 Payload::Schema(now) if now.fields() != planned_schema.fields() => {
-                    Err(Error::new(ErrorKind::Changed, "a share has another schema than its scan"))
+                    Err(Error::new(ErrorKind::Changed, "a share has another schema than its scan was planned with"))
                 }
                 Payload::Schema(_) | Payload::Nothing => Ok(None),
             })

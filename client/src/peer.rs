@@ -88,7 +88,7 @@ impl Peer {
         let (total, mut bytes) = (head.total_bytes()?, BytesMut::new());
         while let Some(result) = results.message().await.map_err(|e| from_status(&e))? {
             if (bytes.len() + result.body.len()) as u64 > total {
-                return Err(Error::internal("more bytes of a footer came than were told"));
+                return Err(Error::internal("more bytes of a footer came than were announced"));
             }
             bytes.extend_from_slice(&result.body);
         }

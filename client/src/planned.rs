@@ -116,7 +116,7 @@ pub(crate) fn read(
                     }
                     // A share that covers a whole object may read a newer version of that object, with another schema.
                     Ok(Payload::Schema(now)) if now.fields() != schema.fields() => {
-                        Error::new(ErrorKind::Changed, "a share has another schema than its scan")
+                        Error::new(ErrorKind::Changed, "a share has another schema than its scan was planned with")
                     }
                     Ok(_) => continue,
                     Err(error) => error,

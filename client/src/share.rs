@@ -308,7 +308,7 @@ async fn open(
         }
     };
     match candidates[..] {
-        [] => Err(Error::internal("a slot without an owner").into()),
+        [] => Err(Error::internal("cannot read from a slot without an owner").into()),
         [only] => begin(only).await,
         [first, second, ..] => Box::pin(client.routes.hedges.race(begin(first), || begin(second))).await,
     }

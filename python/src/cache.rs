@@ -490,7 +490,7 @@ impl Cache {
                 report.call1((&step,))?;
                 last = Some(step);
             }
-            last.ok_or_else(|| exception(py, &Error::internal("the server said nothing")))
+            last.ok_or_else(|| exception(py, &Error::internal("the server said nothing in response to the warm request")))
         })();
         report.call_method0("close")?;
         told

@@ -63,7 +63,7 @@ impl TlsFiles {
             None => drop(roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),
         }
         if roots.is_empty() {
-            return Err(Error::invalid("TLS: this system trusts nobody, and there is no `ca`"));
+            return Err(Error::invalid("TLS: this system trusts no CA certificates, and there is no `ca`"));
         }
         let mut provider = rustls::crypto::ring::default_provider();
         // Prefers the fastest cipher suite. Servers follow the client's order.

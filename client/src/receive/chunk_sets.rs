@@ -110,7 +110,7 @@ impl ChunkSetQueue {
             return Ok(());
         }
         if body.len() as u64 > announced.total_bytes - part.offset {
-            return Err(malformed(&announced, "its parts are longer than it"));
+            return Err(malformed(&announced, "its parts are longer than it announced"));
         }
         bytes.extend_from_slice(body);
         if (bytes.len() as u64) < announced.total_bytes {

@@ -95,5 +95,5 @@ fn check(batch: ipc::RecordBatch<'_>, body_bytes: usize) -> Result<(), String> {
     if batch.length() >= 0 && batch.buffers().into_iter().flatten().all(|buffer| is_within(buffer).is_some()) {
         return Ok(());
     }
-    Err(format!("a batch shows more than its body of {body_bytes} bytes"))
+    Err(format!("a batch refers to more than its body of {body_bytes} bytes"))
 }

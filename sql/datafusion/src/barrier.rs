@@ -130,7 +130,7 @@ impl ExecutionPlan for BarrierExec {
     }
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        internal_err!("a barrier is removed before its plan runs")
+        internal_err!("a barrier was executed, although every barrier is removed before its plan runs")
     }
 }
 

@@ -88,7 +88,7 @@ impl FileOpener for Opener {
             return Ok(run.open(self));
         }
         let Some(object) = file.extension::<Arc<TableObject>>() else {
-            return internal_err!("{}: a file of another table", file.path());
+            return internal_err!("{}: found a file of another table", file.path());
         };
         let (opener, object) = (self.clone(), Arc::clone(object));
         let has_late_filters = !self.dynamic.is_empty() || !self.join_filters.is_empty();
@@ -154,7 +154,7 @@ impl Opener {
         let options = HintOptions { server_version: table.predicate_version, is_in_process: cache.is_in_process(), rows };
         let Some(predicate) = predicate::write_with_hints(exact, dynamic, join_conditions, &table.schema, options) else {
             // This should not happen: the exact filters could be encoded at planning time, and their values have not changed.
-            return internal_err!("{}: a filter can no longer be said", table.url);
+            return internal_err!("{}: a filter can no longer be encoded", table.url);
         };
         table.is_read.store(true, std::sync::atomic::Ordering::Relaxed);
         let share = Share {

@@ -37,7 +37,7 @@ impl PartitionStream for SinglePassRows {
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
         let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let twice = || futures::stream::once(async { internal_err!("rows are read once") }).boxed();
+        let twice = || futures::stream::once(async { internal_err!("rows are read once, and cannot be read again") }).boxed();
         Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), rows.unwrap_or_else(twice)))
     }
 }

@@ -120,7 +120,7 @@ impl TableSnapshot {
         let table = Self::without_objects(url, info)?;
         let (count, columns) = statistics::read_columns(&table.schema, &written)?;
         if count != objects.len() {
-            return internal_err!("{url}: statistics of {count} objects for {}", objects.len());
+            return internal_err!("{url}: received statistics of {count} objects for {} listed objects", objects.len());
         }
         Ok(Self { columns: numbered(columns), ..table.with_bare_objects(objects) })
     }

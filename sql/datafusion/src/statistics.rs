@@ -81,7 +81,7 @@ pub(crate) fn read_bounds(bytes: &[u8]) -> Result<[ArrayRef; 2]> {
     let mut reader = StreamReader::try_new(Cursor::new(bytes), None)?;
     let batch = reader.next().transpose()?;
     let Some([least, greatest]) = batch.as_ref().map(RecordBatch::columns) else {
-        return internal_err!("bounds of other than two columns");
+        return internal_err!("received row group bounds of other than two columns");
     };
     Ok([Arc::clone(least), Arc::clone(greatest)])
 }
@@ -105,11 +105,11 @@ pub(crate) fn read_columns(table: &Schema, bytes: &[u8]) -> Result<(usize, Vec<C
     let mut objects = 0;
     while parts.is_empty() || objects > 0 && streams.position() < bytes.len() as u64 {
         let mut reader = StreamReader::try_new(&mut streams, None)?;
-        let Some(batch) = reader.next().transpose()? else { return internal_err!("statistics without a batch") };
+        let Some(batch) = reader.next().transpose()? else { return internal_err!("received statistics without a batch") };
         objects += batch.num_rows();
         parts.push(read_batch(table, &batch)?);
         if reader.next().is_some() {
-            return internal_err!("statistics of several batches");
+            return internal_err!("received statistics of several batches, but expected one");
         }
     }
     if parts.len() == 1 {

@@ -37,7 +37,7 @@ impl ColumnsTable {
         let state = state
             .as_any()
             .downcast_ref::<SessionState>()
-            .ok_or_else(|| internal_datafusion_err!("a scan without its session"))?;
+            .ok_or_else(|| internal_datafusion_err!("cannot plan a scan without its session"))?;
         let mut filters = Vec::new();
         for (column, keys) in &self.joined {
             let mut values = Vec::new();

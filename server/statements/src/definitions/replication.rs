@@ -147,7 +147,7 @@ impl Replication {
         let version = *self.tables.version().borrow();
         let mut replicated = self.tables.replicated();
         if timeout(PATIENCE + PAUSE, replicated.wait_for(|replicated| *replicated >= version)).await.is_err() {
-            flightcache_base::log!(warn, "some servers have not been told yet which tables were made and dropped");
+            flightcache_base::log!(warn, "some servers have not been notified yet which tables were made and dropped");
         }
     }
 }

@@ -208,7 +208,8 @@ impl Visitor for TreeShape {
             });
             if mentions > MAX_MENTIONS {
                 let message =
-                    format!("{} stands for {mentions} mentions of others; at most {MAX_MENTIONS} are planned", table.alias.name);
+                    format!("{} stands for {mentions} mentions of others in the WITH clause; \
+                             at most {MAX_MENTIONS} are planned", table.alias.name);
                 return ControlFlow::Break(Error::new(ErrorKind::ResourceExhausted, message));
             }
             self.mentions.insert(folded(&table.alias.name.to_string()), mentions);

@@ -58,7 +58,7 @@ fn evaluate(state: &SessionState, rows: &str) -> Result<RecordBatch> {
         return plan_err!("a long list of VALUES cannot read tables");
     };
     let LogicalPlan::Values(values) = state.analyzer().execute_and_check(plan?, state.config_options(), |_, _| {})? else {
-        return internal_err!("VALUES has another plan");
+        return internal_err!("VALUES has another plan than a list of rows");
     };
     let context = SimplifyContext::builder()
         .with_config_options(Arc::clone(state.config_options()))

@@ -124,7 +124,8 @@ impl Runner {
                 }
                 Reason::Owner => flightcache_base::log!(info, cause, "an owner failed: starting the statement over"),
                 Reason::Nodes => {
-                    flightcache_base::log!(info, gone = ?next.excluded_nodes, cause, "nodes failed each other: starting the statement over");
+                    flightcache_base::log!(info, gone = ?next.excluded_nodes, cause, "nodes were lost or could not reach \
+                        each other: starting the statement over");
                 }
                 Reason::Memory => {
                     self.engine.metrics().statement_retries.inc();

@@ -127,7 +127,7 @@ impl Runner {
     pub(crate) async fn run_query(self: &Arc<Self>, request: StatementRequest, has_all_files: bool) -> Result<RunningStatement> {
         match self.run(request, has_all_files).await? {
             Started::Answer(answer) => Ok(answer),
-            Started::Write(_) => Err(Error::internal("a write in the place of a query").into()),
+            Started::Write(_) => Err(Error::internal("found a write in the place of a query").into()),
         }
     }
 }

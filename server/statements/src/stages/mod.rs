@@ -194,7 +194,7 @@ impl Stages {
             flightcache_base::log!(
                 info,
                 cause = excerpt(&cause),
-                "a statement runs on one node: the others cannot be told of it"
+                "a statement runs on one node: the others cannot be told of it, as its plan is too large or cannot be encoded"
             );
             return here(plan);
         }

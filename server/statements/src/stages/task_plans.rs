@@ -79,7 +79,7 @@ pub(super) async fn sweep(plans: Arc<TaskPlans>, worker: Weak<Worker>, stopped: 
             // A task count of 0 keeps the empty task out of the metrics and of `plans`. A plan that panics when it is dropped
             // does not end the sweep.
             if let Ok(Err(error)) = AssertUnwindSafe(run_empty_task(&worker, 0)).catch_unwind().await {
-                flightcache_base::log!(debug, %error, "plans of tasks are freed later");
+                flightcache_base::log!(debug, %error, "a cleanup failed, so plans of tasks are freed later");
             }
         }
     }

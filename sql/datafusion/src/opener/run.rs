@@ -44,7 +44,7 @@ impl ObjectRun {
             let mut has_conditions = false;
             for file in &*files {
                 let Some(object) = file.extension::<Arc<TableObject>>() else {
-                    return internal_err!("{}: a file of another table", file.path());
+                    return internal_err!("{}: found a file of another table", file.path());
                 };
                 let mut groups = row_groups_of(file, object);
                 let statistics = file.extension::<FileStatistics>().filter(|_| !opener.join_filters.is_empty());

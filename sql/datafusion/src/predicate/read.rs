@@ -186,7 +186,7 @@ impl Reader {
                 });
             }
         }
-        level.pop().ok_or_else(|| invalid("a chain of nothing"))
+        level.pop().ok_or_else(|| invalid("a chain of operators has no operands"))
     }
 }
 

@@ -132,7 +132,7 @@ fn use_literal_paths(config: &mut FileScanConfig) -> Result<String> {
         for at in 0..group.len() {
             let file = &mut group[at];
             let object = file.extension::<Arc<TableObject>>().map(Arc::clone);
-            let object = object.ok_or_else(|| internal_datafusion_err!("{}: a file of another table", file.path()))?;
+            let object = object.ok_or_else(|| internal_datafusion_err!("{}: found a file of another table", file.path()))?;
             let path = object.url.split_once("://").map_or(object.url.as_str(), |(_, path)| path).trim_start_matches('/');
             let scheme = &object.url[..object.url.len() - path.len()];
             if common.get_or_insert_with(|| scheme.to_owned()) != scheme {
