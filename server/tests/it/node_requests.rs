@@ -240,6 +240,13 @@ async fn small_statements_on_a_large_table_run_on_one_node() {
     cluster.copy_everything().await;
     assert_eq!(cluster.stage_tasks(), before);
 
+    // The keys of a few orders rule out most rows of the other side.
+    for id in 0..3 {
+        let joined = format!("SELECT b.cents FROM '{ORDERS}' a JOIN '{ORDERS}' b ON a.cents = b.cents WHERE a.id = {id}");
+        cluster.requests((joined, vec![cents(id)])).await;
+    }
+    assert_eq!(cluster.stage_tasks(), before, "a selective join runs on one node");
+
     for least in 0..3 {
         let before = cluster.stage_tasks();
         let pairs = format!("SELECT count(*) FROM '{ORDERS}' a JOIN '{ORDERS}' b ON a.id = b.cents WHERE a.id >= {least}");

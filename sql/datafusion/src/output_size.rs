@@ -12,6 +12,8 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, Column, InListExpr, Literal};
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::HashJoinExec;
 
 use crate::source::CachedSource;
 use crate::spread::{self, cached_scan};
@@ -21,6 +23,8 @@ use crate::top::with_top_scan;
 const SLOTS: usize = 4 << 10;
 /// Number of distinct values that a column is assumed to have if its statistics do not say.
 const DEFAULT_DISTINCT: usize = 10;
+/// The share of a scan's rows that is assumed to match the keys of a filtered table.
+const JOIN_SELECTIVITY: f64 = 0.1;
 
 /// The output sizes of recent scans, by shape. It allocates nothing after its creation, so the threads of a statement may use it.
 #[derive(Debug)]
@@ -81,22 +85,36 @@ impl CachedSource {
         filter_hashes.sort_unstable();
         let aggregation = self.aggregate.as_ref().map(|pushed| &pushed.aggregation);
         let mut hasher = DefaultHasher::new();
-        (&self.table.url, &self.projection.file_indices, aggregation, filter_hashes, self.dynamic.len()).hash(&mut hasher);
+        (&self.table.url, &self.projection.file_indices, aggregation, filter_hashes).hash(&mut hasher);
+        (self.dynamic.len(), self.join_filters.len()).hash(&mut hasher);
         hasher.finish()
     }
 }
 
-/// Returns whether a scan in `plan` reads at least `min_bytes`, and is expected to return that many.
+/// Returns whether a scan in `plan` reads at least `min_bytes`, and is expected to return that many. Apply
+/// [`JoinFilters`](crate::join_filters::JoinFilters) to the plan first, because those filters often remove most rows.
 pub fn returns_much(plan: &Arc<dyn ExecutionPlan>, min_bytes: u64) -> bool {
-    match spread::size(&**plan) {
-        Some(size) => {
-            size.bytes >= min_bytes && expected_bytes(&**plan, size.bytes).is_none_or(|bytes| bytes >= min_bytes as f64)
-        }
-        None => plan.children().into_iter().any(|child| returns_much(child, min_bytes)) && with_top_scan(plan).is_none(),
-    }
+    returns_much_below(plan, min_bytes, false)
 }
 
-fn expected_bytes(plan: &dyn ExecutionPlan, bytes_read: u64) -> Option<f64> {
+/// `is_joined_selectively` says whether the plan is on the probe side of a join whose build side is filtered.
+fn returns_much_below(plan: &Arc<dyn ExecutionPlan>, min_bytes: u64, is_joined_selectively: bool) -> bool {
+    if let Some(size) = spread::size(&**plan) {
+        let expected = || expected_bytes(&**plan, size.bytes, is_joined_selectively);
+        return size.bytes >= min_bytes && expected().is_none_or(|bytes| bytes >= min_bytes as f64);
+    }
+    let filters_probe = plan.downcast_ref::<HashJoinExec>().is_some_and(|join| has_filter(join.left()));
+    let is_large = |(at, child)| returns_much_below(child, min_bytes, is_joined_selectively || at == 1 && filters_probe);
+    plan.children().into_iter().enumerate().any(is_large) && with_top_scan(plan).is_none()
+}
+
+fn has_filter(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.is::<FilterExec>()
+        || cached_scan(&**plan).is_some_and(|(_, source)| !source.exact.is_empty())
+        || plan.children().into_iter().any(has_filter)
+}
+
+fn expected_bytes(plan: &dyn ExecutionPlan, bytes_read: u64, is_joined_selectively: bool) -> Option<f64> {
     let (config, source) = cached_scan(plan)?;
     let rows_of = |(object, groups): (&flightcache_proto::action::TableObject, Vec<u32>)| {
         groups.into_iter().filter_map(|group| object.row_groups.get(group as usize)).map(|(rows, _)| rows).sum::<u64>()
@@ -110,7 +128,8 @@ fn expected_bytes(plan: &dyn ExecutionPlan, bytes_read: u64) -> Option<f64> {
     } else {
         let statistics = config.statistics();
         let conjuncts = source.exact.iter().flat_map(split_conjunction);
-        let matching = rows_read * conjuncts.map(|conjunct| selectivity(conjunct, &statistics)).product::<f64>();
+        let joined = if is_joined_selectively && !source.join_filters.is_empty() { JOIN_SELECTIVITY } else { 1.0 };
+        let matching = rows_read * joined * conjuncts.map(|conjunct| selectivity(conjunct, &statistics)).product::<f64>();
         config.limit.map_or(matching, |limit| matching.min(limit as f64))
     };
     Some(bytes_read as f64 * (rows / rows_read).min(1.0))

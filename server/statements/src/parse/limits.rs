@@ -207,9 +207,11 @@ impl Visitor for TreeShape {
                 ControlFlow::<()>::Continue(())
             });
             if mentions > MAX_MENTIONS {
-                let message =
-                    format!("{} stands for {mentions} mentions of others in the WITH clause; \
-                             at most {MAX_MENTIONS} are planned", table.alias.name);
+                let message = format!(
+                    "{} stands for {mentions} mentions of others in the WITH clause; \
+                             at most {MAX_MENTIONS} are planned",
+                    table.alias.name
+                );
                 return ControlFlow::Break(Error::new(ErrorKind::ResourceExhausted, message));
             }
             self.mentions.insert(folded(&table.alias.name.to_string()), mentions);

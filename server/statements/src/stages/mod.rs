@@ -176,13 +176,20 @@ impl Stages {
         meter: &Arc<ScanMeter>,
     ) -> Result<ReadyPlan, DataFusionError> {
         // A join can push its keys down to scans only within one process.
-        let here = |plan| Ok(ReadyPlan::here(JoinFilters.optimize(plan, state.config_options())?, state));
+        let with_join_filters = |plan| JoinFilters.optimize(plan, state.config_options());
         if let Some(analyze) = plan.downcast_ref::<AnalyzeExec>() {
             let ready = Box::pin(self.ready(Arc::clone(analyze.input()), state, lost, meter)).await?;
-            return if ready.nodes.is_empty() { here(plan) } else { Ok(ReadyPlan { is_analyzed: true, ..ready }) };
+            let is_spread = !ready.nodes.is_empty();
+            return Ok(if is_spread {
+                ReadyPlan { is_analyzed: true, ..ready }
+            } else {
+                ReadyPlan::here(with_join_filters(plan)?, state)
+            });
         }
-        let is_spread = self.leaves_much_work(&plan) && !needs_one_node(&*plan, &|part| self.reads_much(part));
-        let Some(placement) = is_spread.then(|| Placement::new(&self.engine, lost)).flatten() else { return here(plan) };
+        let local = with_join_filters(Arc::clone(&plan))?;
+        let is_spread = self.leaves_much_work(&local) && !needs_one_node(&*plan, &|part| self.reads_much(part));
+        let here = || Ok(ReadyPlan::here(local, state));
+        let Some(placement) = is_spread.then(|| Placement::new(&self.engine, lost)).flatten() else { return here() };
         let of_all = self.state(state, Arc::clone(&plan), &placement, meter)?;
         let context = of_all.task_ctx();
         let untold = match MaybeEncoded::Decoded(Arc::clone(&plan)).encode(&context) {
@@ -196,11 +203,11 @@ impl Stages {
                 cause = excerpt(&cause),
                 "a statement runs on one node: the others cannot be told of it, as its plan is too large or cannot be encoded"
             );
-            return here(plan);
+            return here();
         }
         let spread = of_all.query_planner().create_physical_plan(&LogicalPlan::default(), &of_all).await?;
         if !spread.is::<DistributedExec>() || merges_as_they_come(&spread)? || garbles_rows(&spread)? {
-            return here(plan);
+            return here();
         }
         let plan = drain_shuffles(merge_on_each_node(spread)?)?;
         share_garbage();
@@ -219,7 +226,7 @@ impl Stages {
         let shown = if ready.nodes.is_empty() {
             let reason = if !self.reads_much(&*plan) {
                 format!("no scan reads as much as sql_one_node ({})", ByteSize(self.min_bytes))
-            } else if !self.leaves_much_work(&plan) {
+            } else if !self.leaves_much_work(&ready.plan) {
                 format!("no scan is expected to return as much as sql_one_node ({})", ByteSize(self.min_bytes))
             } else if Placement::new(&self.engine, &BTreeSet::new()).is_none() {
                 "no other node has its version and its sources".to_owned()
