@@ -158,13 +158,20 @@ impl RowGroupPlan {
 }
 
 /// One row group of one object of a plan. It is the unit that is assigned to an owner and scanned.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unit {
     /// An index into the plan's objects.
     pub object: usize,
     /// An index into that object's planned row groups.
     at: usize,
     pub row_group: u32,
+}
+
+impl Unit {
+    /// Returns a key that identifies the unit in its plan, and sorts in the plan's order.
+    pub(crate) fn plan_order(self) -> (usize, usize) {
+        (self.object, self.at)
+    }
 }
 
 impl ObjectPlan {
