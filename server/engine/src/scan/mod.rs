@@ -11,7 +11,8 @@
 //!  families/ derives states from those of similar statements, and indexes.rs spares look-ups most row groups and rows
 //! ```
 //!
-//! Reading order: `execution`, `stream`, `unit_reader`, `owners`, `relay`, `row_group`, `selection`, `filter`, then `rows`, `aggregate` and `reused_states`.
+//! Reading order: `execution`, `stream`, `unit_reader`, `owners`, `relay`, `row_group`, `selection`, `filter`, then
+//! `rows`, `aggregate` and `reused_states`.
 
 mod aggregate;
 mod copies;

@@ -118,8 +118,8 @@ struct TextShape {
 impl TextShape {
     /// Adds a token from the streaming tokenizer.
     ///
-    /// That tokenizer returns a `/*!50100 … */` comment as one token, but the parser reads the text after the version number, so
-    /// this text is counted too.
+    /// The streaming tokenizer returns a `/*!50100 … */` comment as one token. The parser reads the text after the version
+    /// number, so this text is counted too.
     fn add_streamed(&mut self, token: &Token) -> ControlFlow<Error> {
         if let Token::Whitespace(Whitespace::MultiLineComment(comment)) = token
             && let Some(hint) = comment.strip_prefix('!')

@@ -18,7 +18,7 @@ use crate::request::settings::{
 
 /// Maximum bytes of a session statement on the `PostgreSQL` port.
 ///
-/// That port parses these statements outside any memory guard, and tokens take about 100 times the bytes of their text.
+/// Session statements are parsed outside any memory guard, and tokens take about 100 times the bytes of their text.
 const MAX_UNGUARDED_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! A cursor over one statement's tokens, for the short statements that are parsed without `sqlparser`'s parser.
 //!
-//! That parser accepts the clauses of many dialects, each of which would have to be refused.
+//! The parser of `sqlparser` accepts the clauses of many dialects, each of which would have to be refused.
 
 use datafusion::common::TableReference;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};

@@ -1,7 +1,8 @@
 //! Derives the files that a statement's scans need from its plan and the names of partition columns, without I/O.
 //!
 //! The plan that runs may differ from the plan that is optimised here.
-//! That is safe: both plans have the same result on any table, and the plan here does not depend on the files that are left out.
+//! The difference is safe, because both plans have the same result on any table, and the plan here does not depend on the files
+//! that are left out.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
