@@ -16,7 +16,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flightcache_proto::{Error, ErrorKind, NodeState, ObjectId, Part, PeerRequestKind, Result, ScanStats, Slot, SlotMap, action};
+use flightcache_proto::{
+    Error, ErrorKind, Node, NodeState, ObjectId, Part, PeerRequestKind, Result, ScanStats, Slot, SlotMap, action,
+};
 use flightcache_tiers::disk::{RecordKey, RecordPart};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -95,6 +97,15 @@ fn moves_of(records: impl IntoIterator<Item = (RecordKey, u64, bool)>) -> Vec<Mo
 
 fn bytes_of(moves: &[Move]) -> u64 {
     moves.iter().map(|one| one.bytes).sum()
+}
+
+/// Returns whether the node `me` may evict the chunks of a slot that it has moved to `owner`.
+///
+/// It may not if the slot has returned to it, or if `owner` has restarted. A stopping owner does not hand back chunks that this
+/// node still has, so they may be the only copy.
+fn may_release(map: &SlotMap, slot: Slot, me: &str, owner: &Node) -> bool {
+    let has_restarted = map.nodes().iter().any(|node| node.id == owner.id && node.incarnation != owner.incarnation);
+    !has_restarted && map.owners(slot).all(|node| node.id != me)
 }
 
 impl Store {
@@ -292,8 +303,8 @@ impl Store {
                 && let Some(one) = waiting.next()
             {
                 let map = self.cluster.slot_map();
-                let owner = map.owner(one.slot()).id.clone();
-                if failures.get(&owner).is_some_and(|&count| count >= MAX_FAILURES) {
+                let owner = map.owner(one.slot()).clone();
+                if failures.get(&owner.id).is_some_and(|&count| count >= MAX_FAILURES) {
                     failed.push(one);
                 } else {
                     in_flight.push(async move { (self.offer(&one, &map).await, one, owner) });
@@ -303,14 +314,14 @@ impl Store {
             let bytes = one.bytes;
             match outcome {
                 Ok(taken_bytes) => {
-                    failures.remove(&owner);
-                    tokio::spawn(Arc::clone(self).release(one));
+                    failures.remove(&owner.id);
+                    tokio::spawn(Arc::clone(self).release(one, owner));
                     if let Some(rate) = rate {
                         rate.take(taken_bytes).await;
                     }
                 }
                 Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Moved | ErrorKind::ResourceExhausted) => {
-                    *failures.entry(owner).or_default() += 1;
+                    *failures.entry(owner.id).or_default() += 1;
                     failed.push(one);
                     cause = Some(error);
                     continue;
@@ -366,13 +377,23 @@ impl Store {
         serde_json::from_slice(&response.concat()).map_err(|e| Error::internal(format!("node {}: {e}", owner.id)))
     }
 
-    /// Evicts the chunks that have moved, after a delay. Footers stay, because any node may need them.
-    async fn release(self: Arc<Self>, one: Move) {
+    /// Evicts the chunks that have moved to `owner`, after a delay. Footers stay, because any node may need them.
+    async fn release(self: Arc<Self>, one: Move, owner: Node) {
+        let cluster = Arc::clone(&self.cluster);
         let store = Arc::downgrade(&self);
         drop(self);
-        sleep(RELEASE_DELAY).await;
-        let Some(store) = store.upgrade() else { return };
-        if store.cluster.slot_map().owners(one.slot()).all(|owner| owner.id != store.cluster.node_id()) {
+        let deadline = Instant::now() + RELEASE_DELAY;
+        loop {
+            let map = cluster.slot_map();
+            if !may_release(&map, one.slot(), cluster.node_id(), &owner) {
+                return;
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
+            let _elapsed = timeout_at(deadline, cluster.until_nodes_change(&map)).await;
+        }
+        if let Some(store) = store.upgrade() {
             for key in one.chunks().map(|key| key.to_record()) {
                 store.evict_unpinned(&key);
                 store.disk.release_record(&key);
@@ -386,6 +407,20 @@ mod tests {
     use flightcache_proto::Version;
 
     use super::*;
+
+    #[test]
+    fn moved_chunks_stay_if_their_owner_drains_or_restarts() {
+        let node = |id: u8| Node { id: format!("{id:032x}"), weight: 1, state: NodeState::Active, ..Node::default() };
+        let me = node(1);
+        let owner = node(2);
+        let map_with = |other: Node| SlotMap::new(1, vec![me.clone(), other], 1, [].into()).unwrap();
+        let map = map_with(owner.clone());
+        let slot = Slot::all().find(|&slot| *map.owner(slot) == owner).unwrap();
+        assert!(may_release(&map, slot, &me.id, &owner));
+        for changed in [Node { state: NodeState::Draining, ..node(2) }, Node { incarnation: 7, ..node(2) }] {
+            assert!(!may_release(&map_with(changed), slot, &me.id, &owner));
+        }
+    }
 
     #[test]
     fn moves_come_in_the_order_of_their_hottest_chunk() {
