@@ -131,17 +131,21 @@ def test_a_node_that_was_away_returns_what_the_writers_meant(tmp_path, seed, abs
 
 @pytest.mark.slow
 @pytest.mark.seconds(30)
-def test_a_refresh_reaches_a_paused_node_after_the_others_were_restarted(tmp_path):
+@pytest.mark.parametrize("restarts", [[[0], [1]], [[0, 1]]], ids=["one by one", "together"])
+def test_a_refresh_reaches_a_paused_node_after_the_others_were_restarted(tmp_path, restarts):
     with running(3, tmp_path) as nodes:
         nodes.store.objects["t/1.parquet"] = by_pyarrow({"id": [1]})
         assert ids(nodes.servers[2], "t/") == [1]
         with nodes.without(2, "pause") as other:
             nodes.store.objects["t/2.parquet"] = by_pyarrow({"id": [2]})
             other.act("refresh", {"url": "s3://lake/t/"})
-            for at in (0, 1):
-                nodes.servers[at].process.kill()
-                nodes.servers[at].process.wait()
-                nodes.start(at)
+            for together in restarts:
+                for at in together:
+                    nodes.servers[at].process.kill()
+                    nodes.servers[at].process.wait()
+                    (tmp_path / f"disk{at}" / "refreshed").unlink()
+                for at in together:
+                    nodes.start(at)
                 nodes.await_members([0, 1])
         until(lambda: ids(nodes.servers[2], "t/") == [1, 2], "the paused node has caught up")
 

@@ -497,7 +497,7 @@ async fn command(client: &Client, command: Command) -> Result<()> {
         }
         Command::Warm(args) => warm::run(&printing_warnings(client), *args).await,
         Command::Refresh { url } => {
-            client.refresh(&url).await?;
+            printing_warnings(client).refresh(&url).await?;
             print_line(&format!("{url} is refreshed"))
         }
         Command::Evict { table, erase: true, json } => {

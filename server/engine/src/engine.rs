@@ -18,6 +18,7 @@ mod statistics;
 #[cfg(test)]
 mod tests;
 mod warm_zones;
+mod witnesses;
 mod write;
 
 use std::collections::HashMap;
@@ -122,6 +123,8 @@ pub struct Engine {
     erasures: erase::ErasureState,
     /// The log of changes that users requested, kept for nodes that missed them.
     shared_changes: ChangeLog,
+    /// The lock is never held across an await.
+    other_releases: std::sync::Mutex<witnesses::OtherReleases>,
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
     ledger: Arc<Ledger>,
@@ -174,6 +177,7 @@ impl Engine {
             warmer,
             erasures: erase::ErasureState::default(),
             shared_changes: ChangeLog::new(catch_up::MAX_SHARED_URLS),
+            other_releases: std::sync::Mutex::default(),
             metrics,
             slow_requests,
             ledger,

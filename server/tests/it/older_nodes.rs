@@ -1,13 +1,14 @@
-//! While a cluster has nodes of the first release, tables keep the types that those nodes read.
+//! A cluster with nodes of earlier releases keeps the types that those nodes read, and says when they miss a refresh.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::datatypes::{DataType, TimeUnit};
 use flightcache_proto::{ScanRequest, Ticket};
-use flightcache_server::Server;
 use flightcache_server::access::Caller;
+use flightcache_server::{Server, Settings};
 
-use crate::cluster::{node, node_of_version, start};
+use crate::cluster::{client, node, node_of_version, start};
 use crate::store::TestStore;
 use crate::support::until;
 
@@ -32,4 +33,21 @@ async fn int96_is_nanoseconds_until_the_last_older_node_leaves() {
     older.leave().await;
     until("the older node is gone", || server.cluster().has_profiles(1)).await;
     assert_eq!(timestamp_units(&server).await, [TimeUnit::Microsecond]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refresh_names_a_lost_node_that_will_not_catch_up() {
+    let settings = Settings { detection_bound: Duration::from_secs(2), ..node("missed", &[]) };
+    let server = start(&settings, &Arc::new(TestStore::new())).await;
+    let (sender, warnings) = std::sync::mpsc::channel();
+    let client = client(&server).await.on_warning(move |warning| sender.send(warning.clone()).unwrap());
+    let older = node_of_version("0.1.4+1", "missed", &server).await;
+    let id = older.node_id().to_owned();
+    older.serve();
+    until("the older node is listed", || server.engine().slot_map().nodes().len() == 2).await;
+    drop(older);
+    until("the older node is lost", || server.cluster().all_zones_map().nodes().len() == 1).await;
+    client.refresh("s3://lake/t/").await.unwrap();
+    let warning = warnings.try_recv().unwrap();
+    assert!(warning.code == "missed_nodes" && warning.message.contains(&id), "{warning:?}");
 }

@@ -86,7 +86,7 @@ impl Engine {
 
     /// Sends a notice to `node`, and records the changes in the response. A node of an earlier release refuses the notice, which
     /// is not an error.
-    async fn exchange_changes(&self, node: &Node, map: &SlotMap, notice: Notice) -> Result<()> {
+    pub(super) async fn exchange_changes(&self, node: &Node, map: &SlotMap, notice: Notice) -> Result<()> {
         let internal = |error: serde_json::Error| Error::internal(error.to_string());
         match self.peers.act_on(node, map, action::WRITTEN, serde_json::to_vec(&notice).map_err(internal)?, PATIENCE).await {
             Err(error) if error.kind == ErrorKind::InvalidRequest => Ok(()),
@@ -108,9 +108,14 @@ impl Engine {
         }
     }
 
-    /// Sends the log of shared changes to each node that may have missed a change. Runs for as long as it is polled.
+    /// Keeps this node and its peers informed of each other's changes. Runs for as long as it is polled.
     #[doc(hidden)]
     pub async fn replicate_changes(&self) {
+        tokio::join!(self.send_missed_changes(), self.follow_witnesses().boxed());
+    }
+
+    /// Sends the log of shared changes to each node that may have missed a change.
+    async fn send_missed_changes(&self) {
         let mut informed = self.peers.informed.subscribe();
         loop {
             let map = &self.cluster().all_zones_map();

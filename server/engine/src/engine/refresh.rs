@@ -6,6 +6,7 @@
 //! Tests: `ci/tests/test_refresh.py`.
 
 use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::Demand;
 use flightcache_proto::action::{self, UrlRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -18,13 +19,19 @@ use crate::store::peers::STALL;
 impl Engine {
     /// Refreshes a table on all nodes. The table is the first of the names or URLs in `candidates` that resolves.
     ///
-    /// An error names the nodes that could not be notified. The other nodes see the change.
+    /// An error names the nodes that could not be notified. The other nodes see the change. A warning names the
+    /// lost nodes that may not catch up.
     #[doc(hidden)]
-    pub async fn refresh(&self, candidates: &[String], caller: &Caller) -> Result<()> {
+    pub async fn refresh(&self, candidates: &[String], caller: &Caller, meter: &ScanMeter) -> Result<()> {
         let refresh = self.catalog.tables().find_refresh(candidates, caller).await?;
         self.record_refresh(&refresh).await;
         let table = refresh.catalog_table.as_deref().or(refresh.url.as_deref()).unwrap_or_default();
         let failed = self.tell_of_refresh(&refresh, table).await?;
+        let lost = self.lost_nodes_of_other_releases().join(", ");
+        if !lost.is_empty() {
+            let message = format!("{table}: these nodes of another release are away, so refresh again when they return: {lost}");
+            meter.warn("missed_nodes", table, &message);
+        }
         let result = if !failed.is_empty() {
             Err(Error::new(ErrorKind::Unavailable, format!("{table}: refreshed, but not on {}", failed.join("; "))))
         } else if refresh.url.is_none() {

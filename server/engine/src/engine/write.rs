@@ -8,7 +8,7 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::action::{OverwrittenObject, RenewedRequest};
 use flightcache_proto::write::{DeleteRequest, Deleted, PutRequest, Written};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
@@ -80,6 +80,12 @@ impl Engine {
             Notice::Started => {
                 let changes = serde_json::to_vec(&self.changes_for_peers()).map_err(|e| Error::internal(e.to_string()))?;
                 return Ok(vec![changes.into()]);
+            }
+            Notice::IsRunning { incarnation } => {
+                let me = self.cluster().node_id();
+                if !self.slot_map().nodes().iter().any(|node| node.id == me && node.incarnation == incarnation) {
+                    return Err(Error::new(ErrorKind::NotFound, format!("node {me} has restarted")));
+                }
             }
             Notice::Offered(offer) => self.writer().accept(&offer).await,
             Notice::Read(offer, range) => return self.writer().read_offered(&offer, range).await,

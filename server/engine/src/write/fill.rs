@@ -70,6 +70,10 @@ pub(crate) enum Notice {
     Missed(MissedChanges),
     /// The sender has just started. The response is the receiver's [`MissedChanges`].
     Started,
+    /// Succeeds only if the receiver runs in this incarnation.
+    IsRunning {
+        incarnation: u64,
+    },
 }
 
 /// Changes whose notices a node may not have received.

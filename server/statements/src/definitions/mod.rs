@@ -158,10 +158,11 @@ impl Definitions {
     }
 
     /// Runs `REFRESH TABLE`, outside the statement's job. It changes no definition, so a transaction allows it.
-    pub(crate) async fn refresh(&self, candidates: Vec<String>, caller: &Caller) -> Result<()> {
+    pub(crate) async fn refresh(&self, candidates: Vec<String>, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<()> {
         let engine = Arc::clone(&self.engine);
         let caller = caller.clone();
-        let refresh = self.io.spawn(async move { engine.refresh(&candidates, &caller).await });
+        let meter = Arc::clone(meter);
+        let refresh = self.io.spawn(async move { engine.refresh(&candidates, &caller, &meter).await });
         refresh.await.map_err(|e| Error::internal(format!("refreshing a table: {e}")))?
     }
 
