@@ -55,6 +55,8 @@ enum Suite {
     Events,
     /// Tables to group and to join, about 60 bytes for each row.
     H2o,
+    /// Sales with keys of many types, their dimensions, and readings in three orders.
+    Sweep,
 }
 
 /// What the files hold.
@@ -94,6 +96,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
         None => write(&store, options.files, written).await?,
         Some(Suite::Events) => write_tables(&store, tables::events(options.rows), options.files.seed, &mut written).await?,
         Some(Suite::H2o) => write_tables(&store, tables::h2o(options.rows), options.files.seed, &mut written).await?,
+        Some(Suite::Sweep) => write_tables(&store, tables::sweep::tables(options.rows), options.files.seed, &mut written).await?,
     }
     println!("{} in {}", ByteSize(total).display().si(), options.target);
     Ok(())

@@ -12,6 +12,7 @@ mod script;
 mod show;
 mod side;
 mod suite;
+mod sweep;
 mod table_sides;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use kill::ask_and_kill;
 use rounds::Rounds;
 use side::{QueryPath, Side};
 use suite::{QuerySet, Suite};
+use sweep::ranking::Ranking;
 
 /// The default value of `--doors` for Iceberg and Delta tables.
 const TABLE_DOORS: &str = "flight-sql,duckdb";
@@ -60,6 +62,12 @@ pub struct Options {
     /// Only these of them, counted from 1.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub queries: Vec<usize>,
+    /// Only the sweep's statements of these kinds.
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    pub kinds: Vec<String>,
+    /// The same seed draws the same statements of the sweep. The default is 7.
+    #[arg(long)]
+    pub seed: Option<u64>,
     /// With iceberg or delta, the files are copied to memory and get that metadata. Each door then reads them as plain Parquet, as
     /// tables, and as tables with deleted rows. The default doors are then flight-sql and duckdb.
     #[arg(long, value_enum, default_value = "parquet")]
@@ -125,6 +133,12 @@ pub struct Options {
     pub output: Output,
 }
 
+impl Options {
+    fn is_sweep(&self) -> bool {
+        self.suite == Suite::Sweep && self.query_file.is_none()
+    }
+}
+
 /// The format of the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -159,7 +173,11 @@ fn fraction(text: &str) -> Result<f64, String> {
 /// Besides setup errors, returns an error after all queries have run if a side's rows differed from the reference's.
 pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>> {
     check(&options)?;
-    let QuerySet { name, queries } = options.suite.queries(options.query_file.as_deref(), &options.queries)?;
+    let QuerySet { name, queries } = if options.is_sweep() {
+        sweep::queries(&options).await?
+    } else {
+        options.suite.queries(options.query_file.as_deref(), &options.queries)?
+    };
     let left_out = leave_out_missing_peers(&mut options);
     let table_format = options.format.table_format();
     if let Some(format) = table_format {
@@ -184,12 +202,24 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
     let numbers = queries.iter().map(|query| query.number as u64).collect();
     let measured = Sql { suite: name, queries: numbers, sides: rounds.figures() };
     let Rounds { mut sides, known, measured: turns, mut differences, .. } = rounds;
-    println!("{}\n{}", show::figures(&measured), measured.last_store_requests());
+    let compared = contenders(&sides, &measured).filter(|_| options.rounds > 0 && table_format.is_none());
+    if !options.is_sweep() || compared.is_none() {
+        println!("{}", show::figures(&measured));
+    }
+    println!("{}", measured.last_store_requests());
     if table_format.is_some() {
         report.headlines = table_sides::ratios(&measured);
-    } else if let Some((ours, others)) = contenders(&sides, &measured).filter(|_| options.rounds > 0) {
-        println!("{}", show::ratios(&measured, ours, &others));
-        report.headlines = others.iter().map(|other| show::headline(ours, other)).collect();
+    } else if let Some((ours, others)) = compared {
+        if options.is_sweep() {
+            for other in others {
+                let ranking = Ranking::new(&queries, ours, other);
+                println!("{}\n{}", ranking.statements(), ranking.kinds());
+                report.headlines.push(ranking.headline());
+            }
+        } else {
+            println!("{}", show::ratios(&measured, ours, &others));
+            report.headlines = others.iter().map(|other| show::headline(ours, other)).collect();
+        }
     }
     if let Some(connections) = options.connections {
         let throughput = Throughput::measure(&mut sides, &queries, &turns, connections.into()).await?;
@@ -231,6 +261,9 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
 
 /// Rejects combinations of options that are incompatible.
 fn check(options: &Options) -> Result<(), String> {
+    if !options.is_sweep() && (options.seed.is_some() || !options.kinds.is_empty()) {
+        return Err("--seed and --kinds need --suite sweep, without a --query-file".to_owned());
+    }
     if options.kill && options.servers == 1 {
         return Err("--kill needs several --servers: one has to go on".to_owned());
     }

@@ -48,6 +48,10 @@ impl QueryAnswer {
         Ok(Self { columns, rows })
     }
 
+    pub(super) fn column_count(&self) -> usize {
+        self.columns.len()
+    }
+
     /// Prepares another engine's result for [`Self::check`], by adopting the column names of `expected` and
     /// [its formatting of equal numbers](Self::with_numbers_of).
     pub(super) fn aligned_with(mut self, expected: &Self) -> Self {

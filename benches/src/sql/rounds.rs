@@ -163,7 +163,8 @@ impl<'a> Rounds<'a> {
         let checked = check(expected);
         // The limit may have picked other rows among ties. Fetch the unlimited result only now, as it may have millions of
         // rows.
-        let Some(sql) = expected.query.unlimited().filter(|_| checked.is_err() && expected.all.is_none()) else {
+        let may_have_ties = expected.query.kind.is_none();
+        let Some(sql) = expected.query.unlimited().filter(|_| may_have_ties && checked.is_err() && expected.all.is_none()) else {
             return Ok(checked);
         };
         expected.all = Some(self.sides[0].answer(&sql).await?);
@@ -206,6 +207,11 @@ pub(super) async fn expectation<'a>(
     query: &'a Query,
     answer: QueryAnswer,
 ) -> Result<Expected<'a>> {
+    // A statement of the sweep breaks all ties, so every column must match row by row.
+    if query.kind.is_some() {
+        let sorted_by = (0..answer.column_count()).collect();
+        return Ok(Expected { query, answer, all: None, sorted_by });
+    }
     // The unlimited result has all rows that the limit may legitimately pick.
     let all = match query.unlimited().filter(|_| reference.peer().is_none()) {
         Some(sql) => Some(reference.answer(&sql).await?),

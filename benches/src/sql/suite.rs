@@ -18,6 +18,8 @@ pub enum Suite {
     Events,
     /// The group-by and join tasks of H2O.ai's benchmark, over the tables of `generate --suite h2o`.
     H2o,
+    /// Statements of many kinds that are drawn from --seed, over the tables of `generate --suite sweep`.
+    Sweep,
 }
 
 /// The queries of one run.
@@ -34,6 +36,8 @@ pub(super) struct Query {
     /// The query's position in its suite, counted from 1.
     pub(super) number: usize,
     pub(super) sql: String,
+    /// The kind of a statement of the sweep, and `None` in other suites.
+    pub(super) kind: Option<String>,
 }
 
 impl Suite {
@@ -43,6 +47,18 @@ impl Suite {
             Self::Clickbench => &["hits"],
             Self::Events => &["days", "pages", "views", "visitors"],
             Self::H2o => &["facts", "large", "measures", "medium", "small"],
+            Self::Sweep => &[
+                "customers",
+                "invoices",
+                "products",
+                "promotions",
+                "readings_by_device",
+                "readings_by_time",
+                "readings_late",
+                "sales",
+                "stores",
+                "tags",
+            ],
         }
     }
 
@@ -57,16 +73,25 @@ impl Suite {
             (None, Self::Tpch) => ("TPC-H".to_owned(), script::statements(include_str!("tpch.sql"))?),
             (None, Self::Events) => ("Events".to_owned(), script::statements(include_str!("events.sql"))?),
             (None, Self::H2o) => ("Group-by and join tasks".to_owned(), script::statements(include_str!("h2o.sql"))?),
+            (None, Self::Sweep) => return Err("the sweep has no fixed statements".to_owned()),
             (None, Self::Clickbench) => (
                 "Web analytics (Flightcache's own queries, not ClickBench's)".to_owned(),
                 script::statements(include_str!("web_analytics.sql"))?,
             ),
         };
-        if let Some(number) = numbers.iter().find(|number| !(1..=statements.len()).contains(number)) {
-            return Err(format!("{name} has no query {number}, but 1 to {}", statements.len()));
+        let all = (1..).zip(statements).map(|(number, Statement { sql, .. })| Query { number, sql, kind: None });
+        QuerySet { name, queries: all.collect() }.only(numbers)
+    }
+}
+
+impl QuerySet {
+    /// Keeps the queries with the given `numbers`, or all queries if `numbers` is empty.
+    pub(super) fn only(mut self, numbers: &[usize]) -> Result<Self, String> {
+        if let Some(number) = numbers.iter().find(|number| !(1..=self.queries.len()).contains(number)) {
+            return Err(format!("{} has no query {number}, but 1 to {}", self.name, self.queries.len()));
         }
-        let all = (1..).zip(statements).map(|(number, Statement { sql, .. })| Query { number, sql });
-        Ok(QuerySet { name, queries: all.filter(|query| numbers.is_empty() || numbers.contains(&query.number)).collect() })
+        self.queries.retain(|query| numbers.is_empty() || numbers.contains(&query.number));
+        Ok(self)
     }
 }
 

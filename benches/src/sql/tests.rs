@@ -80,7 +80,7 @@ fn a_bad_query_file_is_named_with_its_fault() {
 
 #[test]
 fn the_last_limit_is_the_querys_own() {
-    let unlimited = |sql: &str| Query { number: 1, sql: sql.to_owned() }.unlimited();
+    let unlimited = |sql: &str| Query { number: 1, sql: sql.to_owned(), kind: None }.unlimited();
     assert_eq!(unlimited("select a from t order by a\nlimit 10"), Some("select a from t order by a".to_owned()));
     assert_eq!(unlimited("SELECT a FROM t LIMIT 10 OFFSET 5"), Some("SELECT a FROM t".to_owned()));
     assert_eq!(unlimited("select * from (select a from t limit 10)"), None);
@@ -144,6 +144,8 @@ async fn every_side_answers_and_leaves_its_figures() {
         suite: Suite::Clickbench,
         query_file: Some(query_file.clone()),
         queries: vec![1, 3, 4],
+        kinds: Vec::new(),
+        seed: None,
         format: Format::Parquet,
         deleted: 0.01,
         // The Python door is omitted: it needs the Python package, and is tested there.
@@ -220,7 +222,7 @@ fn server_programs_compute_and_are_held_against_the_peers() {
     }
 }
 
-fn parse(arguments: &[&str]) -> Result<Options, clap::Error> {
+pub(super) fn parse(arguments: &[&str]) -> Result<Options, clap::Error> {
     #[derive(Parser)]
     struct Command {
         #[command(flatten)]
