@@ -1,21 +1,22 @@
 //! Every cause of invalidation against every kind of cached observation, on one node and on three.
 //!
-//! Each case has a folder of its own. The nodes cache the folder, its files change directly in the store, and then the cause is
-//! applied. Statements are repeated, so that plans, aggregate states and results are cached on top of the observation.
+//! The nodes cache one state of a table, the next state is written directly to the store, and then the cause is applied.
+//! Statements are repeated, so that plans, aggregate states and results are cached on top of the observation.
+//!
+//! The causes and the caches must be those in the tables of `ARCHITECTURE.md`. `changes/lake.rs` writes and reads the states.
 
+mod lake;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use flightcache::Client;
+use flightcache::ErrorKind;
+use flightcache_object::Demand;
+use flightcache_proto::action::{OverwrittenObject, TableRequest};
+use flightcache_server::Server;
 use flightcache_server::access::Caller;
-use flightcache_server::object::Freshness;
-use flightcache_server::{Server, Settings};
-use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
-use serde_json::json;
 
-use crate::cluster::{client, converged, node, start};
-use crate::store::TestStore;
-use crate::support::{file, settings, values};
+use self::lake::{Case, Lake};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cause {
@@ -27,131 +28,205 @@ enum Cause {
     Delete,
     DeletePrefix,
     FailedRead,
+    PeerHint,
     WarmRule,
     DescribeNow,
+    RemovedDataset,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cached {
     Version,
+    /// The versions of a scratch dataset's parts.
+    Dataset,
     Listing,
     GlobListing,
-    TableHead,
+    /// The listing of one folder of a large table.
+    LargeListing,
+    /// The fact that a table is large. In state 2 the table is small, but has the same sample.
+    LargeSize,
+    DeltaHead,
+    IcebergHead,
+    /// The format of an Iceberg table. State 2 is a Delta table.
+    Format,
+    /// The identity of a Delta table. State 2 is another table, whose files have the same names and sizes.
+    Identity,
+    CatalogTable,
+    CatalogList,
+    Discovered,
 }
 
-const CACHED: [Cached; 4] = [Cached::Version, Cached::Listing, Cached::GlobListing, Cached::TableHead];
-const NEW: Option<i64> = Some(2);
-const OLD: Option<i64> = Some(1);
-/// The value that is read through each of [`CACHED`] after each cause. The server refuses to write within a Delta table.
-const EXPECTED: [(Cause, [Option<i64>; CACHED.len()]); 10] = [
-    (Cause::RefreshOfAnother, [OLD, OLD, OLD, OLD]),
-    (Cause::Refresh, [NEW, NEW, NEW, NEW]),
-    (Cause::Evict, [NEW, NEW, NEW, NEW]),
-    (Cause::Erase, [NEW, NEW, NEW, NEW]),
-    (Cause::Put, [NEW, NEW, NEW, None]),
-    // These two delete other objects of the folder.
-    (Cause::Delete, [OLD, NEW, NEW, None]),
-    (Cause::DeletePrefix, [OLD, NEW, NEW, None]),
-    (Cause::FailedRead, [NEW, NEW, NEW, NEW]),
-    (Cause::WarmRule, [OLD, NEW, NEW, NEW]),
-    (Cause::DescribeNow, [NEW, NEW, NEW, NEW]),
+/// The columns of [`EXPECTED`].
+const CAUSES: [Cause; 12] = [
+    Cause::RefreshOfAnother,
+    Cause::Refresh,
+    Cause::Evict,
+    Cause::Erase,
+    Cause::Put,
+    Cause::Delete,
+    Cause::DeletePrefix,
+    Cause::FailedRead,
+    Cause::PeerHint,
+    Cause::WarmRule,
+    Cause::DescribeNow,
+    Cause::RemovedDataset,
+];
+const OLD: Option<bool> = Some(false);
+const NEW: Option<bool> = Some(true);
+
+/// The state that is read through each cache after each cause. `None` marks a case that cannot occur: the server refuses to write
+/// within an Iceberg or Delta table, a hint affects only a cached footer, and a dataset changes only through the server.
+#[rustfmt::skip]
+const EXPECTED: [(Cached, [Option<bool>; CAUSES.len()]); 13] = [
+    //                      another refresh evict erase put   delete prefix failed hint  warm  now   dataset
+    // The two deletes remove other objects of the folder, and a poll does not apply to versions.
+    (Cached::Version,      [OLD,    NEW,    NEW,  NEW,  NEW,  OLD,   OLD,   NEW,   NEW,  OLD,  NEW,  OLD]),
+    (Cached::Dataset,      [None,   None,   None, None, NEW,  None,  None,  None,  None, None, None, NEW]),
+    (Cached::Listing,      [OLD,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   NEW,  NEW,  NEW,  OLD]),
+    (Cached::GlobListing,  [OLD,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   NEW,  NEW,  NEW,  OLD]),
+    (Cached::LargeListing, [OLD,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   NEW,  NEW,  NEW,  OLD]),
+    // Neither a poll nor a change of a part may cost a listing of the whole table.
+    (Cached::LargeSize,    [OLD,    NEW,    NEW,  NEW,  OLD,  OLD,   OLD,   OLD,   None, OLD,  NEW,  OLD]),
+    (Cached::DeltaHead,    [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   NEW,  NEW,  NEW,  OLD]),
+    (Cached::IcebergHead,  [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, NEW,  NEW,  OLD]),
+    (Cached::Format,       [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, NEW,  NEW,  OLD]),
+    (Cached::Identity,     [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   NEW,  NEW,  NEW,  OLD]),
+    (Cached::CatalogTable, [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, NEW,  NEW,  OLD]),
+    // A poll of one table must not cost a listing of the whole catalog.
+    (Cached::CatalogList,  [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, OLD,  NEW,  OLD]),
+    // The key is the whole source, and only `Check` and `Drop` apply to it.
+    (Cached::Discovered,   [NEW,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   None, OLD,  OLD,  OLD]),
 ];
 
-/// Writes files so that the table's greatest value is `value`. Only a cached observation of the kind `cached` hides the change.
-async fn write(store: &TestStore, folder: &str, cached: Cached, value: i64) {
-    let name = format!("{}.parquet", if cached == Cached::Version { 1 } else { value });
-    let bytes = file(value, 1, 1, 1);
-    if cached == Cached::TableHead {
-        let schema = json!({"type": "struct", "fields": [{"name": "c0", "type": "long", "nullable": true, "metadata": {}}]});
-        let format = json!({"provider": "parquet", "options": {}});
-        let log = [
-            json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}),
-            json!({"metaData": {"id": folder, "format": format, "schemaString": schema.to_string(), "partitionColumns": [], "configuration": {}}}),
-            json!({"add": {"path": name, "partitionValues": {}, "size": bytes.len(), "modificationTime": 1, "dataChange": true}}),
-        ];
-        store.put(&format!("{folder}/_delta_log/{:020}.json", value - 1), log.map(|line| line.to_string()).join("\n")).await;
+impl Cause {
+    /// Returns the first cell of the cause's row in `ARCHITECTURE.md`, and the cause's demand.
+    fn documented(self) -> (&'static str, Demand) {
+        match self {
+            Self::WarmRule => ("a warm rule's poll", Demand::Poll),
+            Self::RefreshOfAnother | Self::Refresh => ("`REFRESH`", Demand::Check),
+            Self::DescribeNow => {
+                ("an append's listing, a description with `now`, or metadata that turns out outdated", Demand::Relist)
+            }
+            Self::Put | Self::Delete | Self::DeletePrefix | Self::Evict | Self::Erase => {
+                ("a write, a delete, `evict`, `erase`", Demand::Drop)
+            }
+            Self::FailedRead | Self::PeerHint => ("a read that finds an object overwritten or deleted", Demand::Drop),
+            Self::RemovedDataset => ("a removed dataset", Demand::Drop),
+        }
     }
-    store.put(&format!("{folder}/{name}"), bytes).await;
+
+    /// Applies the cause. A user's request is sent to the first node only, and a node-local cause is applied at every node.
+    async fn apply(self, lake: &Lake, case: &Case) {
+        let first = &lake.nodes[0].1;
+        match self {
+            Self::RefreshOfAnother => first.refresh(&format!("{}2", case.folder)).await.unwrap(),
+            Self::Refresh => first.refresh(&case.folder).await.unwrap(),
+            Self::Evict => _ = first.evict(&case.table).await.unwrap(),
+            Self::Erase => _ = first.erase(&case.table).await.unwrap(),
+            Self::Put if matches!(case.cached, Cached::Version | Cached::Dataset) => lake.put(&case.table, 2).await,
+            Self::Put => lake.put(&case.file(1), 0).await,
+            Self::Delete => _ = first.delete(format!("{}/_old.parquet", case.data)).await.unwrap(),
+            Self::DeletePrefix => _ = first.delete_recursive(format!("{}/_old/", case.data)).await.unwrap(),
+            Self::RemovedDataset if case.cached == Cached::Dataset => {
+                first.delete(&case.table).await.unwrap();
+                for (_, client) in &lake.nodes {
+                    assert_eq!(client.scan(&case.table).send().await.err().map(|error| error.kind), Some(ErrorKind::NotFound));
+                }
+                lake.put(&case.table, 2).await;
+            }
+            Self::RemovedDataset => {
+                lake.put("scratch://other", 0).await;
+                first.delete("scratch://other").await.unwrap();
+            }
+            Self::FailedRead | Self::PeerHint | Self::WarmRule | Self::DescribeNow => {
+                for (server, _) in &lake.nodes {
+                    Box::pin(self.apply_at(server, case)).await;
+                }
+            }
+        }
+    }
+
+    async fn apply_at(self, server: &Server, case: &Case) {
+        let catalog = server.engine().catalog();
+        let caller = Caller::everybody();
+        match self {
+            Self::FailedRead => catalog.invalidate_objects(std::iter::once(case.file(1).as_str())),
+            Self::PeerHint => catalog.invalidate_overwritten(&[OverwrittenObject { url: case.file(1), version: None }]),
+            Self::WarmRule => _ = catalog.tables().expire(&case.table, &caller).await.unwrap(),
+            // Without the limit, the description would read thousands of footers.
+            Self::DescribeNow if matches!(case.cached, Cached::LargeListing | Cached::LargeSize) => {
+                let _described = catalog.table(&case.table, true, Some(1), &caller, &Arc::default()).await.unwrap();
+            }
+            Self::DescribeNow => {
+                let request = TableRequest { url: case.table.clone(), now: true, passed_on: true, part: None };
+                let _described = server.engine().describe(request, &caller, &Arc::default()).await.unwrap();
+            }
+            _ => unreachable!("{self:?} is a user's request"),
+        }
+    }
 }
 
-/// Asserts the greatest value of a table at each node, by a scan and by a statement.
-async fn expect(nodes: &[(Server, Client)], url: &str, value: Option<i64>) {
-    for (_, client) in nodes {
-        let statement = client.sql(format!("SELECT max(c0 % 10) FROM '{url}'")).await.unwrap();
-        assert_eq!(values(&statement.collect().await.unwrap()).pop(), value, "{url}");
-        let scan = client.scan(url).send().await.unwrap();
-        assert_eq!(values(&scan.collect().await.unwrap()).into_iter().max(), value, "{url}");
+impl Cached {
+    /// Returns whether one table serves all causes, with a further state for each. That costs less than a new table.
+    fn has_many_states(self) -> bool {
+        matches!(self, Self::LargeListing | Self::IcebergHead | Self::CatalogTable)
+    }
+
+    /// Returns the first cell of the cache's row in `ARCHITECTURE.md`.
+    fn documented(self) -> &'static str {
+        match self {
+            Self::Version | Self::Dataset => "current versions, with their footers",
+            Self::Listing | Self::GlobListing | Self::LargeListing | Self::LargeSize => {
+                "listings, and the fact that a table is large"
+            }
+            Self::DeltaHead | Self::IcebergHead => "heads of Iceberg and Delta tables",
+            Self::Format | Self::Identity => "formats and identities of those tables",
+            Self::CatalogTable | Self::CatalogList => "a catalog's tables, and its list",
+            Self::Discovered => "discovered tables",
+        }
     }
 }
 
-/// Applies a cause: a user's request is sent to the first node only, and a node-local cause is applied at every node.
-async fn apply(cause: Cause, cached: Cached, nodes: &[(Server, Client)], folder: &str, url: &str) {
-    let first = &nodes[0].1;
-    let object = format!("{folder}/1.parquet");
-    match cause {
-        Cause::RefreshOfAnother => first.refresh(&format!("{folder}2")).await.unwrap(),
-        Cause::Refresh => first.refresh(folder).await.unwrap(),
-        Cause::Evict => _ = first.evict(url).await.unwrap(),
-        Cause::Erase => _ = first.erase(url).await.unwrap(),
-        Cause::Put => {
-            let rows = ParquetRecordBatchReader::try_new(file(if cached == Cached::Version { 2 } else { 0 }, 1, 1, 1), 1);
-            first.put(object, rows.unwrap()).send().await.unwrap();
-        }
-        Cause::Delete => _ = first.delete(format!("{folder}/_old/a.parquet")).await.unwrap(),
-        Cause::DeletePrefix => _ = first.delete_recursive(format!("{folder}/_old/")).await.unwrap(),
-        Cause::FailedRead => {
-            for (server, _) in nodes {
-                server.engine().catalog().invalidate_objects(std::iter::once(object.as_str()));
-            }
-        }
-        Cause::WarmRule => {
-            for (server, _) in nodes {
-                server.engine().catalog().tables().expire(url, &Caller::everybody()).await.unwrap();
-            }
-        }
-        Cause::DescribeNow => {
-            for (server, _) in nodes {
-                let request = flightcache::action::TableRequest { url: url.to_owned(), now: true, passed_on: true, part: None };
-                let _described = server.engine().describe(request, &Caller::everybody(), &Arc::default()).await.unwrap();
-            }
-        }
+/// Returns the cells of each row of the Markdown table that begins with `header`.
+fn rows<'a>(page: &'a str, header: &'a str) -> impl Iterator<Item = Vec<&'a str>> {
+    let lines = page.lines().skip_while(move |line| !line.starts_with(header)).skip(2).take_while(|line| line.starts_with('|'));
+    lines.map(|line| line.split('|').skip(1).map(str::trim).collect())
+}
+
+#[test]
+fn each_demand_and_each_documented_cause_and_observed_cache_has_cases() {
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../ARCHITECTURE.md")).unwrap();
+    let tested = CAUSES.map(Cause::documented);
+    let causes: BTreeSet<_> = rows(&page, "| cause |").map(|row| (row[0], row[1].to_owned())).collect();
+    assert_eq!(causes, BTreeSet::from(tested.map(|(cause, demand)| (cause, format!("`{demand:?}`")))));
+    let observed = rows(&page, "| cache |").filter(|row| !matches!(row[3], "versioned" | "hint")).map(|row| row[0]);
+    assert_eq!(observed.collect::<BTreeSet<_>>(), BTreeSet::from(EXPECTED.map(|(cached, _)| cached.documented())));
+    for demand in Demand::ALL {
+        assert!(tested.iter().any(|(_, tested)| tested == demand), "no cause has {demand:?}");
     }
 }
 
 async fn check(size: usize) {
-    let store = Arc::new(TestStore::new());
-    let mut nodes: Vec<(Server, Client)> = Vec::new();
-    for _ in 0..size {
-        let seeds: Vec<&Server> = nodes.iter().map(|(server, _)| server).collect();
-        let settings = Settings {
-            freshness: Freshness::Ttl(Duration::from_hours(1)),
-            writable: vec!["s3://lake/".to_owned()],
-            ..if size == 1 { settings() } else { node("changes", &seeds) }
-        };
-        let server = start(&settings, &store).await;
-        let client = client(&server).await;
-        nodes.push((server, client));
-    }
-    if size > 1 {
-        converged(&nodes.iter().map(|(server, _)| server).collect::<Vec<_>>()).await;
-    }
-    for (cause, row) in EXPECTED {
-        for (cached, expected) in CACHED.into_iter().zip(row).filter(|(_, expected)| expected.is_some()) {
-            let key = format!("{cause:?}/{cached:?}");
-            let folder = format!("s3://lake/{key}");
-            let url = match cached {
-                Cached::Version => format!("{folder}/1.parquet"),
-                Cached::GlobListing => format!("{folder}/*.parquet"),
-                Cached::Listing | Cached::TableHead => format!("{folder}/"),
+    let lake = Box::pin(Lake::start(size)).await;
+    for (cached, row) in EXPECTED {
+        let causes = |expected| CAUSES.into_iter().zip(row).filter(move |(_, cell)| *cell == expected).map(|(cause, _)| cause);
+        // The causes that must leave the cache alone need no table of their own, so they precede the first other cause.
+        let mut harmless = causes(OLD);
+        let mut reusable = None;
+        for cause in causes(NEW) {
+            let (case, state) = match reusable.take() {
+                Some(earlier) => earlier,
+                None => (Box::pin(lake.create(cause, cached)).await, 1),
             };
-            store.put(&format!("{key}/_old/a.parquet"), file(0, 1, 1, 1)).await;
-            for value in [1, 2] {
-                write(&store, &key, cached, value).await;
-                Box::pin(expect(&nodes, &url, OLD)).await;
+            lake.write(&case, state + 1).await;
+            lake.expect_at_last_node(&case, state, &format!("before {cause:?}")).await;
+            for (cause, expected) in harmless.by_ref().map(|cause| (cause, state)).chain([(cause, state + 1)]) {
+                Box::pin(cause.apply(&lake, &case)).await;
+                lake.expect(&case, expected, &format!("after {cause:?}")).await;
             }
-            Box::pin(apply(cause, cached, &nodes, &folder, &url)).await;
-            Box::pin(expect(&nodes, &url, expected)).await;
+            reusable = cached.has_many_states().then_some((case, state + 1));
         }
+        assert_eq!(harmless.next(), None, "no cause reaches {cached:?}");
     }
 }
 
