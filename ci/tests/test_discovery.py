@@ -6,14 +6,12 @@ import subprocess
 import tomllib
 
 import psycopg
-import pyarrow as pa
 import pytest
 from access import digest_of, section
 from bucket import Handler, bucket
 from conftest import BIN, Server
 from counted import Lake, parquet
-from deltalake import write_deltalake
-from doors import ERRORS, until, write
+from doors import ERRORS, until
 from tenants import User
 
 LISTED = "SELECT table_schema || '.' || table_name AS name FROM information_schema.tables WHERE table_schema <> 'information_schema'"
@@ -100,62 +98,18 @@ def test_paths_become_tables_without_a_footer_being_read():
             assert connection.execute("SELECT count(*) FROM orders").fetchall() == [(2,)]
 
 
-def test_delta_and_iceberg_are_tables_and_their_folders_are_not():
-    keys = ["d/_delta_log/0.json", "d/0A/a.parquet", "i/metadata/v1.metadata.json", "i/data/a.parquet", "n/metadata/a.parquet", "n/data/a.parquet"]
-    with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
-        assert listed(lake) == {"public.d", "public.i", "n.metadata", "n.data"}
-
-
-@pytest.mark.parametrize(("keys", "tables"), [
-    (["day=1/a.parquet"], {"public.t"}),
-    (["trips_2026-01.parquet", "trips_2026-02.parquet"], {"public.t"}),
-    (["01_orders.parquet", "02_users.parquet"], {"public.01_orders", "public.02_users"}),
-    (["orders/1.parquet", "users/1.parquet", "2026/1.parquet"], {"public.orders", "public.users", "public.2026"}),
-    (["part.parquet", "partsupp.parquet", "t1.parquet"], {"public.part", "public.partsupp", "public.t1"}),
-])
-def test_a_source_may_be_one_table(keys, tables):
-    with serving({f"t/{key}": ONE for key in keys}, "--discover", source="s3://lake/t/") as lake:
-        assert listed(lake) == tables
-
-
-def test_colliding_paths_all_get_a_name():
-    keys = ["a_b/1.parquet", "a_b/2.parquet", "a_b.parquet", "A-B/1.parquet"]
-    with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
-        assert sorted((len(name), count(lake, name)) for name in listed(lake)) == [(10, 2), (17, 1), (17, 1)]
-        assert warnings(lake).count("because s3://lake/a_b/ spells the same name") == 2
-
-
-@pytest.mark.parametrize(("folders", "is_delta"), [(RUNS, False), (RUNS, True), (["2026/05/01", "2026/05/02"], True)])
-def test_a_table_is_its_only_run_and_two_runs_fail_without_another_search(tmp_path, folders, is_delta):
-    def run(at):
-        folder = tmp_path / str(at)
-        write_deltalake(folder, pa.table({"n": [at]})) if is_delta else write(folder, {"part-0.parquet": parquet({"n": [at]})})
-        return {f"t/{folders[at]}/{file.relative_to(folder)}": file.read_bytes() for file in folder.rglob("*.*")}
-
-    first = run(0)
-    with serving(first, "--discover", "--freshness", "always") as lake:
-        doors = [lake.scan, lambda name: lake.sql(f"SELECT * FROM {name}")]
-        assert [door("t").to_pylist() for door in doors] == [[{"n": 0}]] * 2
-        lake.store.objects.update(run(1))
-        for door in doors:
-            with pytest.raises(ERRORS, match=f"{folders[0]}/ and .*{folders[1]}/"):
-                door("t")
-        assert listed(lake) == {"public.t"}
-        for key in first:
-            del lake.store.objects[key]
-        assert [door("t").to_pylist() for door in doors] == [[{"n": 1}]] * 2
-
-
-@pytest.mark.parametrize(("own", "is_read"), [("part-0.parquet", True), ("dt=1/part-0.parquet", True), ("README", False)])
-def test_runs_beside_parts_are_read_with_a_warning(own, is_read):
-    keys = [f"t/{own}", *(f"t/{run}/part-0.parquet" for run in RUNS)]
-    with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
-        assert listed(lake) == {"public.t"}
-        if is_read:
-            assert count(lake, "t") == lake.scan("t").num_rows == 3 and RUNS[1] in warnings(lake, "SELECT * FROM t")
-        else:
-            with pytest.raises(ERRORS, match="several runs"):
-                count(lake, "t")
+def test_sql_follows_the_runs_of_a_table_and_warns_of_runs_and_colliding_names():
+    first, second = (f"t/{run}/part-0.parquet" for run in RUNS)
+    with serving(dict.fromkeys([first, "a_b/1.parquet", "a_b.parquet"], ONE), "--discover", "--freshness", "always") as lake:
+        assert "because s3://lake/a_b/ spells the same name" in warnings(lake)
+        assert lake.sql("SELECT * FROM t").to_pylist() == [{"n": 1}]
+        lake.put(second, parquet({"n": [2]}))
+        with pytest.raises(ERRORS, match=f"several runs, .*{RUNS[0]}/ and .*{RUNS[1]}/"):
+            lake.sql("SELECT * FROM t")
+        del lake.store.objects[first]
+        assert lake.sql("SELECT * FROM t").to_pylist() == [{"n": 2}]
+        lake.store.objects.update({first: ONE, "t/part-0.parquet": ONE})
+        assert count(lake, "t") == 3 and RUNS[1] in warnings(lake, "SELECT * FROM t")
 
 
 def test_declared_names_win_and_a_new_dataset_does_not(tmp_path):
@@ -172,26 +126,13 @@ def test_declared_names_win_and_a_new_dataset_does_not(tmp_path):
                 lake.sql(statement)
 
 
-def test_a_new_table_is_found_by_its_name_before_the_staleness_bound():
-    with serving({"a/1.parquet": ONE}, "--discover", "--freshness", "1h") as lake:
-        assert listed(lake) == {"public.a"}
-        lake.put("new/b/1.parquet", ONE)
-
-        def is_found():
-            with contextlib.suppress(*ERRORS):
-                return lake.scan("new.b").num_rows == 1
-
-        until(is_found, "the unknown name begins a search")
-
-
-@pytest.mark.parametrize("status", [403, 503])
-def test_tables_come_and_go_and_an_outage_drops_none(monkeypatch, status):
+def test_tables_come_and_go_and_an_outage_drops_none(monkeypatch):
     with serving({"a/1.parquet": ONE}, "--discover", "--freshness", "always", "--store-retries", "0") as lake:
         assert listed(lake) == {"public.a"}
         lake.put("new/b/1.parquet", ONE)
         del lake.store.objects["a/1.parquet"]
         until(lambda: listed(lake) == {"new.b"}, "the listing follows the bucket")
-        monkeypatch.setattr(Handler, "list", lambda self, *_: self.respond(status))
+        monkeypatch.setattr(Handler, "list", lambda self, *_: self.respond(503))
         until(lambda: "may be missing" in warnings(lake), "the failed search is told")
         assert listed(lake) == {"new.b"}
 
@@ -210,13 +151,6 @@ def test_the_cost_does_not_grow_with_files_or_partitions(monkeypatch):
     with serving(dict.fromkeys(keys, ONE), "--discover") as lake:
         assert listed(lake) == listed(lake) == {"public.wide", "public.deep"}
         assert sorted(filter(None, asked)) == ["deep/", "deep/day=", "wide/"]
-
-
-def test_a_search_ends_at_its_limits_and_says_so(tmp_path):
-    write(tmp_path, {f"assets/{at:04}x/a.parquet": ONE for at in range(2_100)} | {"z/y/x/a.parquet": ONE})
-    with serving({}, "--discover", source=tmp_path) as lake:
-        until(lambda: "2000 requests" in warnings(lake), "the search ends")
-        assert 1_980 <= len(listed(lake)) < 2_000 and "z_y.x" in listed(lake)
 
 
 def test_each_caller_sees_what_they_may_read(tmp_path):

@@ -42,14 +42,6 @@ def sum_of_t(first_file, files):
     return sum(range(10 * first_file, 10 * (first_file + files)))
 
 
-class Hours(Folder):
-    """The days are `month=…/hour=…` instead, with ten hours in a month."""
-
-    def key(self, number):
-        month, hour = divmod(self.day_of(number), 10)
-        return f"{self.prefix}month={1000 + month}/hour={hour}/part-{number:08}.parquet"
-
-
 def test_one_day_of_a_million_files_costs_its_own(shared):
     table = Hive(shared.store, "million", files=1_000)
     text = f"SELECT sum(t) FROM '{table.url}' WHERE {DAY} AND t < 5000010"
@@ -135,45 +127,6 @@ def test_the_latest_day_follows_new_partitions(shared):
     assert shared.store.take_counts()["GET"] < 30
 
 
-def test_the_greatest_value_is_found_by_type_in_every_branch(shared):
-    table = Hours(shared.store, "branches", files=300, days=30)
-    text = f"SELECT count(*) FROM '{table.url}' WHERE hour = (SELECT max(hour) FROM '{table.url}')"
-    for rows, hour in enumerate((10, 11), 1):
-        shared.store.put(f"branches/month=1001/hour={hour}/a.parquet", parquet({"t": [0] * rows, "v": [0] * rows}))
-        assert shared.rows(text) == [(rows,)]
-
-
-@pytest.mark.parametrize(
-    ("condition", "first_file", "files", "listings"),
-    [("month = 1050 AND hour = 3", 3_018, 6, 1), ("month BETWEEN 1040 AND 1041", 2_400, 120, 2), ("month = 7", 0, 0, 0)],
-)
-def test_each_level_is_pruned_before_it_is_entered(shared, condition, first_file, files, listings):
-    table = Hours(shared.store, f"levels{first_file}", files=6)
-    text = f"SELECT coalesce(sum(t), 0) FROM '{table.url}' WHERE {condition}"
-    shared.rows(text)
-    shared.store.take_counts()
-    assert shared.rows(text) == [(sum_of_t(first_file, files),)]
-    # The sample takes the root, and two levels toward each end.
-    assert len(listed(shared.store)) == 5 + listings
-
-
-def test_a_filter_that_keeps_many_folders_lists_flat(shared):
-    table = Hive(shared.store, "flat", files=1, days=6_000)
-    shared.rows(f"SELECT t FROM '{table.url}' WHERE {DAY}")
-    shared.store.take_counts()
-    assert shared.rows(f"SELECT sum(t) FROM '{table.url}' WHERE day < '{date_of(100)}'") == [(sum_of_t(0, 100),)]
-    assert len(listed(shared.store)) < 40
-
-
-def test_a_flat_listing_serves_narrower_filters():
-    with lake("--freshness", "1h") as large:
-        url = Hive(large.store, "t", files=1, days=5_200).url
-        large.rows(f"SELECT sum(t) FROM '{url}' WHERE day < '{date_of(30)}'")
-        large.store.take_counts()
-        assert large.rows(f"SELECT sum(t) FROM '{url}' WHERE day = '{date_of(10)}'") == [(sum_of_t(10, 1),)]
-        assert listed(large.store) == []
-
-
 @pytest.mark.slow
 def test_large_first_and_last_folders_do_not_put_a_table_above_the_limit(shared):
     data = parquet({"t": [1]})
@@ -192,42 +145,6 @@ def test_a_folder_without_the_key_is_never_pruned(shared):
     expected = [-1, *range(30_000, 30_060), -2, -3, -4]
     assert shared.server.scan(table.url, columns=["t"], filter=DAY)["t"].to_pylist() == expected
     assert sorted(shared.rows(f"SELECT t FROM '{table.url}' WHERE {DAY}")) == [(t,) for t in sorted(expected)]
-
-
-def test_types_follow_from_the_sample_whatever_was_asked_before(shared):
-    table = Hours(shared.store, "typed", files=6, days=20_000)
-    types_of = lambda month: shared.table(f"SELECT month, hour FROM '{table.url}' WHERE month = '{month}'").schema.types  # noqa: E731
-    shared.store.put("typed/month=1030/hour=unknown/a.parquet", table.data(0))
-    shared.store.put("typed/month=1031/hour=007/a.parquet", table.data(0))
-    assert types_of(1050) == [pa.int64(), pa.int64()]
-    for month in (1030, 1031):
-        with pytest.raises(ERRORS, match="PARTITIONED BY"):
-            types_of(month)
-    assert shared.rows(f"SELECT count(*) FROM '{table.url}' WHERE month = 1030") == [(610,)]
-    shared.rows(f"CREATE EXTERNAL TABLE typed STORED AS PARQUET PARTITIONED BY (month INT, hour VARCHAR) LOCATION '{table.url}'")
-    assert shared.rows("SELECT count(*) FROM typed WHERE month = 1031 AND hour = '007'") == [(10,)]
-    # Every name of the first level is in the sample.
-    shared.store.put("typed/month=2500b/hour=1/a.parquet", table.data(0))
-    assert types_of(1050)[0] != pa.int64()
-
-
-def test_a_table_that_shrinks_or_changes_its_format_is_seen_as_a_new_node_sees_it(shared):
-    table = Hours(shared.store, "shrinks", files=6)
-    shared.store.put("shrinks/month=1030/hour=unknown/a.parquet", table.data(0))
-    hour_type = lambda: shared.table(f"SELECT hour FROM '{table.url}' WHERE month = 1001").schema.types[0]  # noqa: E731
-    assert hour_type() == pa.int64()
-    table.count = 3_000
-    assert hour_type() != pa.int64()
-    table.count = 6_000
-    hour_type()
-    shared.store.put("shrinks/.hoodie/hoodie.properties", b"x")
-    with pytest.raises(ERRORS, match="Hudi"):
-        hour_type()
-    table.count = 0
-    for key in ("month=1030/hour=unknown/a.parquet", ".hoodie/hoodie.properties"):
-        shared.store.delete(f"shrinks/{key}")
-    with pytest.raises(ERRORS, match="no Parquet objects"):
-        hour_type()
 
 
 def test_local_files_are_listed_by_folder_too(tmp_path):
@@ -278,10 +195,16 @@ def test_the_whole_listing_corrects_the_sample(odd, columns, condition, rows):
 
 
 def test_a_parameter_without_a_type_corrects_the_sample(odd):
+    # An invalid value is refused only after all files were opened. So the files that make this table large are in a folder that is left out.
+    url = Shops(odd.store, "sparse", files=2, days=3).url
+    Folder(odd.store, f"sparse/day={date_of(1)}/tmp", files=5)
+    odd.store.put(f"sparse/day={date_of(1)}/shop=web/a.parquet", parquet({"t": [-1], "v": [0]}))
+    assert odd.rows(f"SELECT shop FROM '{url}' WHERE day = '{date_of(0)}' AND t = 0") == [(0,)], "the sample has only numbers"
+    text = f"SELECT t FROM '{url}' WHERE day = '{date_of(1)}'"
     with psycopg.connect(odd.server.postgres, autocommit=True) as connection:
-        assert connection.execute(f"SELECT t FROM '{odd.url}' WHERE {DAY} AND shop = %s", ["web"]).fetchall() == [(-1,)]
+        assert connection.execute(f"{text} AND shop = %s", ["web"]).fetchall() == [(-1,)]
         with pytest.raises(psycopg.errors.InvalidTextRepresentation):
-            connection.execute(f"SELECT t FROM '{odd.url}' WHERE {DAY} AND t = %s", ["web"])
+            connection.execute(f"{text} AND t = %s", ["web"])
 
 
 def test_a_declared_table_takes_open_types_from_the_whole_listing(odd):

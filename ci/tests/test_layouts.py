@@ -62,24 +62,18 @@ def lake(request, tmp_path_factory):
         yield types.SimpleNamespace(store=store, server=server, put=put, warnings=warnings, table=execute, rows=lambda text: rows_of(execute(text)))
 
 
-@pytest.mark.parametrize(
-    ("name", "folders", "total", "code", "named"),
-    [
-        ("bills", "dt=1 dt=2 staging/batch=1", 3, "left_out", "staging/"),
-        ("dated", "2026-05-01 2026-05-02 Latest", 3, "left_out", "Latest/"),
-        ("flat", ". backup", 1, "left_out", "backup/"),
-        ("late", "dt=1 dt=2 late", 7, "off_shape", "late/"),
-        ("runs", "dt=1/run-1 dt=2/run-1 dt=2/run-2", 7, "off_shape", "dt=2/run-2/"),
-        ("staging/logs", "prod staging", 3, None, None),
-    ],
-)
-def test_copies_are_left_out_and_other_folders_are_named(lake, name, folders, total, code, named):
-    lake.put(name, folders)
-    url = f"s3://lake/{name}/"
-    scanned = lake.server.scan(url)
-    assert lake.rows(f"SELECT sum(n) FROM '{url}'") == [(total,)] == [(sum(scanned["n"].to_pylist()),)]
-    assert set(scanned.column_names) <= {"n", "dt"}
-    assert [(found, url + named in message) for found, message in lake.warnings(f"SELECT sum(n) FROM '{url}'")] == [(code, True)] * bool(code)
+def test_sql_leaves_out_a_copy_and_names_it(lake):
+    lake.put("bills", "dt=1 dt=2 staging/batch=1")
+    text = "SELECT sum(n) FROM 's3://lake/bills/'"
+    assert lake.rows(text) == [(3,)]
+    assert [(code, "s3://lake/bills/staging/" in message) for code, message in lake.warnings(text)] == [("left_out", True)]
+
+
+def test_sql_names_an_exclude_pattern_that_looks_mistyped(lake):
+    lake.put("own/typed", ". staging")
+    pattern = json.dumps('"staging"')
+    lake.table(f"CREATE EXTERNAL TABLE typed STORED AS PARQUET LOCATION 's3://lake/own/typed/' OPTIONS (exclude '[{pattern}]')")
+    assert [pattern in message for code, message in lake.warnings("SELECT sum(n) FROM typed") if code == "mistyped_exclude"] == [True]
 
 
 def test_a_url_or_a_setting_has_a_copy_read(lake):
@@ -89,17 +83,6 @@ def test_a_url_or_a_setting_has_a_copy_read(lake):
     assert lake.warnings("SELECT * FROM all_bills") == [] and lake.table("SELECT * FROM all_bills").column_names == ["n"]
     with pytest.raises(ERRORS, match="no pattern for one folder's name"):
         lake.server.scan(json.dumps({"url": "s3://lake/own/bills/", "exclude": ["a/b"]}))
-
-
-@pytest.mark.parametrize(
-    ("pattern", "is_mistyped"),
-    [(" staging", True), ('"staging"', True), ("{old, staging}", True), ("^staging$", True), ("old|staging", True), ("stag*", False), ("old copy", False)],
-)
-def test_an_exclude_pattern_that_looks_mistyped_is_named(lake, pattern, is_mistyped):
-    lake.put("own/typed", ". staging")
-    lake.table(f"CREATE OR REPLACE EXTERNAL TABLE typed STORED AS PARQUET LOCATION 's3://lake/own/typed/' OPTIONS (exclude '{json.dumps([pattern])}')")
-    named = [json.dumps(pattern) in message for code, message in lake.warnings("SELECT sum(n) FROM typed") if code == "mistyped_exclude"]
-    assert named == [True] * is_mistyped
 
 
 def test_dated_folders_give_a_column_where_the_source_asks(lake):

@@ -3,6 +3,10 @@
 mod catch_up;
 mod confirm;
 mod datasets;
+#[cfg(test)]
+mod directory_tests;
+#[cfg(test)]
+mod discovery_tests;
 mod erase;
 #[cfg(test)]
 mod freshness_tests;

@@ -5,9 +5,10 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
-use arrow::datatypes::Int64Type;
+use arrow::datatypes::{Int64Type, SchemaRef};
 use async_trait::async_trait;
-use flightcache_object::Freshness;
+use flightcache_object::{Freshness, PAGE_KEYS};
+use flightcache_proto::Warning;
 use flightcache_tiers::disk::DiskConfig;
 use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
@@ -36,7 +37,7 @@ const DELTA: &str = "s3://lake/delta/";
 const URLS: [&str; 6] = [OBJECT, PREFIX, "s3://lake/t", "s3://lake/t/*.parquet", "s3://lake/t/?.parquet", DELTA];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
+pub(super) enum Mode {
     Up,
     Refuses,
     Hangs,
@@ -50,6 +51,8 @@ pub(super) struct Flaky {
     objects: Arc<InMemory>,
     mode: watch::Sender<Mode>,
     listings: Arc<AtomicUsize>,
+    /// Number of requests that S3 would need for the listings, with and without a delimiter.
+    pages: Arc<AtomicUsize>,
     pub(super) network: Network,
 }
 
@@ -87,7 +90,17 @@ impl fmt::Display for Flaky {
 
 impl Flaky {
     pub(super) fn new(network: Network) -> Self {
-        Self { objects: Arc::default(), mode: watch::Sender::new(Mode::Up), listings: Arc::default(), network }
+        Self {
+            objects: Arc::default(),
+            mode: watch::Sender::new(Mode::Up),
+            listings: Arc::default(),
+            pages: Arc::default(),
+            network,
+        }
+    }
+
+    fn count_pages(&self, keys: usize) {
+        self.pages.fetch_add(keys.div_ceil(PAGE_KEYS).max(1), Ordering::Relaxed);
     }
 
     async fn admit(&self, is_listing: bool) -> object_store::Result<()> {
@@ -114,14 +127,18 @@ impl ObjectStore for Flaky {
         let prefix = prefix.cloned();
         let listing = async move {
             store.admit(true).await?;
-            Ok::<_, object_store::Error>(store.network.carry(async { store.objects.list(prefix.as_ref()) }).await)
+            let objects: Vec<_> = store.network.carry(async { store.objects.list(prefix.as_ref()).collect().await }).await;
+            store.count_pages(objects.len());
+            Ok::<_, object_store::Error>(futures::stream::iter(objects))
         };
         futures::stream::once(listing).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> object_store::Result<ListResult> {
         self.admit(true).await?;
-        self.network.carry(self.objects.list_with_delimiter(prefix)).await
+        let level = self.network.carry(self.objects.list_with_delimiter(prefix)).await?;
+        self.count_pages(level.objects.len() + level.common_prefixes.len());
+        Ok(level)
     }
 
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> object_store::Result<PutResult> {
@@ -160,6 +177,27 @@ pub(super) fn file(values: &[i64]) -> Vec<u8> {
     file
 }
 
+/// Returns the first commit of a Delta table whose only file is `a.parquet`, with one row.
+pub(super) fn delta_commit() -> Vec<u8> {
+    let field = |name: &str| json!({"name": name, "type": "long", "nullable": true, "metadata": {}});
+    let schema = json!({"type": "struct", "fields": [field("a"), field("b")]}).to_string();
+    let format = json!({"provider": "parquet", "options": {}});
+    let size = file(&[1]).len();
+    let log = [
+        json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}),
+        json!({"metaData": {"id": "t", "format": format, "schemaString": schema, "partitionColumns": [], "configuration": {}}}),
+        json!({"add": {"path": "a.parquet", "partitionValues": {}, "size": size, "modificationTime": 1, "dataChange": true}}),
+    ];
+    log.map(|line| line.to_string()).join("\n").into()
+}
+
+/// A scan's schema and warnings, and the values of its first column.
+pub(super) struct Response {
+    pub(super) schema: SchemaRef,
+    pub(super) values: Vec<i64>,
+    pub(super) warnings: Vec<Warning>,
+}
+
 pub(super) struct Lake {
     store: Flaky,
     pub(super) engine: Arc<Engine>,
@@ -178,19 +216,14 @@ impl Lake {
         Self { store, engine }
     }
 
+    pub(super) async fn empty(freshness: Freshness) -> Self {
+        Self::cold(Flaky::new(Network::default()), freshness, Duration::ZERO, &EngineConfig::default()).await
+    }
+
     /// Returns a lake in which all [`URLS`] are cached.
     async fn warm(freshness: Freshness, window: Duration, config: &EngineConfig) -> Self {
         let lake = Self::cold(Flaky::new(Network::default()), freshness, window, config).await;
-        let field = |name: &str| json!({"name": name, "type": "long", "nullable": true, "metadata": {}});
-        let schema = json!({"type": "struct", "fields": [field("a"), field("b")]}).to_string();
-        let format = json!({"provider": "parquet", "options": {}});
-        let size = file(&[1]).len();
-        let log = [
-            json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 2}}),
-            json!({"metaData": {"id": "t", "format": format, "schemaString": schema, "partitionColumns": [], "configuration": {}}}),
-            json!({"add": {"path": "a.parquet", "partitionValues": {}, "size": size, "modificationTime": 1, "dataChange": true}}),
-        ];
-        lake.put("delta/_delta_log/00000000000000000000.json", log.map(|line| line.to_string()).join("\n").into()).await;
+        lake.put("delta/_delta_log/00000000000000000000.json", delta_commit()).await;
         lake.put("delta/a.parquet", file(&[1])).await;
         lake.put("t/a.parquet", file(&[1])).await;
         lake.expect_all(&Ok((vec![1], false))).await;
@@ -205,18 +238,41 @@ impl Lake {
         self.store.objects.put(&Path::from(key), bytes.into()).await.unwrap();
     }
 
+    pub(super) async fn delete(&self, keys: impl IntoIterator<Item = String>) {
+        for key in keys {
+            self.store.objects.delete(&Path::from(key)).await.unwrap();
+        }
+    }
+
+    /// Returns the number of list requests since the last call.
+    pub(super) fn take_pages(&self) -> usize {
+        self.store.pages.swap(0, Ordering::Relaxed)
+    }
+
     /// Advances the clock by the TTL, and switches the store to `mode`.
-    async fn after_ttl(&self, mode: Mode) {
+    pub(super) async fn after_ttl(&self, mode: Mode) {
         advance(TTL).await;
         self.store.mode.send_replace(mode);
     }
 
     pub(super) async fn run(&self, request: ScanRequest) -> Scanned {
         let meter = Arc::new(ScanMeter::default());
-        let plan = self.engine.plan_to_read(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), &meter).await;
-        let batches = self.engine.scanner.execute(plan.map_err(|error| error.kind)?, Arc::clone(&meter), ReadAt::Here);
+        let response = Box::pin(self.execute(request, &meter)).await.map_err(|error| error.kind)?;
+        Ok((response.values, meter.snapshot().stale))
+    }
+
+    /// Runs a scan a moment after all earlier requests, so that [`Freshness::Always`] accepts nothing that they have cached.
+    pub(super) async fn respond(&self, request: ScanRequest) -> Result<Response> {
+        advance(Duration::from_millis(1)).await;
+        Box::pin(self.execute(request, &Arc::default())).await
+    }
+
+    async fn execute(&self, request: ScanRequest, meter: &Arc<ScanMeter>) -> Result<Response> {
+        let plan = self.engine.plan_to_read(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), meter).await?;
+        let schema = Arc::clone(&plan.schema);
+        let batches = self.engine.scanner.execute(plan, Arc::clone(meter), ReadAt::Here);
         let values = batches.map_ok(|batch| batch.rows.column(0).as_primitive::<Int64Type>().values().to_vec()).try_concat();
-        Ok((values.await.map_err(|error| error.kind)?, meter.snapshot().stale))
+        Ok(Response { schema, values: values.await?, warnings: meter.warnings() })
     }
 
     async fn scan(&self, url: &str) -> Scanned {

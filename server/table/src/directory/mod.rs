@@ -13,6 +13,8 @@
 //! | `tree.rs`, `large.rs`, `prefix.rs` | Hold the listings that one request uses. |
 //! | `footers.rs`, `scan.rs`, `files.rs` | Make a snapshot. An unreadable file stays in it, and fails the scans that need it. |
 //! | `lookup.rs`, `partial.rs` | Open a URL, and give SQL a schema before its filters are known. |
+//!
+//! Tests: `server/engine/src/engine/directory_tests.rs`, `ci/tests/test_large_directories.py`, `ci/tests/test_layouts.py`.
 
 mod chosen;
 mod entry;

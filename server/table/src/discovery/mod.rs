@@ -12,7 +12,7 @@
 //! A search runs in its own task, so a cancelled request does not affect other requests. If a search panics, the previously found
 //! tables remain.
 //!
-//! Tests: `ci/tests/test_discovery.py`.
+//! Tests: `server/engine/src/engine/discovery_tests.rs`, `ci/tests/test_discovery.py`.
 
 mod folder;
 mod lookup;

@@ -36,7 +36,7 @@ const RUNS: [&str; 2] = ["3f2b1c9e-0d4a-4c1e-9b7f-5a6e8d2c4b10", "b1946ac9-2492-
 impl Store for BTreeSet<String> {
     fn level(&self, url: &str) -> Result<Pages> {
         let entry = |file: &String| Some(url.to_owned() + file.strip_prefix(url)?.split_inclusive('/').next()?);
-        self.iter().filter_map(entry).collect::<Self>().beginning(url)
+        self.range(url.to_owned()..).map_while(entry).collect::<Self>().beginning(url)
     }
 
     fn beginning(&self, url: &str) -> Result<Pages> {
@@ -67,6 +67,7 @@ fn lists_show_the_probable_tables() {
         ("x/sales_2026# x/users_2026#", "x/sales_2026 x/users_2026"),
         ("t/RUN1/20260502_000000_00001_abcde t/RUN2/d=1/a# u/RUN1/orders#", "t u"),
         ("t/dt=1/a# t/dt=2/a# t/errors/e.json t/checkpoints/offsets/0 t/staging/a#", "t"),
+        ("d/_delta_log/0.json d/0A/a# i/metadata/v1.metadata.json i/data/a# n/metadata/a# n/data/a#", "d i n/data n/metadata"),
         ("logs/staging/a# logs/prod/a#", "logs/prod logs/staging"),
         ("t/RUN1/_delta_log/0.json u/2026/05/02/_delta_log/0.json v/2026-05-02/metadata/v1.metadata.json", "t u v"),
         ("d/2026-05-02/t/_delta_log/0.json d/2026-05-02/t/part-0# h/2026/.hoodie/a h/2026/a#", "d_2026_05_02/t"),
@@ -81,6 +82,30 @@ fn lists_show_the_probable_tables() {
     ] {
         assert_eq!(listed(&found(keys.split(' ').map(str::to_owned)).0), expected, "{keys}");
     }
+}
+
+#[test]
+fn a_source_may_be_one_table() {
+    let root = "s3://lake/t/";
+    for (files, expected) in [
+        ("day=1/a", "t"),
+        ("trips_2026-01 trips_2026-02", "t"),
+        ("01_orders 02_users", "01_orders 02_users"),
+        ("orders/1 users/1 2026/1", "2026 orders users"),
+        ("part partsupp t1", "part partsupp t1"),
+    ] {
+        let store: BTreeSet<_> = files.split(' ').map(|file| format!("{root}{file}.parquet")).collect();
+        let found = futures::executor::block_on(search(&store, root, &[], None));
+        assert_eq!(listed(&naming::names([(root, &found.paths)].into_iter())), expected, "{files}");
+    }
+}
+
+#[test]
+fn a_search_ends_at_its_limit_and_reports_the_gap() {
+    let (names, search) = found((0..2_100).map(|at| format!("assets/{at:04}x/a#")).chain(["z/y/x/a#".to_owned()]));
+    let tables = listed(&names);
+    assert!((1_980..2_000).contains(&tables.split(' ').count()) && tables.ends_with(" z_y/x"), "{tables}");
+    assert!(search.gap.is_some_and(|gap| gap.contains("2000 requests")));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Exposes discovered tables as names, and their parent folders as schemas.
 //!
-//! Tests: `ci/tests/test_discovery.py`.
+//! Tests: `server/engine/src/engine/discovery_tests.rs`, `ci/tests/test_discovery.py`.
 
 use flightcache_base::caller::Caller;
 use flightcache_guard::{exempt, exempt_future};
