@@ -29,6 +29,8 @@ pub enum Path {
     DistinctPairs,
     /// The groups of a single integer key were numbered without a hash table.
     UnhashedKey,
+    /// Runs of rows with the same keys were aggregated as a whole.
+    Runs,
 }
 
 /// A set of [`Path`]s.

@@ -26,11 +26,11 @@ pub(super) enum Numbers {
 
 impl Numbers {
     pub(super) fn of_integers(integers: Arc<Integers>) -> Self {
-        if integers.span() <= MAX_NARROW_SPAN {
-            Self::Narrow(integers)
-        } else {
-            Self::Wide(integers.to_i64().into_iter().map(i128::from).collect())
-        }
+        if integers.span() <= MAX_NARROW_SPAN { Self::Narrow(integers) } else { Self::widened(&integers) }
+    }
+
+    fn widened(integers: &Integers) -> Self {
+        Self::Wide(integers.to_i64().into_iter().map(i128::from).collect())
     }
 
     /// Converts a `Decimal128` or `UInt64` array whose values may not fit in an `i64`.
@@ -178,15 +178,18 @@ pub(super) struct Extremes {
     is_max: bool,
     /// Greatest value of each group so far. For `min`, values are stored with their bits inverted, which reverses their order.
     greatest: Vec<Option<i128>>,
+    /// Like `greatest`, for the values that fit 64 bits. These states are a quarter of the size, and are updated without a branch.
+    /// `i64::MIN` stands for no value.
+    narrow: Vec<i64>,
 }
 
 impl Extremes {
     pub(super) fn new(is_max: bool) -> Self {
-        Self { is_max, greatest: Vec::new() }
+        Self { is_max, greatest: Vec::new(), narrow: Vec::new() }
     }
 
     pub(super) fn weight_bytes(&self) -> usize {
-        self.greatest.capacity() * size_of::<Option<i128>>()
+        self.greatest.capacity() * size_of::<Option<i128>>() + self.narrow.capacity() * size_of::<i64>()
     }
 
     fn inversion(&self) -> i128 {
@@ -194,26 +197,32 @@ impl Extremes {
     }
 
     pub(super) fn add(&mut self, numbers: &Numbers, mask: &Mask, targets: &Targets) {
-        self.greatest.resize(targets.groups, None);
         let inversion = self.inversion();
-        let greatest = &mut self.greatest[..];
-        let mut fold = |group: usize, value: Option<i128>| greatest[group] = greatest[group].max(value);
         match numbers {
-            Numbers::Narrow(integers) => {
-                // A value's rank is its distance from the worst possible value, plus one. Zero stands for no value.
-                let worst = i128::from(if self.is_max { integers.base } else { integers.max }) ^ inversion;
-                let (flip, shift) = if self.is_max { (0, 1) } else { (!0, integers.span() as i64 + 2) };
+            Numbers::Narrow(integers) if integers.base > i64::MIN && integers.max < i64::MAX => {
+                self.narrow.resize(targets.groups, i64::MIN);
+                let narrow = &mut self.narrow[..];
+                let base = integers.base;
                 with_offsets!(&integers.offsets, offsets => {
-                    let best = |best: i64, offset| best.max((Offset::wide(offset) as i64 ^ flip).wrapping_add(shift));
-                    targets.reduce(offsets, mask, 0, best, |group, rank| fold(group, (rank > 0).then(|| worst + i128::from(rank - 1))));
+                    let best = |best: i64, offset| best.max(base.wrapping_add_unsigned(Offset::wide(offset)) ^ inversion as i64);
+                    targets.reduce(offsets, mask, i64::MIN, best, |group, value| narrow[group] = narrow[group].max(value));
                 });
             }
-            Numbers::Wide(values) => targets.reduce(values, mask, None, |best, value| best.max(Some(value ^ inversion)), fold),
+            Numbers::Narrow(integers) => self.add(&Numbers::widened(integers), mask, targets),
+            Numbers::Wide(values) => {
+                self.greatest.resize(targets.groups, None);
+                let greatest = &mut self.greatest[..];
+                let fold = |group: usize, value: Option<i128>| greatest[group] = greatest[group].max(value);
+                targets.reduce(values, mask, None, |best, value| best.max(Some(value ^ inversion)), fold);
+            }
         }
     }
 
     pub(super) fn values(&mut self, groups: usize, data_type: &DataType) -> Result<ArrayRef> {
         self.greatest.resize(groups, None);
+        for (greatest, narrow) in self.greatest.iter_mut().zip(std::mem::take(&mut self.narrow)) {
+            *greatest = (narrow > i64::MIN).then_some(i128::from(narrow)).max(*greatest);
+        }
         let nulls = self.greatest.contains(&None).then(|| self.greatest.iter().map(Option::is_some).collect());
         array_of_wide(self.greatest.iter().map(|value| value.map_or(0, |value| value ^ self.inversion())), nulls, data_type)
     }

@@ -4,7 +4,10 @@
 //! consecutive rows use in rotation, so that an addition need not wait for the previous addition. With many groups, each row
 //! updates its group's state directly.
 
+use std::ops::Range;
+
 use arrow::buffer::BooleanBuffer;
+use arrow::util::bit_iterator::BitIndexIterator;
 use flightcache_piece::vectorized;
 
 use crate::expression::NodeId;
@@ -40,6 +43,7 @@ pub(crate) struct Targets {
 
 enum Ids {
     One(usize),
+    Runs(Vec<(u32, Range<usize>)>),
     /// The lane of each row, which is `group * LANES + row % LANES`.
     Lanes(Vec<u32>),
     Each(Vec<u32>),
@@ -49,6 +53,7 @@ impl Targets {
     pub(crate) fn new(ids: GroupIds, groups: usize, rows: usize) -> Self {
         let ids = match ids {
             GroupIds::One(id) => Ids::One(id as usize),
+            GroupIds::Runs(runs) => Ids::Runs(runs),
             GroupIds::Each(ids) if groups > rows / MIN_ROWS_A_GROUP => Ids::Each(ids),
             GroupIds::Each(mut ids) => {
                 vectorized(
@@ -75,6 +80,10 @@ impl Targets {
     pub(super) fn indices(&mut self) -> &[usize] {
         self.indices.get_or_insert_with(|| match &self.ids {
             Ids::One(id) => vec![*id; self.rows],
+            Ids::Runs(runs) => runs.iter().fold(Vec::with_capacity(self.rows), |mut ids, (id, run)| {
+                ids.resize(run.end, *id as usize);
+                ids
+            }),
             Ids::Lanes(lanes) => lanes.iter().map(|&lane| lane as usize / LANES).collect(),
             Ids::Each(ids) => ids.iter().map(|&id| id as usize).collect(),
         })
@@ -112,6 +121,17 @@ impl Targets {
                 fold(*id, rest.iter().fold(identity, |partial, value| add(partial, *value)));
             }
             (Ids::One(id), Some(rows)) => fold(*id, rows.set_indices().fold(identity, |partial, row| add(partial, values[row]))),
+            (Ids::Runs(runs), rows) => {
+                for (id, run) in runs {
+                    let partial = match rows {
+                        Some(rows) => BitIndexIterator::new(rows.values(), rows.offset() + run.start, run.len())
+                            .map(|row| values[run.start + row])
+                            .fold(identity, &add),
+                        None => values[run.clone()].iter().copied().fold(identity, &add),
+                    };
+                    fold(*id as usize, partial);
+                }
+            }
             (Ids::Lanes(lanes), rows) => {
                 let mut partials = vec![identity; self.groups * LANES];
                 for_each(lanes, values, rows.as_ref(), |lane, value| partials[lane] = add(partials[lane], value));
@@ -128,6 +148,12 @@ impl Targets {
     pub(super) fn count(&mut self, mask: &Mask, mut fold: impl FnMut(usize, u32)) {
         match &self.ids {
             Ids::One(id) => fold(*id, mask.rows.as_ref().map_or(self.rows, BooleanBuffer::count_set_bits) as u32),
+            Ids::Runs(runs) => {
+                for (id, run) in runs {
+                    let masked = |rows: &BooleanBuffer| rows.inner().count_set_bits_offset(rows.offset() + run.start, run.len());
+                    fold(*id as usize, mask.rows.as_ref().map_or(run.len(), masked) as u32);
+                }
+            }
             Ids::Lanes(lanes) => {
                 let counts = lane_counts(&mut self.counts, lanes, self.groups * LANES, mask);
                 for (lane, count) in counts.iter().enumerate() {

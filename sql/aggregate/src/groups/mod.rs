@@ -6,11 +6,13 @@
 //!    as its range stays the same.
 //! 3. Otherwise, the keys of every row are looked up in the hash table.
 //!
+//! In the first two ways, a long run of rows with the same keys is looked up once, and is then aggregated as a whole.
 //! If the keys rarely repeat over many rows, each further row gets its own group, and the final aggregate does the grouping.
 
 mod codes;
 mod slots;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, UInt32Array};
@@ -33,6 +35,11 @@ const PROBE_ROWS: usize = 100_000;
 /// Number of rows after which the aggregator decides whether the hash table of packed codes saves look-ups.
 const PACKED_PROBE_ROWS: usize = 64 << 10;
 
+/// Minimum mean number of rows in a run for runs to be used.
+const MIN_RUN_ROWS: usize = 12;
+/// Number of runs that may be shorter, because a step may begin anywhere.
+const SHORT_RUNS: usize = 16;
+
 /// Approximate size of an Arrow array without its values, in bytes.
 const ARRAY_BYTES: usize = 256;
 
@@ -45,6 +52,8 @@ pub(crate) fn is_worth_grouping(rows: usize, groups: usize) -> bool {
 pub(crate) enum GroupIds {
     /// All rows are in this group.
     One(u32),
+    /// Runs of adjacent rows, each with its group.
+    Runs(Vec<(u32, Range<usize>)>),
     Each(Vec<u32>),
 }
 
@@ -129,6 +138,9 @@ impl Groups {
             return Ok(GroupIds::One(0));
         }
         let ids = self.look_up(step)?;
+        if matches!(ids, GroupIds::Runs(_)) {
+            step.paths.insert(Path::Runs);
+        }
         self.rows += step.rows;
         self.stop_grouping_if_futile()?;
         Ok(ids)
@@ -175,9 +187,17 @@ impl Groups {
         }
         let graph = step.graph;
         let mut misses = 0;
+        let runs = long_runs(&slots);
+        let slots = match &runs {
+            Some(runs) => runs.iter().map(|run| slots[run.start]).collect(),
+            None => slots,
+        };
         let ids = self.slots.groups(&slots, |rows| {
             misses = rows.len();
-            let rows = UInt32Array::from(rows);
+            let rows = match &runs {
+                Some(runs) => UInt32Array::from_iter_values(rows.into_iter().map(|run| runs[run as usize].start as u32)),
+                None => UInt32Array::from(rows),
+            };
             let keys = self.nodes.iter().map(|&key| step.vector(key)?.take(&rows, graph.data_type(key)));
             self.keys.look_up(keys.collect::<Result<_>>()?)
         })?;
@@ -188,7 +208,11 @@ impl Groups {
             self.packed_rows += step.rows;
             self.packed_misses += misses;
         }
-        Ok(Some(if is_constant { GroupIds::One(ids[0]) } else { GroupIds::Each(ids) }))
+        Ok(Some(match runs {
+            _ if ids.len() == 1 => GroupIds::One(ids[0]),
+            Some(runs) => GroupIds::Runs(ids.into_iter().zip(runs).collect()),
+            None => GroupIds::Each(ids),
+        }))
     }
 
     fn stop_grouping_if_futile(&mut self) -> Result<()> {
@@ -278,6 +302,21 @@ impl Keys {
     }
 }
 
+/// Returns the runs of equal values, or `None` as soon as they turn out to be short.
+fn long_runs<T: PartialEq>(values: &[T]) -> Option<Vec<Range<usize>>> {
+    let mut runs = Vec::new();
+    let mut start = 0;
+    while let Some(first) = values.get(start) {
+        if runs.len() > SHORT_RUNS + start / MIN_RUN_ROWS {
+            return None;
+        }
+        let end = values[start..].iter().position(|value| value != first).map_or(values.len(), |length| start + length);
+        runs.push(start..end);
+        start = end;
+    }
+    Some(runs)
+}
+
 /// Returns the group ids of rows whose key continues the ascending sequence in `keys`, and appends the new values to `keys`.
 /// Returns `None` if the key does not ascend or has NULLs.
 fn ascending_ids(integers: &Integers, keys: &mut Vec<i64>) -> Option<GroupIds> {
@@ -291,6 +330,11 @@ fn ascending_ids(integers: &Integers, keys: &mut Vec<i64>) -> Option<GroupIds> {
     }
     if integers.value(integers.len() - 1) == first {
         return Some(GroupIds::One(keys.len() as u32 - 1));
+    }
+    if let Some(runs) = with_offsets!(&integers.offsets, offsets => long_runs(offsets)) {
+        let first_id = keys.len() as u32 - 1;
+        keys.extend(runs[1..].iter().map(|run| integers.value(run.start)));
+        return Some(GroupIds::Runs((first_id..).zip(runs).collect()));
     }
     Some(GroupIds::Each(with_offsets!(&integers.offsets, offsets => number_runs(offsets, integers.base, keys))))
 }

@@ -57,9 +57,13 @@ impl SlotTable {
         if !may_pack {
             return None;
         }
-        let slot = |number: u64| {
-            let next = packed.len() as u32;
-            *packed.entry(number).or_insert(next)
+        let mut previous = None;
+        let slot = |number: u64| match previous {
+            Some((same, slot)) if same == number => slot,
+            _ => {
+                let next = packed.len() as u32;
+                previous.insert((number, *packed.entry(number).or_insert(next))).1
+            }
         };
         let slots = numbers(keys, rows).into_iter().map(slot).collect();
         self.ids.resize(packed.len(), EMPTY);

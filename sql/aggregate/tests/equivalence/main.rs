@@ -305,3 +305,14 @@ async fn keys_that_hardly_repeat_are_not_grouped() {
     assert!(outcome.paths.contains(Path::Ungrouped));
     assert_eq!(outcome.states[0].num_rows(), 130_000);
 }
+
+#[tokio::test]
+async fn runs_of_equal_keys_are_aggregated_as_a_whole() {
+    let mut oracle = Oracle::new(table(ROWS));
+    // The first key ascends, the second starts again, and the last is interrupted by single rows.
+    for keys in ["id / 200", "saw / 10, id / 900", "CASE WHEN id % 997 = 0 THEN NULL ELSE saw / 20 END"] {
+        let aggregates = "count(small), sum(price), min(small), max(price) FILTER (WHERE flag), count(DISTINCT word)";
+        let sql = format!("SELECT {keys}, {aggregates} FROM t GROUP BY {keys}");
+        assert!(oracle.check(&sql, &oracle.all_rows(ENCODED)).await.paths.contains(Path::Runs), "{sql}");
+    }
+}
