@@ -66,3 +66,32 @@ def test_distinct_values_that_do_not_fit_memory_spill(both):
     empty = "SELECT count(DISTINCT x) AS xs, count(*) AS n, sum(k) AS total FROM near WHERE k % 7 > 9"
     calls = "count(DISTINCT x), sum(DISTINCT k) FILTER (WHERE x < 0), avg(DISTINCT k), count(x), avg(k), sum(k::DECIMAL(9, 2)), min(x), max(k::TEXT)"
     both.check(f"SELECT * FROM ({large}) AS l, ({empty}) AS e, (SELECT nullif(k % 3, 1), {calls} FROM near GROUP BY 1) AS g")
+
+
+@pytest.fixture(scope="module")
+def skewed(tmp_path_factory):
+    """Sparse ids, a few of which are frequent. The key NULL is the most frequent, and some groups have only NULL as their `gain`."""
+    chance = np.random.default_rng(1)
+    rank = (chance.random(200_000) ** 3 * 2_000_000).astype(np.int64)
+    visits = {
+        "visitor": pa.array(rank * 1_000_000_007, mask=rank == 0),
+        "page": pa.array(rank).cast(pa.string()),
+        "gain": pa.array(chance.integers(-3_000, 9_000, len(rank)), mask=chance.random(len(rank)) < 0.0001),
+    }
+    with pair(tmp_path_factory.mktemp("skewed"), {"visits": visits}, row_group_rows=40_000) as both:
+        yield both
+
+
+@pytest.mark.parametrize(("key", "call", "order", "is_bounded"), [
+    ("visitor", "count(*)", "DESC", True),
+    ("visitor", "sum(gain)", "DESC NULLS FIRST", True),
+    ("page", "sum(gain)", "DESC NULLS LAST", True),
+    ("visitor", "min(gain)", "ASC", True),
+    ("page", "max(gain)", "DESC", True),
+    ("visitor", "sum(-abs(gain))", "DESC", False),
+    ("visitor", "count(*)", "ASC", False),
+])
+def test_groups_that_cannot_reach_a_limit_are_dropped(skewed, key, call, order, is_bounded):
+    sql = f"SELECT {key}, {call} AS measure, avg(gain) FROM visits GROUP BY 1 ORDER BY measure {order}, 1 LIMIT 20 OFFSET 2"
+    skewed.check(sql, ordered=True)
+    assert ("bounded=" in analyzed(skewed, sql)) == is_bounded

@@ -205,3 +205,60 @@ def test_an_operator_without_memory_hands_over(tmp_path, sql, operator):
     with serve(tmp_path, 1, "--sql-memory", "48MiB") as both:
         both.check(sql, ordered=operator == "radix")
         assert any(f"algorithm={operator}" in line and "handed_over=" in line for line in analyzed(both, sql).splitlines())
+
+
+def by_dimensions(chance):
+    """Groups by the columns of build sides that have duplicate keys, NULLs and rows without a match."""
+    first, second = (chance.choice(["JOIN", "JOIN", "LEFT JOIN", "FULL JOIN"]) for _ in range(2))
+    key = chance.choice(["narrow", "long", "id"])
+    joins = f"t {first} u AS a ON t.{key} = a.{key} {chance.choice(['', 'AND a.short <> t.short'])}"
+    joins += f" {second} (SELECT * FROM u WHERE id < 700) AS b ON t.day = b.day {chance.choice(['', 'WHERE a.short > b.short OR t.flag'])}"
+    keys = [chance.choice(["a.short", "b.short"]), *chance.sample(["a.few", "a.flag", "b.long", "b.money", "t.few", "length(a.short)"], chance.randrange(3))]
+    keys = ", ".join(chance.sample(keys, len(keys)))
+    return f"SELECT {keys}, count(*), {chance.choice(['sum(t.money)', 'max(a.short)', 'count(DISTINCT t.day)'])} FROM {joins} GROUP BY {keys}"
+
+
+def page(chance):
+    keys = order(chance, chance.sample(ORDER_KEYS, chance.choice([1, 2, 3])))
+    return f"SELECT id, long FROM t ORDER BY {keys}, id LIMIT 30 OFFSET {chance.choice([4_096, 9_000, 25_000, ROWS - 10, ROWS + 1])}"
+
+
+def picked_values(chance):
+    value, other = chance.sample([*KEYS, "half"], 2)
+    first = f"{chance.choice(['first', 'last'])}({value} ORDER BY {order(chance, chance.sample(KEYS, 2))}, id)"
+    calls = f"{first} {chance.choice(['', 'FILTER (WHERE narrow > 8000)'])}, arg_max({other}, id), any_value(CASE WHEN narrow > 8000 THEN day END)"
+    return f"SELECT day, {calls}, quantile_disc({other}, {chance.choice([0, 0.3, 1])}), count(DISTINCT x) FROM t GROUP BY day"
+
+
+def value_frames(chance):
+    over = f"PARTITION BY short ORDER BY {order(chance, ['narrow'])}"
+    frame = chance.choice(["20 PRECEDING AND 20 FOLLOWING", "50 PRECEDING AND 10 PRECEDING", "1 FOLLOWING AND 90 FOLLOWING", "0 PRECEDING AND CURRENT ROW"])
+    spread = f"{chance.choice(['var_samp', 'var_pop', 'stddev', 'stddev_pop'])}(half) OVER w"
+    return f"SELECT id, sum(money) OVER w, max(long) OVER w, round({spread} + pi(), 4) FROM u WINDOW w AS ({over} RANGE BETWEEN {frame})"
+
+
+@pytest.mark.parametrize(("kind", "shown"), [
+    (by_dimensions, "DecodeKeysExec"), (page, "algorithm=selection"), (picked_values, "algorithm=batched_hash"), (value_frames, "algorithm=whole_batches"),
+])
+@pytest.mark.parametrize(("nodes", "seeds"), [(1, range(4)), (3, [4]), pytest.param(1, range(5, 45), marks=pytest.mark.slow)], ids=["one", "three", "many"])
+@pytest.mark.seconds(20)
+def test_random_statements_with_shortcuts(served, kind, shown, nodes, seeds):
+    statements = [kind(random.Random(seed)) for seed in seeds]
+    for sql in statements:
+        served(nodes).check(sql, ordered=kind is page)
+    assert nodes > 1 or any(shown in analyzed(served(1), sql) for sql in statements)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_statistics_of_pairs_keep_the_digits_of_large_values(served, nodes):
+    names = ["corr", "covar_pop", "covar_samp", *(f"regr_{name}" for name in ["slope", "r2", "count", "avgy", "sxx", "syy", "sxy"])]
+    calls = [f"{name}(few, half + SHIFT)" for name in names] + ["regr_intercept(few, half) FILTER (WHERE flag)", "regr_avgx(few, half) FILTER (WHERE short = 'a')"]
+    sql = f"SELECT {', '.join(calls)} FROM t GROUP BY short ORDER BY short"
+    # No statistic changes if its values are shifted, but sums of raw squares would lose all digits.
+    for ours, right in zip(served(nodes).ours(sql.replace("SHIFT", "1000000000")), served(nodes).theirs(sql.replace("SHIFT", "0")), strict=True):
+        assert ours == tuple(value and pytest.approx(value, rel=1e-4) for value in right)
+
+
+def test_the_mode_is_the_least_of_the_most_frequent_values(served):
+    counted = "SELECT day, half, count(*) AS n FROM t WHERE half IS NOT NULL GROUP BY ALL"
+    served(1).check("SELECT day, mode(half) FROM t GROUP BY day", f"SELECT day, first(half ORDER BY n DESC, half) FROM ({counted}) GROUP BY day")

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray as _, PrimitiveArray, StringArray, UInt32Array, downcast_primitive};
+use arrow::array::{Array, ArrayRef, AsArray as _, PrimitiveArray, StringArray, UInt32Array, downcast_primitive, new_null_array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute;
 use arrow::datatypes::DataType;
@@ -26,7 +26,20 @@ pub(crate) fn indices(mut rows: Vec<u32>) -> UInt32Array {
     UInt32Array::new(rows.into(), Some(nulls))
 }
 
+/// Returns a mask of the rows for whose two values `test` holds.
+#[inline]
+pub(crate) fn mask_of<A: Copy, B: Copy>(first: &[A], second: &[B], test: impl Fn(A, B) -> bool) -> BooleanBuffer {
+    let word = |(first, second): (&[A], &[B])| {
+        first.iter().zip(second).rev().fold(0, |bits, (&a, &b)| bits << 1 | u64::from(test(a, b)))
+    };
+    BooleanBuffer::new(first.chunks(64).zip(second.chunks(64)).map(word).collect::<Vec<u64>>().into(), 0, first.len())
+}
+
+/// Copies the given rows. A NULL in `rows` yields NULL, even if `values` is empty.
 pub(crate) fn take(values: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
+    if values.is_empty() {
+        return Ok(new_null_array(values.data_type(), rows.len()));
+    }
     let numbers: &[u32] = rows.values();
     let taken = (rows.null_count() == 0).then(|| gather(&[&**values], rows.len(), |at| (0, numbers[at] as usize)));
     Ok(taken.flatten().map_or_else(|| compute::take(values, rows, None), Ok)?)

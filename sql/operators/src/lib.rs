@@ -13,13 +13,15 @@
 //!
 //! Aggregates, joins and `row_by_row.rs` evaluate some expressions with the kernels of `shortcuts.rs`. The operators copy rows
 //! with `gather.rs`. `top_rows/` and `compact_batches.rs` are separate operators, which physical optimizer rules insert into a
-//! plan.
+//! plan. [`for_one_node`] inserts two more: `codes/` groups by integers in place of the strings of a join's build side, and
+//! `top_groups/` drops the groups that cannot reach a limit.
 //!
 //! Reading order: `substitute`, `task`, `keys/`, then any operator.
 //!
 //! Tests: `ci/tests/test_operators.py`, `ci/tests/test_groups.py`.
 
 mod aggregate;
+mod codes;
 mod compact_batches;
 mod gather;
 mod join;
@@ -30,6 +32,7 @@ mod sort;
 mod substitute;
 mod task;
 mod texts;
+mod top_groups;
 mod top_rows;
 mod window;
 
@@ -56,3 +59,9 @@ type Plan = Arc<dyn ExecutionPlan>;
 /// Maximum number of rows or groups that an operator holds. They are indexed with `u32`, and `u32::MAX` is reserved for `NONE`.
 const MAX_ROWS: usize = 1 << 30;
 const NONE: u32 = u32::MAX;
+
+/// Applies the rewrites whose operators share memory between partitions. Call this function before [`substitute()`], and only for
+/// a plan that runs once and on one node.
+pub fn for_one_node(plan: Plan) -> Result<Plan> {
+    sort_once(top_groups::keep_top_groups(codes::group_by_codes(plan)?)?)
+}

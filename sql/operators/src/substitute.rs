@@ -17,7 +17,7 @@ use crate::aggregate::Aggregate;
 use crate::join::HashJoin;
 use crate::row_by_row::RowByRow;
 use crate::shortcuts::shortcut_names;
-use crate::sort::Sort;
+use crate::sort::{Page, Sort};
 use crate::task::Task;
 use crate::window::Window;
 use crate::{Batches, Expr, Plan};
@@ -53,6 +53,7 @@ fn with_algorithm(original: Plan) -> Plan {
         Arc::new(algorithm)
     }
     let algorithm = (Sort::of(&original).map(erased))
+        .or_else(|| Page::of(&original).map(erased))
         .or_else(|| Window::of(&original).map(erased))
         .or_else(|| Aggregate::of(&original).map(erased))
         .or_else(|| HashJoin::of(&original).map(erased))
@@ -63,11 +64,24 @@ fn with_algorithm(original: Plan) -> Plan {
     }
 }
 
-#[derive(Debug)]
-struct SubstituteExec {
-    original: Plan,
+#[derive(Clone, Debug)]
+pub(crate) struct SubstituteExec {
+    pub(crate) original: Plan,
     algorithm: Arc<dyn Algorithm>,
     metrics: ExecutionPlanMetricsSet,
+}
+
+impl SubstituteExec {
+    /// Creates the task for one partition of this operator.
+    pub(crate) fn task(&self, partition: usize, context: Arc<TaskContext>) -> Task {
+        // For stages on other nodes, `EXPLAIN ANALYZE` receives only the metrics, so the algorithm's name is also recorded as a
+        // counter.
+        let task = Task::new(Arc::clone(&self.original), partition, context, &self.metrics);
+        for name in shortcut_names(self.algorithm.expressions()).into_iter().chain([self.algorithm.name()]) {
+            task.count(name);
+        }
+        task
+    }
 }
 
 impl DisplayAs for SubstituteExec {
@@ -100,12 +114,7 @@ impl ExecutionPlan for SubstituteExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let rows = MetricBuilder::new(&self.metrics).output_rows(partition);
-        // For stages on other nodes, `EXPLAIN ANALYZE` receives only the metrics, so the algorithm's name is also recorded as a
-        // counter.
-        let task = Task::new(Arc::clone(&self.original), partition, context, &self.metrics);
-        for name in shortcut_names(self.algorithm.expressions()).into_iter().chain([self.algorithm.name()]) {
-            task.count(name);
-        }
+        let task = self.task(partition, context);
         let batches = Arc::clone(&self.algorithm).run(task)?.inspect_ok(move |batch| rows.add(batch.num_rows()));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }

@@ -18,7 +18,7 @@ use flightcache_datafusion::{OnlyScan, object_runs, spread, to_datafusion};
 use flightcache_engine::guard;
 use flightcache_engine::reuse::Reuse;
 use flightcache_guard::{Guard, exempt, exempt_future};
-use flightcache_operators::{own, sort_once};
+use flightcache_operators::{for_one_node, own};
 use flightcache_piece::copied_bytes;
 use flightcache_proto::action::Sickness;
 use flightcache_proto::cause::{CausedError, Result};
@@ -180,7 +180,7 @@ impl Execution<'_> {
         // A statement that has run out of memory keeps `DataFusion`'s operators, so that all its memory goes to algorithms that
         // spill.
         if self.attempt.spilling() == Spilling::AsEstimated {
-            plan = with_our_algorithms(if is_here { sort_once(plan)? } else { plan })?;
+            plan = with_our_algorithms(if is_here { for_one_node(plan)? } else { plan })?;
         }
         self.nodes.clone_from(&ready.nodes);
         self.channel.has_hash_join.store(plan.exists(|plan| Ok(plan.is::<HashJoinExec>()))?, Ordering::SeqCst);

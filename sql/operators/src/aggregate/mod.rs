@@ -1,4 +1,4 @@
-//! Partial and final aggregates with group keys, using this crate's hash table and `DataFusion`'s accumulators.
+//! Partial and final aggregates with group keys, using this crate's hash table and the accumulators of `accumulators.rs`.
 //!
 //! A partial aggregate keeps its table small: it emits its states when it has many groups or runs out of memory. If the emitted
 //! groups averaged fewer than two rows each, the aggregate stops grouping, and converts each further row to a state. With
@@ -7,8 +7,11 @@
 //! A final aggregate that runs out of memory hands its states over to `DataFusion`'s operator, which is possible because the
 //! states have the schema of the input. A final aggregate with a dense integer key needs no hash table (`dense.rs`).
 
+mod accumulators;
 mod dense;
 mod distinct;
+mod first_values;
+mod moments;
 mod ranks;
 
 use std::ops::Range;
@@ -26,13 +29,22 @@ use datafusion::physical_plan::aggregates::{
 use datafusion::physical_plan::{ExecutionPlan as _, InputOrderMode};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-pub use self::distinct::groups_accumulator;
+pub use self::accumulators::groups_accumulator;
+use self::accumulators::own_accumulator;
+pub(crate) use self::moments::Moments;
 use self::ranks::RankedGroups;
 use crate::keys::KeyTable;
 use crate::shortcuts::with_shortcuts;
 use crate::substitute::Algorithm;
 use crate::task::{Task, batch_of, batches_of, evaluate, slices};
 use crate::{Batches, Expr, MAX_ROWS, Plan};
+
+/// Maximum number of groups in the direct table of a partial aggregate whose rows keep returning to old groups.
+const MAX_PARTIAL_GROUPS: usize = 4 << 20;
+/// Rows count as returning to old groups if at least one in this number does.
+const MAX_ROWS_PER_REVISIT: usize = 32;
+/// Number of rows of a batch that are checked for that.
+const REVISIT_SAMPLE_ROWS: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Aggregate {
@@ -59,6 +71,8 @@ struct Groups {
     accumulators: Vec<Box<dyn GroupsAccumulator>>,
     /// Number of input rows added so far.
     rows: usize,
+    /// Whether many rows of the last batch belonged to the older half of the groups.
+    is_revisited: bool,
 }
 
 impl Aggregate {
@@ -79,7 +93,7 @@ impl Aggregate {
             && *plan.input_order_mode() == InputOrderMode::Linear
             && plan.properties().output_ordering().is_none()
             && plan.limit_options().is_none()
-            && plan.aggr_expr().iter().all(|function| function.order_bys().is_empty());
+            && plan.aggr_expr().iter().all(|function| function.order_bys().is_empty() || own_accumulator(function).is_some());
         let inputs = aggregate_expressions(plan.aggr_expr(), plan.mode(), keys.len()).ok().filter(|_| qualifies)?;
         let function = |(at, inputs): (usize, Vec<Expr>)| Function {
             planned: Arc::clone(&plan.aggr_expr()[at]),
@@ -104,6 +118,7 @@ impl Aggregate {
             table: KeyTable::new(&self.key_types),
             accumulators: self.functions.iter().map(|function| groups_accumulator(&function.planned)).collect::<Result<_>>()?,
             rows: 0,
+            is_revisited: false,
         })
     }
 
@@ -111,6 +126,9 @@ impl Aggregate {
         let numbers: Vec<usize> =
             groups.table.add(&evaluate(&self.keys, batch)?)?.into_iter().map(|number| number as usize).collect();
         groups.rows += numbers.len();
+        let sample = &numbers[..numbers.len().min(REVISIT_SAMPLE_ROWS)];
+        let revisits = sample.iter().filter(|&&number| number < groups.table.len() / 2).count();
+        groups.is_revisited = revisits * MAX_ROWS_PER_REVISIT >= sample.len();
         for (accumulator, function) in groups.accumulators.iter_mut().zip(&self.functions) {
             let inputs = evaluate(&function.inputs, batch)?;
             if self.is_partial {
@@ -191,9 +209,12 @@ impl Aggregate {
                 while let Some(batch) = input.try_next().await? {
                     has_rows = true;
                     task.timed(|| self.add(&mut groups, &batch))?;
-                    if groups.table.len() > max_groups || !budget.resize(groups.bytes()) {
+                    if groups.is_full(max_groups) || !budget.resize(groups.bytes()) {
                         break;
                     }
+                }
+                if groups.table.is_direct() {
+                    task.count("direct_keys");
                 }
                 is_worthwhile = groups.rows >= 2 * groups.table.len();
                 let mut states = self.emit(groups, false, &task)?;
@@ -260,6 +281,12 @@ impl Aggregate {
 }
 
 impl Groups {
+    /// Returns whether a partial aggregate should emit these groups. A large hash table would miss the CPU caches as often as the
+    /// final aggregate does, so only a direct table may grow beyond `max_groups`.
+    fn is_full(&self, max_groups: usize) -> bool {
+        self.table.len() > if self.is_revisited && self.table.is_direct() { MAX_PARTIAL_GROUPS } else { max_groups }
+    }
+
     fn bytes(&self) -> usize {
         self.table.bytes() + self.accumulators.iter().map(|accumulator| accumulator.size()).sum::<usize>()
     }

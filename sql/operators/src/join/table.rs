@@ -79,9 +79,8 @@ impl JoinTable {
             }
             (Index::Direct(least), width as usize)
         } else {
-            let mut table = KeyTable::new(&join.key_types);
             // Keys are usually unique, so reserve one entry per row.
-            table.reserve(count);
+            let mut table = KeyTable::searchable(&join.key_types, count);
             let reserved = reservation.size();
             for step in steps() {
                 reservation.try_resize(reserved + table.bytes())?;

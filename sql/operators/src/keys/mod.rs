@@ -3,21 +3,31 @@
 //! A look-up reads a slot, then the key that the slot refers to, then the bytes of the key's strings. In a large table, each of
 //! these reads misses the CPU caches and depends on the previous read. So while one row is looked up, the slot, key and strings
 //! of later rows are prefetched.
+//!
+//! Two kinds of keys need fewer look-ups or none: those that come in runs (`runs.rs`), and narrow integers (`direct.rs`).
 
+mod direct;
 mod group_values;
 mod layout;
+mod runs;
+#[cfg(test)]
+mod tests;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
 
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, UInt32Array};
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use prefetch_index::prefetch_index;
 
+use self::direct::DirectIndex;
 pub use self::group_values::group_values;
 use self::layout::{Layout, PackedKeys, long_length};
+use self::runs::by_runs;
+pub(crate) use self::runs::changes;
 use crate::NONE;
+use crate::gather::take;
 
 /// Base distance between the stages of prefetching, in rows.
 const DISTANCE: usize = 8;
@@ -29,7 +39,7 @@ const CACHED_KEYS: usize = 16 << 10;
 const MAX_BLOCK_BYTES: usize = 2 << 20;
 const MIN_BLOCK_BYTES: usize = 8 << 10;
 /// 2^64 divided by the golden ratio, which spreads consecutive numbers evenly.
-const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+pub(crate) const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 pub(crate) struct KeyTable {
     layout: Layout,
@@ -38,6 +48,8 @@ pub(crate) struct KeyTable {
     /// The hash slots, of which at most half are occupied. A slot holds a key's hash in its high 32 bits and the key's number
     /// plus one in its low 32 bits, or is 0 if empty. The highest bits of the hash select the slot where linear probing begins.
     slots: Vec<u64>,
+    /// The index that replaces `slots` while it is in use, or `None` if the keys can never be indexed directly.
+    direct: Option<DirectIndex>,
     /// The keys, in the order of their numbers. Each key's packed words are followed by one word per string column, which holds
     /// the location of a long string in `blocks`.
     keys: Vec<u64>,
@@ -70,7 +82,9 @@ impl KeyTable {
     /// Creates an empty table for keys of the given column types, which must be [supported](Self::supports).
     pub(crate) fn new(types: &[DataType]) -> Self {
         let seed = RandomState::new().hash_one(0);
-        Self { layout: Layout::new(types), seed, slots: vec![0; 2], keys: Vec::new(), len: 0, blocks: Vec::new(), block_bytes: 0 }
+        let layout = Layout::new(types);
+        let direct = layout.texts.is_empty().then(|| DirectIndex::new(types.len()));
+        Self { layout, seed, slots: Vec::new(), direct, keys: Vec::new(), len: 0, blocks: Vec::new(), block_bytes: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -78,25 +92,73 @@ impl KeyTable {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        (self.slots.capacity() + self.keys.capacity()) * size_of::<u64>() + self.block_bytes
+        (self.slots.capacity() + self.keys.capacity()) * size_of::<u64>()
+            + self.block_bytes
+            + self.direct.as_ref().map_or(0, DirectIndex::bytes)
     }
 
-    /// Reserves capacity for `keys` additional keys.
-    pub(crate) fn reserve(&mut self, keys: usize) {
-        self.keys.reserve(keys * self.stride());
-        self.reserve_slots(keys);
+    /// Returns whether the keys are currently numbered without hashing.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.direct.as_ref().is_some_and(DirectIndex::is_in_use)
+    }
+
+    /// Creates a table that supports [`KeyTable::find`], with capacity for `keys` keys.
+    pub(crate) fn searchable(types: &[DataType], keys: usize) -> Self {
+        let mut table = Self { direct: None, ..Self::new(types) };
+        table.keys.reserve(keys * table.stride());
+        table.reserve_slots(keys.max(1));
+        table
     }
 
     /// Returns the number assigned to each row's key, and inserts the keys that are new.
     pub(crate) fn add(&mut self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
-        let packed = self.layout.pack(columns, self.seed)?;
-        Ok(with_words!(self.add_packed(&packed)))
+        by_runs(columns, |columns| {
+            if let Some(numbers) = self.add_directly(columns)? {
+                return Ok(numbers);
+            }
+            let packed = self.layout.pack(columns, self.seed)?;
+            Ok(with_words!(self.add_packed(&packed)))
+        })
     }
 
-    /// Returns the number assigned to each row's key, or [`NONE`] for a key that is not in the table.
+    /// Like [`KeyTable::add`], but returns `None` and adds nothing if the keys have to be hashed.
+    fn add_directly(&mut self, columns: &[ArrayRef]) -> Result<Option<Vec<u32>>> {
+        let Some(mut direct) = self.direct.take() else { return Ok(None) };
+        let Some(mut numbers) = direct.slots(columns)? else { return Ok(None) };
+        if !direct.is_in_use() && direct.allocate(self.len) {
+            self.slots = Vec::new();
+            let Some(mut known) = direct.slots(&self.columns(0..self.len)?)? else { return Ok(None) };
+            direct.number(&mut known, 0);
+        }
+        let direct = self.direct.insert(direct);
+        if !direct.is_in_use() {
+            return Ok(None);
+        }
+        let first_rows = UInt32Array::from(direct.number(&mut numbers, self.len));
+        if !first_rows.is_empty() {
+            let new = columns.iter().map(|column| take(column, &first_rows)).collect::<Result<Vec<_>>>()?;
+            self.keys.extend(self.layout.pack(&new, self.seed)?.words);
+            self.len += first_rows.len();
+        }
+        Ok(Some(numbers))
+    }
+
+    /// Returns the number assigned to each row's key, or [`NONE`] for a key that is not in the table. The table must be
+    /// [searchable](KeyTable::searchable).
     pub(crate) fn find(&self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
-        let packed = self.layout.pack(columns, self.seed)?;
-        Ok(with_words!(self.find_packed(&packed)))
+        by_runs(columns, |columns| {
+            let packed = self.layout.pack(columns, self.seed)?;
+            Ok(with_words!(self.find_packed(&packed)))
+        })
+    }
+
+    /// Like [`KeyTable::columns`], for numbers in any order.
+    pub(crate) fn take(&self, numbers: &[u32]) -> Result<Vec<ArrayRef>> {
+        let mut keys = Vec::with_capacity(numbers.len() * self.stride());
+        for &number in numbers {
+            keys.extend_from_slice(&self.keys[number as usize * self.stride()..][..self.stride()]);
+        }
+        self.layout.unpack(&keys, |key, text| self.long_text(key, text))
     }
 
     /// Returns the keys with the given `numbers` as columns. Strings have 64-bit offsets, and booleans are returned as `UInt8`.
@@ -108,7 +170,7 @@ impl KeyTable {
     #[inline(always)]
     fn add_packed(&mut self, words: usize, packed: &PackedKeys) -> Vec<u32> {
         // Each element holds the row's hash at first, and is then overwritten with the key's number.
-        let mut numbers = self.hashes(words, packed);
+        let mut numbers = self.hashes(words, &packed.words);
         for start in (0..numbers.len()).step_by(STEP_ROWS) {
             let rows = start..numbers.len().min(start + STEP_ROWS);
             self.reserve_slots(rows.len());
@@ -129,7 +191,7 @@ impl KeyTable {
 
     #[inline(always)]
     fn find_packed(&self, words: usize, packed: &PackedKeys) -> Vec<u32> {
-        let mut numbers = self.hashes(words, packed);
+        let mut numbers = self.hashes(words, &packed.words);
         for row in 0..numbers.len() {
             if self.len >= CACHED_KEYS {
                 self.prefetch(&numbers[row..], packed);
@@ -140,13 +202,13 @@ impl KeyTable {
     }
 
     #[inline(always)]
-    fn hashes(&self, words: usize, packed: &PackedKeys) -> Vec<u32> {
+    fn hashes(&self, words: usize, keys: &[u64]) -> Vec<u32> {
         let mix = |hash: u64, word: &u64| {
             let product = u128::from(hash ^ word) * u128::from(MULTIPLIER);
             product as u64 ^ (product >> 64) as u64
         };
         let hash = |key: &[u64]| (key.iter().fold(self.seed, mix).wrapping_mul(MULTIPLIER) >> 32) as u32;
-        packed.words.chunks_exact(words).map(hash).collect()
+        keys.chunks_exact(words).map(hash).collect()
     }
 
     /// Looks up a row's key. Returns `Ok` with the key's number, or `Err` with the index of the free slot where the key belongs.
@@ -252,7 +314,14 @@ impl KeyTable {
 
     /// Resizes the table to `slots` slots. Slots are nearly sorted by hash, so this reads and writes memory sequentially.
     fn rehash(&mut self, slots: usize) {
-        let old = std::mem::replace(&mut self.slots, vec![0; slots]);
+        let mut old = std::mem::replace(&mut self.slots, vec![0; slots]);
+        if old.is_empty() {
+            // The keys so far were indexed directly, and so have no strings.
+            old = (1..)
+                .zip(self.hashes(self.layout.words, &self.keys))
+                .map(|(count, hash)| u64::from(hash) << 32 | count)
+                .collect();
+        }
         for slot in old.into_iter().filter(|&slot| slot != 0) {
             let mut at = self.home((slot >> 32) as u32);
             while self.slots[at] != 0 {

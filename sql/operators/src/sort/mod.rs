@@ -1,23 +1,27 @@
 //! Sorts without a limit, or with a limit that is too large for a heap.
 //!
 //! The sort buffers its input batches, encodes the sort keys as integers (`records.rs`), sorts these integers, and fetches the
-//! rows last (`runs.rs`). With a limit, whenever the sort holds several times the limit, it drops the rows beyond the limit and
-//! reports the last remaining key to the scan as a dynamic filter.
+//! rows last (`runs.rs`). With a limit, whenever the sort holds twice the limit, it drops most rows beyond the limit (`select.rs`)
+//! and reports the last remaining key to the scan as a dynamic filter. Below an offset (`page.rs`), it drops the first rows too.
 
+mod page;
 mod radix;
 mod ranks;
 mod records;
 mod runs;
+mod select;
 pub(crate) mod words;
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::ArrayRef;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::LexOrdering;
 use datafusion::physical_expr::expressions::{BinaryExpr, DynamicFilterPhysicalExpr, is_null, lit};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::ExecutionPlanProperties as _;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
@@ -27,7 +31,9 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 use flightcache_size::copied_bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+pub(crate) use self::page::Page;
 use self::records::Records;
+use self::select::{Pivot, keys_of, narrow};
 use crate::compact_batches::{CompactBatchesExec, own};
 use crate::substitute::Algorithm;
 use crate::task::{Budget, KeptRows, Task, evaluate};
@@ -35,7 +41,7 @@ use crate::{Batches, Expr, Plan};
 
 /// Minimum limit for which this sort is used, in rows. `DataFusion`'s heap is faster for smaller limits.
 const MIN_LIMIT: usize = 4 << 10;
-/// Multiple of the limit at which a sort drops the buffered rows beyond the limit.
+/// Multiple of the limit at which the buffered rows are sorted to drop those beyond the limit. Selection cannot drop ties.
 const LIMIT_FACTOR: usize = 4;
 /// Estimated working memory per sorted row, in bytes: the row's record, and its share of the temporary copies of a bucket. Tables
 /// of distinct strings are not included.
@@ -44,7 +50,10 @@ const RECORD_BYTES: usize = 40;
 #[derive(Debug)]
 pub(crate) struct Sort {
     keys: LexOrdering,
-    limit: Option<usize>,
+    /// The ranks of the rows to return. Without a limit, the range ends at `usize::MAX`.
+    wanted: Range<usize>,
+    /// Whether the keys can be compared with a pivot.
+    can_select: bool,
     /// The dynamic filter of the scan below the sort, which all partitions share.
     filter: Option<Arc<DynamicFilterPhysicalExpr>>,
 }
@@ -59,35 +68,62 @@ impl Sort {
         let qualifies = !is_sorted && sort.fetch().is_none_or(|limit| limit >= MIN_LIMIT && ordered_keys.is_empty());
         let filter = plan.dynamic_expressions_produced().pop();
         let filter = filter.and_then(|filter| Arc::downcast(filter).ok());
-        qualifies.then(|| Self { keys: sort.expr().clone(), limit: sort.fetch(), filter })
+        let is_comparable =
+            |key: &Expr| !is_volatile(key) && key.data_type(&plan.schema()).is_ok_and(|key| words::has_words(&key));
+        let can_select = sort.expr().iter().all(|key| is_comparable(&key.expr));
+        qualifies.then(|| Self { keys: sort.expr().clone(), wanted: 0..sort.fetch().unwrap_or(usize::MAX), can_select, filter })
     }
 
     async fn output(self: Arc<Self>, task: Task, mut input: Batches) -> Result<Batches> {
         let budget = task.budget();
+        let mut wanted = self.wanted.clone();
+        let hand_over = |rows, wanted| Ok(sliced(task.hand_over(rows)?, wanted));
         let mut kept = KeptRows::default();
-        while let Some(batch) = input.try_next().await? {
-            kept.push(batch);
-            if !kept.fit(&budget) {
-                return task.hand_over(kept.followed_by(input));
+        // No row after this pivot is wanted.
+        let mut last: Option<Pivot> = None;
+        let mut narrowed_rows = wanted.end.max(select::MIN_ROWS / 2);
+        while let Some(mut batch) = input.try_next().await? {
+            if let Some(last) = last.as_ref().filter(|_| self.can_select) {
+                batch = task.timed(|| last.rows_up_to(&batch, &self.keys))?;
             }
-            if self.limit.is_some_and(|limit| kept.rows / LIMIT_FACTOR >= limit) {
+            if batch.num_rows() > 0 {
+                kept.push(batch);
+            }
+            if !kept.fit(&budget) {
+                return hand_over(kept.followed_by(input), wanted);
+            }
+            if self.can_select && kept.rows / 2 >= narrowed_rows {
+                last = narrow(&mut kept, &mut (0..wanted.end), &self.keys, &task).await?.or(last);
+                narrowed_rows = narrowed_rows.max(kept.rows);
+            } else if kept.rows / LIMIT_FACTOR >= wanted.end {
                 let Some(records) = self.records(&kept, &budget, &task).await? else {
-                    return task.hand_over(kept.followed_by(input));
+                    return hand_over(kept.followed_by(input), wanted);
                 };
-                let mut first_rows = self.sorted(std::mem::take(&mut kept), records, &task);
+                let mut first_rows = Self::sorted(std::mem::take(&mut kept), records, wanted.end, &task);
                 while let Some(batch) = first_rows.try_next().await? {
                     kept.push(own(&batch)?);
                 }
-                self.tell_scan(&kept.batches[kept.batches.len() - 1])?;
+                let batch = &kept.batches[kept.batches.len() - 1];
+                last = Some(Pivot(keys_of(&batch.slice(batch.num_rows() - 1, 1), &self.keys)?));
+            } else {
+                continue;
             }
+            last.iter().try_for_each(|last| self.tell_scan(last))?;
         }
         drop(input);
-        if kept.rows == 0 {
+        let mut rows_before = usize::MAX;
+        while self.can_select && (select::MIN_ROWS.max(wanted.len().saturating_mul(2))..rows_before / 2).contains(&kept.rows) {
+            rows_before = kept.rows;
+            narrow(&mut kept, &mut wanted, &self.keys, &task).await?;
+        }
+        if kept.rows <= wanted.start {
             return Ok(stream::empty().boxed());
         }
         match self.records(&kept, &budget, &task).await? {
-            Some(records) => Ok(self.sorted(kept, records, &task).inspect(move |_| _ = &budget).boxed()),
-            None => task.hand_over(kept.followed_by(stream::empty().boxed())),
+            Some(records) => {
+                Ok(sliced(Self::sorted(kept, records, wanted.end, &task), wanted).inspect(move |_| _ = &budget).boxed())
+            }
+            None => hand_over(kept.followed_by(stream::empty().boxed()), wanted),
         }
     }
 
@@ -110,28 +146,27 @@ impl Sort {
         Records::of(keys).await.map(Some)
     }
 
-    fn sorted(&self, kept: KeptRows, records: Records, task: &Task) -> Batches {
+    fn sorted(kept: KeptRows, records: Records, limit: usize, task: &Task) -> Batches {
         let sorted = match records.words() {
             1 => runs::sorted::<1>,
             2 => runs::sorted::<2>,
             3 => runs::sorted::<3>,
             _ => runs::sorted::<4>,
         };
-        sorted(kept.batches, records, self.limit.unwrap_or(usize::MAX), task.batch_rows(), task.compute_time.clone())
+        sorted(kept.batches, records, limit, task.batch_rows(), task.compute_time.clone())
     }
 
-    /// Updates the dynamic filter, so that the scan can skip rows whose first sort key comes after that of the last row of
-    /// `last_batch`.
-    fn tell_scan(&self, last_batch: &RecordBatch) -> Result<()> {
+    /// Updates the dynamic filter, so that the scan can skip rows whose first sort key comes after that of `last`.
+    fn tell_scan(&self, last: &Pivot) -> Result<()> {
         let Some(filter) = &self.filter else { return Ok(()) };
         let key = self.keys.first();
-        let last = evaluate([&key.expr], &last_batch.slice(last_batch.num_rows() - 1, 1))?.remove(0);
+        let last = &last.0[0];
         if last.logical_null_count() > 0 || !words::has_words(last.data_type()) {
             return Ok(());
         }
         let binary = |left, operator, right| Arc::new(BinaryExpr::new(left, operator, right)) as Expr;
         let operator = if key.options.descending { Operator::GtEq } else { Operator::LtEq };
-        let within = binary(Arc::clone(&key.expr), operator, lit(ScalarValue::try_from_array(&last, 0)?));
+        let within = binary(Arc::clone(&key.expr), operator, lit(ScalarValue::try_from_array(last, 0)?));
         filter.update(if key.options.nulls_first {
             binary(is_null(Arc::clone(&key.expr))?, Operator::Or, within)
         } else {
@@ -169,13 +204,38 @@ pub fn sort_once(plan: Plan) -> Result<Plan> {
         }))
     }
     plan.transform_up(|plan| {
+        if let Some(page) = page::above_one_sort(&plan) {
+            return Ok(Transformed::yes(page));
+        }
         let merge = plan.downcast_ref::<SortPreservingMergeExec>().filter(|_| plan.fetch().is_none());
         let Some(merge) = merge.filter(|merge| merge.input().output_partitioning().partition_count() > 1) else {
             return Ok(Transformed::no(plan));
         };
-        // The merge may rely on a key that is constant within each partition, and that the sorts therefore lack.
-        let is_in_order = |sort: &Plan| sort.equivalence_properties().ordering_satisfy(merge.expr().clone()).unwrap_or(false);
-        Ok(as_one(merge.input())?.filter(is_in_order).map_or_else(|| Transformed::no(Arc::clone(&plan)), Transformed::yes))
+        Ok(as_one(merge.input())?
+            .filter(|sort| is_in_order(sort, merge))
+            .map_or_else(|| Transformed::no(Arc::clone(&plan)), Transformed::yes))
     })
     .data()
+}
+
+/// Returns whether a single sort can replace `merge`. The merge may rely on a key that is constant within each partition, and that
+/// the sorts below it therefore lack.
+fn is_in_order(sort: &Plan, merge: &SortPreservingMergeExec) -> bool {
+    sort.equivalence_properties().ordering_satisfy(merge.expr().clone()).unwrap_or(false)
+}
+
+/// Returns the rows of `batches` whose positions are in `rows`.
+fn sliced(mut batches: Batches, rows: Range<usize>) -> Batches {
+    let sliced = async_stream::try_stream! {
+        let mut first = 0;
+        while first < rows.end {
+            let Some(batch) = batches.try_next().await? else { break };
+            let [start, end] = [rows.start, rows.end].map(|row| row.saturating_sub(first).min(batch.num_rows()));
+            first += batch.num_rows();
+            if start < end {
+                yield batch.slice(start, end - start);
+            }
+        }
+    };
+    sliced.boxed()
 }

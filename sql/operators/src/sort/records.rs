@@ -10,7 +10,7 @@ use arrow::compute::SortOptions;
 use datafusion::common::Result;
 
 use super::ranks;
-use super::words::{has_distinct_words, words};
+use super::words::{bounds, has_distinct_words, words};
 use crate::texts::is_text;
 
 const MAX_RECORD_BITS: u32 = 4 * 64;
@@ -103,19 +103,17 @@ fn bits_of(greatest: u64) -> u32 {
 
 /// Appends the fields that encode a key. A constant key needs no field.
 fn add_fields(fields: &mut Vec<Field>, arrays: Vec<ArrayRef>, options: SortOptions) -> Result<()> {
-    let widen = |(least, greatest): (u64, u64), word: u64| (least.min(word), greatest.max(word));
-    let mut bounds = (u64::MAX, 0);
+    let mut least = u64::MAX;
+    let mut greatest = 0;
     for array in &arrays {
-        let words = words(array)?;
-        bounds = match array.nulls() {
-            Some(nulls) => nulls.valid_indices().map(|row| words[row]).fold(bounds, widen),
-            None => words.into_iter().fold(bounds, widen),
-        };
+        if let Some((low, high)) = bounds(&words(array)?, array.nulls()) {
+            least = least.min(low);
+            greatest = greatest.max(high);
+        }
     }
     if arrays.iter().any(|array| array.null_count() > 0) {
         fields.push(Field { arrays: arrays.clone().into(), bits: 1, code: Code::Null { is_first: options.nulls_first } });
     }
-    let (least, greatest) = bounds;
     if least < greatest {
         let first = if options.descending { greatest } else { least };
         fields.push(Field { arrays: arrays.into(), bits: bits_of(greatest - least), code: Code::Value { first } });

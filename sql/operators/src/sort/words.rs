@@ -1,6 +1,8 @@
 //! Maps values to *words*: unsigned 64-bit integers that preserve the order of the values.
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _};
+use arrow::buffer::NullBuffer;
+use arrow::compute::SortOptions;
 use arrow::datatypes::{ArrowNativeType, DataType};
 use datafusion::common::Result;
 
@@ -17,7 +19,7 @@ pub(crate) fn has_words(data_type: &DataType) -> bool {
 }
 
 /// Returns whether different values of `array` are guaranteed to have different words.
-pub(super) fn has_distinct_words(array: &ArrayRef) -> bool {
+pub(crate) fn has_distinct_words(array: &ArrayRef) -> bool {
     match array.data_type() {
         DataType::Decimal128(..) => array.to_data().buffer::<i128>(0).iter().all(|&value| i64::try_from(value).is_ok()),
         other => has_words(other) && !is_text(other),
@@ -52,6 +54,37 @@ pub(crate) fn words(array: &ArrayRef) -> Result<Vec<u64>> {
             (0..array.len()).map(|row| first_word(texts.value(row))).collect()
         }
     })
+}
+
+/// Returns a word for each row, such that a row with a smaller word sorts earlier under `options`.
+pub(crate) fn ordered_words(array: &ArrayRef, options: SortOptions) -> Result<Vec<u64>> {
+    let mut words = words(array)?;
+    if options.descending {
+        for word in &mut words {
+            *word = !*word;
+        }
+    }
+    let of_null = if options.nulls_first { 0 } else { u64::MAX };
+    for (word, is_valid) in words.iter_mut().zip(array.nulls().into_iter().flatten()) {
+        *word = if is_valid { *word } else { of_null };
+    }
+    Ok(words)
+}
+
+/// Returns the least and the greatest word of the rows that are not NULL, or `None` if there is no such row.
+pub(crate) fn bounds(words: &[u64], nulls: Option<&NullBuffer>) -> Option<(u64, u64)> {
+    let widen = |(least, greatest): (u64, u64), word: u64| (least.min(word), greatest.max(word));
+    let (least, greatest) = match nulls {
+        Some(nulls) => nulls.valid_indices().map(|row| words[row]).fold((u64::MAX, 0), widen),
+        None => words.iter().copied().fold((u64::MAX, 0), widen),
+    };
+    (least <= greatest).then_some((least, greatest))
+}
+
+/// Lowers the least word of each row's group to the row's word.
+#[inline]
+pub(crate) fn lower_least(least: &mut [u64], groups: impl Iterator<Item = usize>, words: &[u64]) {
+    groups.zip(words).for_each(|(group, &word)| least[group] = least[group].min(word));
 }
 
 /// Returns a word made of the first 7 bytes of a string, followed by its length capped at 8. Strings with the same word are

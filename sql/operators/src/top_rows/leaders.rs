@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, BooleanArray, RecordBatch};
-use arrow::buffer::BooleanBuffer;
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::Schema;
 use datafusion::common::Result;
@@ -11,8 +10,9 @@ use datafusion::common::Result;
 use super::TopRows;
 use crate::MAX_ROWS;
 use crate::compact_batches::own;
+use crate::gather::mask_of;
 use crate::keys::KeyTable;
-use crate::sort::words::words;
+use crate::sort::words::{lower_least, ordered_words};
 
 /// Maximum number of places that the table may have in excess of the rows it has seen. Beyond this limit, most partitions are too
 /// small for any row to be dropped.
@@ -50,30 +50,35 @@ impl Leaders {
 
     /// Returns a word for each row, such that a row with a smaller word sorts earlier.
     pub(super) fn words(&self, batch: &RecordBatch) -> Result<Vec<u64>> {
-        let key = batch.column(self.rows.key);
-        let mut words = words(key)?;
-        if self.rows.options.descending {
-            for word in &mut words {
-                *word = !*word;
-            }
-        }
-        let of_null = if self.rows.options.nulls_first { 0 } else { u64::MAX };
-        for (word, is_valid) in words.iter_mut().zip(key.nulls().into_iter().flatten()) {
-            *word = if is_valid { *word } else { of_null };
-        }
-        Ok(words)
+        ordered_words(batch.column(self.rows.key), self.rows.options)
     }
 
     pub(super) fn add(&mut self, batch: &RecordBatch) -> Result<Candidates> {
-        let TopRows { places, is_dense, .. } = self.rows;
+        let places = self.rows.places;
         let keys: Vec<ArrayRef> = self.rows.partition.iter().map(|&column| Arc::clone(batch.column(column))).collect();
         let mut partitions = self.partitions.as_mut().map_or_else(|| Ok(vec![0; batch.num_rows()]), |table| table.add(&keys))?;
         self.words.resize(self.partitions.as_ref().map_or(1, KeyTable::len) * places, u64::MAX);
         self.seen_rows += batch.num_rows();
         let words = self.words(batch)?;
-        // This also brings the partitions' words into the processor's caches.
+        if places == 1 {
+            lower_least(&mut self.words, partitions.iter().map(|&partition| partition as usize), &words);
+        } else {
+            self.insert(&partitions, &words);
+        }
         let leading = self.leading(&partitions, &words);
-        for row in leading.values().set_indices() {
+        // If most rows remain candidates, filtering would cost more in copying than it saves in memory.
+        if leading.true_count() > batch.num_rows() / 2 {
+            return Ok(Candidates { batch: own(batch)?, partitions });
+        }
+        partitions = leading.values().set_indices().map(|row| partitions[row]).collect();
+        Ok(Candidates { batch: own(&filter_record_batch(batch, &leading)?)?, partitions })
+    }
+
+    /// Inserts each word among the smallest words of its partition.
+    fn insert(&mut self, partitions: &[u32], words: &[u64]) {
+        let TopRows { places, is_dense, .. } = self.rows;
+        // This also brings the partitions' words into the processor's caches.
+        for row in self.leading(partitions, words).values().set_indices() {
             let least = &mut self.words[partitions[row] as usize * places..][..places];
             let word = words[row];
             if word < least[places - 1] && !(is_dense && least.contains(&word)) {
@@ -85,20 +90,13 @@ impl Leaders {
                 least[place] = word;
             }
         }
-        let leading = self.leading(&partitions, &words);
-        // If most rows remain candidates, filtering would cost more in copying than it saves in memory.
-        if leading.true_count() > batch.num_rows() / 2 {
-            return Ok(Candidates { batch: own(batch)?, partitions });
-        }
-        partitions = leading.values().set_indices().map(|row| partitions[row]).collect();
-        Ok(Candidates { batch: own(&filter_record_batch(batch, &leading)?)?, partitions })
     }
 
     /// Returns a mask of the rows that can still be among the top rows: those whose word is at most the word in their partition's
     /// last place.
     pub(super) fn leading(&self, partitions: &[u32], words: &[u64]) -> BooleanArray {
         let places = self.rows.places;
-        BooleanBuffer::collect_bool(words.len(), |row| words[row] <= self.words[partitions[row] as usize * places + places - 1])
-            .into()
+        let last_places = self.words.get(places - 1..).unwrap_or_default();
+        mask_of(partitions, words, |partition, word| word <= last_places[(partition as usize).wrapping_mul(places)]).into()
     }
 }

@@ -1,4 +1,4 @@
-//! `count`, `sum`, `avg`, `min` and `max` of each row's frame.
+//! `count`, `sum`, `avg`, `min`, `max`, variances and standard deviations of each row's frame.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use super::calls::Results;
 use super::frames::Frames;
 use crate::NONE;
+use crate::aggregate::Moments;
 use crate::sort::words::has_words;
 
 /// Maximum decimal precision, in digits, for which the sum of a partition cannot overflow 128 bits.
@@ -26,6 +27,10 @@ pub(super) enum FrameAggregate {
     },
     FloatTotal {
         is_average: bool,
+    },
+    Variance {
+        is_of_sample: bool,
+        takes_root: bool,
     },
     /// `sum` or `avg` of integers or decimals. The function's own accumulator turns the totals into results, so that its overflow
     /// checks and rounding apply.
@@ -48,6 +53,9 @@ impl FrameAggregate {
             ("count", _) => Some(Self::Count),
             ("min" | "max", _) if has_words(argument) => Some(Self::Extreme { is_max: name == "max" }),
             ("sum" | "avg", DataType::Float64) => Some(Self::FloatTotal { is_average }),
+            ("var" | "var_pop" | "stddev" | "stddev_pop", DataType::Float64) => {
+                Some(Self::Variance { is_of_sample: !name.ends_with("_pop"), takes_root: name.starts_with("stddev") })
+            }
             ("sum" | "avg", DataType::Int64 | DataType::UInt64 | DataType::Decimal128(..=MAX_PRECISION, _)) => {
                 let total_type = function.state_fields().ok()?.pop()?.data_type().clone();
                 let qualifies = matches!(total_type, DataType::Decimal128(..)) && function.groups_accumulator_supported();
@@ -91,6 +99,18 @@ impl FrameAggregate {
                     totals.iter_mut().zip(&counts).for_each(|(total, &count)| *total /= count as f64);
                 }
                 Ok(Results::Computed(Arc::new(Float64Array::new(totals.into(), with_values(&counts)))))
+            }
+            Self::Variance { is_of_sample, takes_root } => {
+                let terms = values.as_primitive::<Float64Type>().values();
+                let none = Moments::default();
+                let of_row = |row| if is_valid(row) { none.with_pair(terms[row], 0.0) } else { none };
+                let result = |frame: Moments| {
+                    let divisor = Some(frame.count - f64::from(*is_of_sample)).filter(|&divisor| divisor > 0.0)?;
+                    Some(if *takes_root { (frame.yy / divisor).sqrt() } else { frame.yy / divisor })
+                };
+                Ok(Results::Computed(Arc::new(
+                    frames.fold(none, of_row, Moments::merged).into_iter().map(result).collect::<Float64Array>(),
+                )))
             }
             Self::ExactTotal { function, total_type, is_average } => {
                 fn totals<T: Copy + Into<i128>>(terms: &[T], frames: &Frames, is_valid: impl Fn(usize) -> bool) -> Vec<i128> {

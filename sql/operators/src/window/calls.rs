@@ -8,20 +8,22 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::concat;
 use arrow::datatypes::Schema;
 use datafusion::common::{Result, ScalarValue};
+use datafusion::physical_expr::PhysicalSortExpr;
 use datafusion::physical_expr::expressions::Literal;
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, StandardWindowExpr, WindowExpr};
 use datafusion::physical_plan::windows::WindowUDFExpr;
 
 use super::aggregates::FrameAggregate;
-use super::frames::{Frame, Runs, changes, offset};
+use super::frames::{Frame, Runs, offset};
 use crate::gather::{indices, take};
+use crate::keys::changes;
 use crate::task::evaluate;
 use crate::{Expr, NONE};
 
 #[derive(Debug)]
 pub(super) struct Call {
     function: Function,
-    order: Vec<Expr>,
+    order: Vec<PhysicalSortExpr>,
 }
 
 #[derive(Debug)]
@@ -60,8 +62,9 @@ impl Call {
     /// Converts `call`, or returns `None` if it is not supported. `DataFusion` then evaluates the call, and reports any invalid
     /// arguments.
     pub(super) fn of(call: &dyn WindowExpr, input: &Schema) -> Option<Self> {
-        let order = call.order_by().iter().map(|key| Arc::clone(&key.expr)).collect();
-        let frame = || Frame::of(call.get_window_frame());
+        let order = call.order_by().to_vec();
+        let has_integer_key = matches!(&order[..], [key] if key.expr.data_type(input).is_ok_and(|key| key.is_integer()));
+        let frame = || Frame::of(call.get_window_frame(), has_integer_key);
         let Some(function) = window_function(call) else {
             let any = call.as_any();
             let function = (any.downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr))
@@ -94,14 +97,15 @@ impl Call {
         Some(Self { function, order })
     }
 
-    pub(super) fn order(&self) -> &[Expr] {
-        &self.order
+    pub(super) fn order(&self) -> impl Iterator<Item = &Expr> {
+        self.order.iter().map(|key| &key.expr)
     }
 
     /// Evaluates the function for every row of `batch`. `partition_changes` must be the [`changes`] that `partitions` was built
     /// from.
     pub(super) fn evaluate(&self, batch: &RecordBatch, partitions: &Runs, partition_changes: &BooleanBuffer) -> Result<Results> {
-        let peers = || Ok(Runs::new(&(partition_changes | &changes(&evaluate(&self.order, batch)?, batch.num_rows())?)));
+        let peers = || Ok(Runs::new(&(partition_changes | &changes(&evaluate(self.order(), batch)?, batch.num_rows())?)));
+        let key = || self.order[0].evaluate_to_sort_column(batch);
         let values = |value: &Expr| evaluate([value], batch).map(|mut values| values.remove(0));
         let integers = |values: Vec<u64>| Ok(Results::Computed(Arc::new(UInt64Array::from(values))));
         let floats = |values: Vec<f64>| Ok(Results::Computed(Arc::new(Float64Array::from(values))));
@@ -144,10 +148,10 @@ impl Call {
                     let row = if *place > 0 { frame.start as i64 + place - 1 } else { frame.end as i64 + place };
                     if frame.contains(&(row as usize)) { row as u32 } else { NONE }
                 };
-                Ok(Results::Picked(values(value)?, frame.rows(partitions, &peers)?.iter().map(row).collect()))
+                Ok(Results::Picked(values(value)?, frame.rows(partitions, &peers, &key)?.iter().map(row).collect()))
             }
             Function::Aggregate { value, aggregate, frame } => {
-                aggregate.evaluate(&values(value)?, &frame.rows(partitions, &peers)?)
+                aggregate.evaluate(&values(value)?, &frame.rows(partitions, &peers, &key)?)
             }
         }
     }

@@ -2,21 +2,19 @@
 
 use std::ops::Range;
 
-use arrow::array::ArrayRef;
+use arrow::array::Array as _;
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::kernels::cmp::distinct;
+use arrow::compute::SortColumn;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{WindowFrame, WindowFrameBound, WindowFrameUnits};
 
+use crate::sort::words::ordered_words;
+
+/// An offset that exceeds the size of any partition, and to which a row index can be added without an overflow.
+const MAX_OFFSET: i64 = 1 << 40;
+
 /// Runs of rows with equal keys, stored as the index of each run's first row, followed by the total number of rows.
 pub(super) struct Runs(Vec<u32>);
-
-/// Returns, for each row except the first, whether any key differs from that of the previous row.
-pub(super) fn changes(keys: &[ArrayRef], rows: usize) -> Result<BooleanBuffer> {
-    keys.iter().try_fold(BooleanBuffer::new_unset(rows - 1), |changes, key| {
-        Ok(&changes | distinct(&key.slice(0, rows - 1), &key.slice(1, rows - 1))?.values())
-    })
-}
 
 impl Runs {
     pub(super) fn new(changes: &BooleanBuffer) -> Self {
@@ -46,6 +44,8 @@ enum Bound {
     Peers,
     /// An offset from the current row, in rows. Negative offsets refer to preceding rows.
     Rows(i64),
+    /// An offset from the current row's sort key, which is an integer.
+    Range(i64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,20 +59,30 @@ pub(super) struct Frames {
 }
 
 impl Frame {
-    /// Converts `frame`, or returns `None` if a bound is a `RANGE` or `GROUPS` offset, which is not supported.
-    pub(super) fn of(frame: &WindowFrame) -> Option<Self> {
+    /// Converts `frame`, or returns `None` if a bound is a `GROUPS` offset, or a `RANGE` offset that is not an integer.
+    pub(super) fn of(frame: &WindowFrame, has_integer_key: bool) -> Option<Self> {
+        let exact =
+            |distance: &ScalarValue| offset(distance).filter(|distance| has_integer_key && (0..MAX_OFFSET).contains(distance));
         let bound = |bound: &WindowFrameBound| match (bound, frame.units) {
             _ if bound.is_unbounded() => Some(Bound::Partition),
             (WindowFrameBound::CurrentRow, WindowFrameUnits::Rows) => Some(Bound::Rows(0)),
             (WindowFrameBound::CurrentRow, _) => Some(Bound::Peers),
             (WindowFrameBound::Preceding(rows), WindowFrameUnits::Rows) => Some(Bound::Rows(-offset(rows)?)),
             (WindowFrameBound::Following(rows), WindowFrameUnits::Rows) => Some(Bound::Rows(offset(rows)?)),
+            (WindowFrameBound::Preceding(distance), WindowFrameUnits::Range) => Some(Bound::Range(-exact(distance)?)),
+            (WindowFrameBound::Following(distance), WindowFrameUnits::Range) => Some(Bound::Range(exact(distance)?)),
             _ => None,
         };
         Some(Self([bound(&frame.start_bound)?, bound(&frame.end_bound)?]))
     }
 
-    pub(super) fn rows(self, partitions: &Runs, peers: &dyn Fn() -> Result<Runs>) -> Result<Frames> {
+    /// Returns the frame of each row. `peers` and `key`, which returns the first sort key, are called only if a bound needs them.
+    pub(super) fn rows(
+        self,
+        partitions: &Runs,
+        peers: &dyn Fn() -> Result<Runs>,
+        key: &dyn Fn() -> Result<SortColumn>,
+    ) -> Result<Frames> {
         let positions = |bound: Bound, is_end: bool| -> Result<Vec<u32>> {
             let edge = |_, run: &Range<u32>| if is_end { run.end } else { run.start };
             Ok(match bound {
@@ -81,16 +91,42 @@ impl Frame {
                 Bound::Rows(offset) => partitions.map_rows(|row, partition| {
                     (i64::from(row) + offset + i64::from(is_end)).max(partition.start.into()).min(partition.end.into()) as u32
                 }),
+                Bound::Range(offset) => range_bounds(partitions, &key()?, offset, is_end)?,
             })
         };
         Ok(Frames { starts: positions(self.0[0], false)?, ends: positions(self.0[1], true)? })
     }
 }
 
-/// Converts an integer scalar to an `i64`, clamped to ±2^40. No partition is that large, and adding a row index cannot overflow.
+/// Returns, for each row, the first row of its partition whose key is at least `offset` further along the order. For the end of a
+/// frame, the key must be more than `offset` further. The bounds of a NULL enclose the NULLs.
+fn range_bounds(partitions: &Runs, key: &SortColumn, offset: i64, is_end: bool) -> Result<Vec<u32>> {
+    let options = key.options.unwrap_or_default();
+    let words = ordered_words(&key.values, options)?;
+    let nulls = key.values.nulls();
+    let of_null: i128 = if options.nulls_first { -1 << 80 } else { 1 << 80 };
+    let shifted = |row: u32, offset: i64| {
+        if nulls.is_some_and(|nulls| nulls.is_null(row as usize)) {
+            of_null
+        } else {
+            i128::from(words[row as usize]) + i128::from(offset)
+        }
+    };
+    let mut bound = 0;
+    Ok(partitions.map_rows(|row, partition| {
+        let target = shifted(row, offset) + i128::from(is_end);
+        bound = partition.start.max(bound);
+        while bound < partition.end && shifted(bound, 0) < target {
+            bound += 1;
+        }
+        bound
+    }))
+}
+
+/// Converts an integer scalar to an `i64`, clamped to ±[`MAX_OFFSET`].
 pub(super) fn offset(value: &ScalarValue) -> Option<i64> {
     let ScalarValue::Int64(offset) = value.cast_to(&arrow::datatypes::DataType::Int64).ok()? else { return None };
-    Some(offset.filter(|_| value.data_type().is_integer())?.clamp(-1 << 40, 1 << 40))
+    Some(offset.filter(|_| value.data_type().is_integer())?.clamp(-MAX_OFFSET, MAX_OFFSET))
 }
 
 impl Frames {

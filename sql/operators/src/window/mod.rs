@@ -20,7 +20,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use self::calls::Call;
 pub(crate) use self::calls::window_function;
-use self::frames::{Runs, changes};
+use self::frames::Runs;
+use crate::keys::changes;
 use crate::sort::words::has_words;
 use crate::substitute::Algorithm;
 use crate::task::{Budget, KeptRows, Task, batches_of, evaluate, slices};
@@ -62,11 +63,11 @@ impl Window {
         let input = plan.children()[0];
         let partition = exprs.first()?.partition_by().to_vec();
         let calls = exprs.iter().map(|call| Call::of(&**call, &input.schema())).collect::<Option<Vec<_>>>()?;
-        let mut keys = partition.iter().chain(calls.iter().flat_map(Call::order));
+        let keys = || partition.iter().chain(calls.iter().flat_map(Call::order));
         // An input that needs no sort is left to `DataFusion`'s operator, which streams the rows, so that a limit can end it
         // early.
         let qualifies = input.pipeline_behavior() != EmissionType::Incremental
-            && keys.all(|key| key.data_type(&input.schema()).is_ok_and(|key| has_words(&key)))
+            && keys().all(|key| key.data_type(&input.schema()).is_ok_and(|key| has_words(&key)))
             && !has_private_options(&**plan);
         qualifies.then_some(Self { partition, calls })
     }

@@ -74,7 +74,7 @@ impl Pipeline {
             plan => state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})?,
         };
         let plan = flightcache_pipeline::optimize(plan, &state).await?;
-        let operators = flightcache_operators::sort_once(state.query_planner().create_physical_plan(&plan, &state).await?)?;
+        let operators = flightcache_operators::for_one_node(state.query_planner().create_physical_plan(&plan, &state).await?)?;
         let operators = flightcache_operators::substitute(operators, &|_| false)?;
         let batches = datafusion::physical_plan::collect(operators, state.task_ctx()).await?;
         let Some(name) = new_table else { return Ok(batches) };

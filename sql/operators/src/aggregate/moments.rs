@@ -1,0 +1,165 @@
+//! `corr`, `covar_*` and `regr_*` for many groups, with the states and results of `DataFusion`'s accumulators for a single group.
+//!
+//! A state holds means and sums of products of deviations (Welford, 1962; Chan et al., 1979). Unlike sums of raw
+//! products, these keep their digits if the values are large and close together.
+
+use std::sync::Arc;
+
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Float64Array, UInt64Array};
+use arrow::buffer::NullBuffer;
+use arrow::datatypes::{Float64Type, UInt64Type};
+use datafusion::common::Result;
+use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+
+use super::accumulators::passing;
+
+/// The moments of pairs of values. As in SQL, `y` is the first argument and `x` is the second.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Moments {
+    pub(crate) count: f64,
+    mean_y: f64,
+    mean_x: f64,
+    pub(crate) yy: f64,
+    xx: f64,
+    xy: f64,
+}
+
+impl Moments {
+    #[inline]
+    pub(crate) fn with_pair(mut self, y: f64, x: f64) -> Self {
+        let dy = y - self.mean_y;
+        let dx = x - self.mean_x;
+        self.count += 1.0;
+        self.mean_y += dy / self.count;
+        self.mean_x += dx / self.count;
+        self.yy += dy * (y - self.mean_y);
+        self.xx += dx * (x - self.mean_x);
+        self.xy += dy * (x - self.mean_x);
+        self
+    }
+
+    #[inline]
+    pub(crate) fn merged(self, other: Self) -> Self {
+        if self.count == 0.0 || other.count == 0.0 {
+            return if other.count == 0.0 { self } else { other };
+        }
+        let count = self.count + other.count;
+        let dy = other.mean_y - self.mean_y;
+        let dx = other.mean_x - self.mean_x;
+        let weight = self.count * other.count / count;
+        Self {
+            count,
+            mean_y: self.mean_y + dy * other.count / count,
+            mean_x: self.mean_x + dx * other.count / count,
+            yy: self.yy + other.yy + dy * dy * weight,
+            xx: self.xx + other.xx + dx * dx * weight,
+            xy: self.xy + other.xy + dx * dy * weight,
+        }
+    }
+
+    fn correlation(&self) -> Option<f64> {
+        if self.mean_y.is_nan() || self.mean_x.is_nan() {
+            return (self.mean_y.is_nan() && self.mean_x.is_nan()).then_some(f64::NAN);
+        }
+        let [of_y, of_x] = [self.yy, self.xx].map(|squares| (squares / self.count).sqrt());
+        (self.count > 1.0 && of_y != 0.0 && of_x != 0.0).then(|| self.xy / self.count / of_y / of_x)
+    }
+
+    fn slope(&self) -> Option<f64> {
+        (self.count > 1.0 && self.xx != 0.0).then(|| self.xy / self.xx)
+    }
+}
+
+type StateColumn = fn(&mut Moments) -> &mut f64;
+
+/// The state columns of each family of functions. The count precedes them.
+const COVARIANCE: &[StateColumn] = &[|of| &mut of.mean_y, |of| &mut of.mean_x, |of| &mut of.xy];
+const CORRELATION: &[StateColumn] =
+    &[|of| &mut of.mean_y, |of| &mut of.yy, |of| &mut of.mean_x, |of| &mut of.xx, |of| &mut of.xy];
+const REGRESSION: &[StateColumn] = &[|of| &mut of.mean_x, |of| &mut of.mean_y, |of| &mut of.xx, |of| &mut of.yy, |of| &mut of.xy];
+
+pub(super) struct GroupedMoments {
+    columns: &'static [StateColumn],
+    /// Computes the result of a group that has rows. It is `None` for `regr_count`.
+    result: Option<fn(&Moments) -> Option<f64>>,
+    groups: Vec<Moments>,
+}
+
+impl GroupedMoments {
+    pub(super) fn of(function: &str) -> Option<Self> {
+        let new = |columns, result: fn(&Moments) -> Option<f64>| Self { columns, result: Some(result), groups: Vec::new() };
+        Some(match function {
+            // The planner gives `corr` this name. Under its own name, it has other states if it is grouped.
+            "_plain_corr" => new(CORRELATION, Moments::correlation),
+            "covar_pop" => new(COVARIANCE, |of| Some(of.xy / of.count)),
+            "covar_samp" => new(COVARIANCE, |of| (of.count > 1.0).then(|| of.xy / (of.count - 1.0))),
+            "regr_slope" => new(REGRESSION, Moments::slope),
+            "regr_intercept" => new(REGRESSION, |of| Some(of.mean_y - of.slope()? * of.mean_x)),
+            "regr_r2" => new(REGRESSION, |of| of.slope().filter(|_| of.yy != 0.0).map(|_| of.xy * of.xy / (of.xx * of.yy))),
+            "regr_avgx" => new(REGRESSION, |of| Some(of.mean_x)),
+            "regr_avgy" => new(REGRESSION, |of| Some(of.mean_y)),
+            "regr_sxx" => new(REGRESSION, |of| Some(of.xx)),
+            "regr_syy" => new(REGRESSION, |of| Some(of.yy)),
+            "regr_sxy" => new(REGRESSION, |of| Some(of.xy)),
+            "regr_count" => Self { columns: REGRESSION, result: None, groups: Vec::new() },
+            _ => return None,
+        })
+    }
+}
+
+fn counts(groups: &[Moments]) -> ArrayRef {
+    Arc::new(UInt64Array::from_iter_values(groups.iter().map(|group| group.count as u64)))
+}
+
+impl GroupsAccumulator for GroupedMoments {
+    fn update_batch(&mut self, values: &[ArrayRef], ids: &[usize], filter: Option<&BooleanArray>, groups: usize) -> Result<()> {
+        self.groups.resize(groups, Moments::default());
+        let groups = &mut self.groups[..];
+        let [y, x] = [0, 1].map(|at| &values[at].as_primitive::<Float64Type>().values()[..]);
+        let add = |row: usize| groups[ids[row]] = groups[ids[row]].with_pair(y[row], x[row]);
+        match passing(filter, NullBuffer::union(values[0].nulls(), values[1].nulls()).as_ref()) {
+            Some(rows) => rows.valid_indices().for_each(add),
+            None => (0..ids.len()).for_each(add),
+        }
+        Ok(())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], ids: &[usize], groups: usize) -> Result<()> {
+        self.groups.resize(groups, Moments::default());
+        let with_count = |count: Option<u64>| Moments { count: count.unwrap_or(0) as f64, ..Moments::default() };
+        let mut rows: Vec<Moments> = states[0].as_primitive::<UInt64Type>().iter().map(with_count).collect();
+        for (column, values) in self.columns.iter().zip(&states[1..]) {
+            rows.iter_mut().zip(values.as_primitive::<Float64Type>().values()).for_each(|(row, &value)| *column(row) = value);
+        }
+        for (&id, row) in ids.iter().zip(rows) {
+            self.groups[id] = self.groups[id].merged(row);
+        }
+        Ok(())
+    }
+
+    fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
+        let groups = emit_to.take_needed(&mut self.groups);
+        let Some(result) = self.result else { return Ok(counts(&groups)) };
+        Ok(Arc::new(groups.iter().map(|group| result(group).filter(|_| group.count > 0.0)).collect::<Float64Array>()))
+    }
+
+    fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
+        let mut groups = emit_to.take_needed(&mut self.groups);
+        let mut states = vec![counts(&groups)];
+        for column in self.columns {
+            states.push(Arc::new(Float64Array::from_iter_values(groups.iter_mut().map(|group| *column(group)))));
+        }
+        Ok(states)
+    }
+
+    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        let ids: Vec<usize> = (0..values[0].len()).collect();
+        let mut rows = Self { groups: Vec::new(), ..*self };
+        rows.update_batch(values, &ids, filter, ids.len())?;
+        rows.state(EmitTo::All)
+    }
+
+    fn size(&self) -> usize {
+        self.groups.capacity() * size_of::<Moments>()
+    }
+}

@@ -1,0 +1,119 @@
+//! Numbers integer keys of a narrow range without hashing them.
+//!
+//! The columns of a key are the digits of one number, which indexes an array. A digit is the value's distance from the start of
+//! its column's range, plus one, or 0 for NULL. A value outside its range widens that range, and the array is then built again.
+
+use arrow::array::{Array as _, ArrayRef};
+use datafusion::common::Result;
+use prefetch_index::prefetch_index;
+
+use crate::gather::PREFETCH_ROWS;
+use crate::sort::words::{bounds, has_distinct_words, words};
+use crate::{MAX_ROWS, NONE};
+
+/// Number of slots up to which the array may be used, however few of them are occupied.
+const SMALL_SLOTS: usize = 512 << 10;
+/// Maximum number of slots per key in a larger array, which then takes about as much memory as a hash table.
+const MAX_SLOTS_PER_KEY: usize = 16;
+/// Maximum number of slots per row seen so far. This bounds the cost of clearing the array.
+const MAX_SLOTS_PER_ROW: usize = 32;
+
+pub(super) struct DirectIndex {
+    /// The least and the greatest word that each column may have, or `None` while a column has had only NULLs.
+    ranges: Vec<Option<(u64, u64)>>,
+    /// The key number in each slot, or [`NONE`]. Empty while the array is not in use.
+    numbers: Vec<u32>,
+    seen_rows: usize,
+}
+
+impl DirectIndex {
+    pub(super) fn new(columns: usize) -> Self {
+        Self { ranges: vec![None; columns], numbers: Vec::new(), seen_rows: 0 }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.numbers.capacity() * size_of::<u32>()
+    }
+
+    /// Widens the ranges to cover `columns`, and returns the slot of each row. Returns `None` if the ranges are too wide for
+    /// any array, in which case this index must not be used again.
+    pub(super) fn slots(&mut self, columns: &[ArrayRef]) -> Result<Option<Vec<u32>>> {
+        let mut slots = vec![0_u32; columns[0].len()];
+        let mut stride = 1_u64;
+        self.seen_rows += slots.len();
+        for (column, range) in columns.iter().zip(&mut self.ranges) {
+            if !has_distinct_words(column) {
+                return Ok(None);
+            }
+            let words = words(column)?;
+            let wider = bounds(&words, column.nulls()).map(|bounds| widened(*range, bounds)).or(*range);
+            if std::mem::replace(range, wider) != wider {
+                self.numbers = Vec::new();
+            }
+            let before_least = range.map_or(0, |(least, _)| least.wrapping_sub(1));
+            let term = |word: u64| (word.wrapping_sub(before_least) as u32).wrapping_mul(stride as u32);
+            let rows = slots.iter_mut().zip(words);
+            match column.nulls() {
+                None => rows.for_each(|(slot, word)| *slot = slot.wrapping_add(term(word))),
+                Some(nulls) => {
+                    rows.zip(nulls)
+                        .for_each(|((slot, word), is_valid)| *slot = slot.wrapping_add(term(word) * u32::from(is_valid)));
+                }
+            }
+            stride = stride.saturating_mul(digits(*range));
+            if stride > MAX_ROWS as u64 {
+                return Ok(None);
+            }
+        }
+        Ok(Some(slots))
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.numbers.is_empty()
+    }
+
+    /// Allocates an empty array if that is worthwhile for a table with `keys` keys, and returns whether it did.
+    pub(super) fn allocate(&mut self, keys: usize) -> bool {
+        let slots = self.ranges.iter().map(|&range| digits(range) as usize).product();
+        if slots <= SMALL_SLOTS.max(MAX_SLOTS_PER_KEY * keys).min(MAX_SLOTS_PER_ROW * self.seen_rows) {
+            self.numbers = vec![NONE; slots];
+        }
+        self.is_in_use()
+    }
+
+    /// Replaces each slot by its key's number. New keys are numbered from `next` on, and their first rows are returned.
+    pub(super) fn number(&mut self, slots: &mut [u32], next: usize) -> Vec<u32> {
+        let mut first_rows = Vec::new();
+        let numbers = &mut self.numbers[..];
+        for row in 0..slots.len() {
+            if let Some(&later) = slots.get(row + PREFETCH_ROWS) {
+                prefetch_index(&*numbers, later as usize);
+            }
+            let number = &mut numbers[slots[row] as usize];
+            if *number == NONE {
+                *number = (next + first_rows.len()) as u32;
+                first_rows.push(row as u32);
+            }
+            slots[row] = *number;
+        }
+        first_rows
+    }
+}
+
+/// Returns the number of different digits of a column, including the digit of NULL.
+fn digits(range: Option<(u64, u64)>) -> u64 {
+    range.map_or(1, |(least, greatest)| (greatest - least).saturating_add(2))
+}
+
+/// Returns a range that covers `range` and the given bounds. It has a margin, so that it is widened only a few times.
+fn widened(range: Option<(u64, u64)>, (least, greatest): (u64, u64)) -> (u64, u64) {
+    let Some((start, end)) = range else {
+        let margin = (greatest - least) / 32;
+        return (least.saturating_sub(margin), greatest.saturating_add(margin));
+    };
+    let width = end - start;
+    (
+        if least < start { least.min(start.saturating_sub(width)) } else { start },
+        if greatest > end { greatest.max(end.saturating_add(width)) } else { end },
+    )
+}

@@ -1,0 +1,191 @@
+//! Computes an upper bound for the groups in each hash bucket, and finds the buckets that may hold the first groups.
+
+use std::cmp::Reverse;
+
+use arrow::array::{Array as _, RecordBatch};
+use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::compute::{SortOptions, filter_record_batch};
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::common::hash_utils::{RandomState, create_hashes};
+
+use crate::Expr;
+use crate::keys::{KeyTable, MULTIPLIER};
+use crate::sort::words::{has_distinct_words, ordered_words};
+use crate::task::evaluate;
+
+const BUCKETS: usize = 1 << u16::BITS;
+/// The bound of a bucket without rows.
+const EMPTY: i64 = i64::MIN;
+/// Minimum number of buckets with rows. A table of fewer groups fits the CPU caches.
+const MIN_USED_BUCKETS: usize = BUCKETS / 4;
+/// Bounds are used only if they keep at most one in this number of the buckets with rows.
+const MIN_REDUCTION: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Measure {
+    Count,
+    Sum,
+    /// `max` in descending order, or `min` in ascending order.
+    Extreme,
+}
+
+/// The order of an aggregate's groups, in terms of its input.
+#[derive(Clone, Debug)]
+pub(super) struct Ranking {
+    pub(super) keys: Vec<Expr>,
+    pub(super) key_types: Vec<DataType>,
+    pub(super) value: Expr,
+    pub(super) measure: Measure,
+    pub(super) options: SortOptions,
+    /// Number of groups that are wanted.
+    pub(super) places: usize,
+}
+
+/// Rows with their buckets, and the bounds of these buckets.
+#[derive(Default)]
+pub(super) struct BucketedRows {
+    pub(super) batches: Vec<(RecordBatch, Vec<u16>)>,
+    bounds: Vec<i64>,
+}
+
+impl Ranking {
+    /// Returns a score for each row, and the rows that have none. A group with a greater sum or maximum of scores comes earlier.
+    /// Returns `None` if a term of a sum does not fit 64 bits.
+    fn scores(&self, batch: &RecordBatch) -> Result<Option<(Vec<i64>, Option<NullBuffer>)>> {
+        let values = evaluate([&self.value], batch)?.remove(0);
+        let scores = match self.measure {
+            Measure::Count => vec![1; values.len()],
+            Measure::Sum if !has_distinct_words(&values) => return Ok(None),
+            // In descending order, this mapping turns a signed number's word back into the number.
+            _ => ordered_words(&values, self.options)?.into_iter().map(|word| word as i64 ^ i64::MAX).collect(),
+        };
+        Ok(Some((scores, values.logical_nulls())))
+    }
+
+    /// Adds a batch to `rows`. Returns false, and adds nothing, if its values have no bounds.
+    pub(super) fn add(&self, rows: &mut BucketedRows, batch: &RecordBatch) -> Result<bool> {
+        let Some((mut scores, nulls)) = self.scores(batch)? else { return Ok(false) };
+        // A group that has only NULLs comes first if NULLs do. Its bucket is then always kept.
+        let of_null = if self.options.nulls_first && self.measure != Measure::Count { i64::MAX } else { i64::MIN };
+        for (score, is_valid) in scores.iter_mut().zip(nulls.iter().flatten()) {
+            *score = if is_valid { *score } else { of_null };
+        }
+        let mut hashes = vec![0; batch.num_rows()];
+        create_hashes(&evaluate(&self.keys, batch)?, &RandomState::with_seed(MULTIPLIER), &mut hashes)?;
+        let buckets: Vec<u16> = hashes.iter().map(|hash| (hash.wrapping_mul(MULTIPLIER) >> 48) as u16).collect();
+        rows.bounds.resize(BUCKETS, EMPTY);
+        let bounds = &mut rows.bounds[..BUCKETS];
+        for (&bucket, score) in buckets.iter().zip(scores) {
+            bounds[usize::from(bucket)] = self.raised(bounds[usize::from(bucket)], score);
+        }
+        rows.batches.push((batch.clone(), buckets));
+        Ok(true)
+    }
+
+    #[inline]
+    fn raised(&self, bound: i64, score: i64) -> i64 {
+        if self.measure == Measure::Extreme { bound.max(score) } else { bound.max(0).saturating_add(score.max(0)) }
+    }
+
+    /// Returns, for each bucket, whether it may hold one of the first groups of all `parts`. Returns `None` if too few buckets can
+    /// be ruled out.
+    pub(super) async fn winners(&self, parts: &[&BucketedRows]) -> Result<Option<Vec<bool>>> {
+        let mut bounds = vec![EMPTY; BUCKETS];
+        for part in parts {
+            for (bound, &of_part) in bounds.iter_mut().zip(&part.bounds).filter(|(_, of_part)| **of_part != EMPTY) {
+                *bound = self.raised(*bound, of_part);
+            }
+        }
+        let mut used: Vec<usize> = (0..BUCKETS).filter(|&bucket| (EMPTY + 1..i64::MAX).contains(&bounds[bucket])).collect();
+        if used.len() < MIN_USED_BUCKETS {
+            return Ok(None);
+        }
+        let mut is_best = vec![false; BUCKETS];
+        for &bucket in &*used.select_nth_unstable_by_key(2 * self.places, |&bucket| Reverse(bounds[bucket])).0 {
+            is_best[bucket] = true;
+        }
+        let Some(threshold) = self.threshold(parts, &is_best).await? else { return Ok(None) };
+        let winners: Vec<bool> = bounds.iter().map(|&bound| i128::from(bound) >= threshold).collect();
+        Ok((winners.iter().filter(|&&wins| wins).count() * MIN_REDUCTION <= used.len()).then_some(winners))
+    }
+
+    /// Aggregates the groups of the chosen buckets, and returns the score of the group in the last wanted place.
+    async fn threshold(&self, parts: &[&BucketedRows], is_chosen: &[bool]) -> Result<Option<i128>> {
+        let mut groups = KeyTable::new(&self.key_types);
+        let mut totals: Vec<Option<i128>> = Vec::new();
+        let combine = if self.measure == Measure::Extreme { i128::max } else { i128::wrapping_add };
+        for part in parts {
+            for (batch, buckets) in &part.batches {
+                let batch = rows_in(batch, buckets, is_chosen)?;
+                let Some((scores, nulls)) = self.scores(&batch)? else { return Ok(None) };
+                let numbers = groups.add(&evaluate(&self.keys, &batch)?)?;
+                totals.resize(groups.len(), None);
+                for row in (0..numbers.len()).filter(|&row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row))) {
+                    let total = &mut totals[numbers[row] as usize];
+                    *total = Some(total.map_or(scores[row].into(), |total| combine(total, scores[row].into())));
+                }
+                tokio::task::coop::consume_budget().await;
+            }
+        }
+        totals.sort_unstable_by_key(|&total| Reverse(total));
+        Ok(totals.get(self.places - 1).copied().flatten())
+    }
+}
+
+/// Returns the rows of `batch` whose buckets are chosen.
+pub(super) fn rows_in(batch: &RecordBatch, buckets: &[u16], is_chosen: &[bool]) -> Result<RecordBatch> {
+    let is_chosen = &is_chosen[..BUCKETS];
+    Ok(filter_record_batch(
+        batch,
+        &BooleanBuffer::collect_bool(buckets.len(), |row| is_chosen[usize::from(buckets[row])]).into(),
+    )?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::{ArrayRef, AsArray as _, Int64Array};
+    use arrow::datatypes::Int64Type;
+    use datafusion::physical_expr::expressions::Column;
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    /// Returns the keys that are kept for the first two groups. Two partitions have the `special` rows and 15,000 groups of 1.
+    fn kept(measure: Measure, options: SortOptions, special: &[(i64, Option<i64>)]) -> Option<Vec<i64>> {
+        let column = |at| Arc::new(Column::new("", at)) as Expr;
+        let ranking =
+            Ranking { keys: vec![column(0)], key_types: vec![DataType::Int64], value: column(1), measure, options, places: 2 };
+        let parts = [100, 20_000].map(|first| {
+            let (keys, values): (Vec<_>, Vec<_>) =
+                (first..first + 15_000).map(|key| (key, Some(1))).chain(special.to_vec()).unzip();
+            let columns = [Int64Array::from(keys), Int64Array::from(values)].map(|column| ("", Arc::new(column) as ArrayRef));
+            let mut rows = BucketedRows::default();
+            assert!(ranking.add(&mut rows, &RecordBatch::try_from_iter(columns).unwrap()).unwrap());
+            rows
+        });
+        let winners = ranking.winners(&[&parts[0], &parts[1]]).now_or_never().unwrap().unwrap()?;
+        let (batch, buckets) = &parts[0].batches[0];
+        let mut keys = rows_in(batch, buckets, &winners).unwrap().column(0).as_primitive::<Int64Type>().values().to_vec();
+        keys.retain(|&key| key < 100);
+        keys.dedup();
+        Some(keys)
+    }
+
+    #[test]
+    fn ties_and_groups_behind_a_high_bound_are_kept() {
+        // The first group has the highest bound, but a sum of 0.
+        let rows = [(1, Some(900)), (1, Some(-900)), (2, Some(80)), (3, Some(50)), (4, Some(50)), (5, Some(-20)), (6, None)];
+        assert_eq!(kept(Measure::Sum, SortOptions::new(true, false), &rows).unwrap(), [1, 2, 3, 4]);
+        assert_eq!(kept(Measure::Sum, SortOptions::new(true, true), &rows).unwrap(), [1, 2, 3, 4, 6]);
+        assert_eq!(kept(Measure::Extreme, SortOptions::new(true, false), &rows).unwrap(), [1, 2]);
+        assert_eq!(kept(Measure::Extreme, SortOptions::new(false, true), &rows).unwrap(), [1, 5, 6]);
+    }
+
+    #[test]
+    fn equal_groups_rule_nothing_out() {
+        assert_eq!(kept(Measure::Count, SortOptions::new(true, true), &[]), None);
+    }
+}

@@ -1,0 +1,199 @@
+//! The operator that buffers the input of an aggregate until all partitions have ended, and then drops the rows that cannot win.
+//!
+//! The last partition to end chooses the buckets, while the others wait. A partition that gives up releases them all. After an
+//! error or a panic in one partition, the exchange above fails the statement, which drops the waiting partitions.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, internal_err};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, PlanProperties};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::watch;
+
+use super::bounds::{BucketedRows, Ranking, rows_in};
+use crate::compact_batches::{coalesced, own};
+use crate::task::{Budget, KeptRows, Task};
+use crate::{Batches, Expr, Plan};
+
+/// Number of rows of all partitions from which bounds are computed. A partition checks whether its bounds rule anything out when
+/// it has this many rows itself, and again whenever its rows have grown by `CHECK_FACTOR`.
+const MIN_ROWS: usize = 128 << 10;
+const CHECK_FACTOR: usize = 8;
+/// Maximum size of the rows that all partitions buffer together, in bytes.
+const MAX_BYTES: usize = 512 << 20;
+
+/// The state that the partitions share. Its lock is held only to read or change these fields.
+#[derive(Default)]
+struct Progress {
+    rows: usize,
+    /// Number of partitions that have read all their input.
+    ended: usize,
+    /// The rows of the partitions that have also computed their bounds.
+    parts: Vec<Arc<BucketedRows>>,
+    is_decided: bool,
+    /// Whether each bucket is kept, or `None` if all rows are.
+    winners: Option<Arc<[bool]>>,
+}
+
+#[derive(Clone)]
+pub(super) struct TopGroupsExec {
+    input: Plan,
+    ranking: Ranking,
+    progress: watch::Sender<Progress>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl TopGroupsExec {
+    pub(super) fn plan(input: &Plan, ranking: Ranking) -> Plan {
+        Arc::new(Self {
+            input: Arc::clone(input),
+            ranking,
+            progress: watch::Sender::default(),
+            metrics: ExecutionPlanMetricsSet::new(),
+        })
+    }
+
+    async fn output(self, task: Task, input: Batches) -> Result<Batches> {
+        let mut input = input.fuse().boxed();
+        let budget = task.budget();
+        let mut kept = KeptRows::default();
+        if let Some(rows) = self.bucketed(&mut input, &mut kept, &budget, &task).await?.map(Arc::new)
+            && let Some(winners) = self.winners(&rows).await?
+        {
+            task.count("bounded");
+            let left = (0..rows.batches.len()).map(move |at| rows_in(&rows.batches[at].0, &rows.batches[at].1, &winners));
+            return Ok(coalesced(stream::iter(left).inspect(move |_| _ = &budget).boxed(), self.schema(), task.batch_rows()));
+        }
+        self.decide(None);
+        Ok(kept.followed_by(input))
+    }
+
+    /// Reads this partition into `kept`, and computes its bounds. Returns `None` as soon as all rows have to be passed on.
+    async fn bucketed(
+        &self,
+        input: &mut Batches,
+        kept: &mut KeptRows,
+        budget: &Budget,
+        task: &Task,
+    ) -> Result<Option<BucketedRows>> {
+        let partitions = self.input.output_partitioning().partition_count();
+        let mut rows = BucketedRows::default();
+        let mut next_check = MIN_ROWS;
+        let mut has_ended = false;
+        while !has_ended {
+            if let Some(batch) = input.try_next().await? {
+                self.progress.send_modify(|progress| progress.rows += batch.num_rows());
+                kept.push(own(&batch)?);
+                kept.bytes += batch.num_rows() * size_of::<u16>();
+            } else {
+                has_ended = true;
+                self.progress.send_modify(|progress| progress.ended += 1);
+                self.until(|progress| progress.ended == partitions || progress.rows >= MIN_ROWS).await;
+            }
+            let is_large = self.progress.borrow().rows >= MIN_ROWS;
+            if self.progress.borrow().is_decided
+                || (has_ended && !is_large)
+                || kept.bytes > MAX_BYTES / partitions
+                || !kept.fit(budget)
+            {
+                return Ok(None);
+            }
+            while is_large && let Some(batch) = kept.batches.get(rows.batches.len()) {
+                if !task.timed(|| self.ranking.add(&mut rows, batch))? {
+                    return Ok(None);
+                }
+            }
+            if kept.rows >= next_check {
+                next_check *= CHECK_FACTOR;
+                if self.ranking.winners(&[&rows]).await?.is_none() {
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(rows))
+    }
+
+    /// Adds this partition's rows to those of the others, and waits until the buckets are chosen.
+    async fn winners(&self, rows: &Arc<BucketedRows>) -> Result<Option<Arc<[bool]>>> {
+        let mut parts = Vec::new();
+        self.progress.send_modify(|progress| {
+            progress.parts.push(Arc::clone(rows));
+            parts.clone_from(&progress.parts);
+        });
+        if parts.len() == self.input.output_partitioning().partition_count() {
+            let parts: Vec<&BucketedRows> = parts.iter().map(AsRef::as_ref).collect();
+            self.decide(self.ranking.winners(&parts).await?.map(Arc::from));
+        }
+        self.until(|_| false).await;
+        Ok(self.progress.borrow().winners.clone())
+    }
+
+    fn decide(&self, winners: Option<Arc<[bool]>>) {
+        self.progress.send_replace(Progress { is_decided: true, winners, ..Progress::default() });
+    }
+
+    /// Waits until `condition` holds, or the decision is made.
+    async fn until(&self, condition: impl Fn(&Progress) -> bool) {
+        // This cannot fail, because `self` keeps the sender alive.
+        _ = self.progress.subscribe().wait_for(|progress| progress.is_decided || condition(progress)).await;
+    }
+}
+
+impl fmt::Debug for TopGroupsExec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.fmt_as(DisplayFormatType::Default, f)
+    }
+}
+
+impl DisplayAs for TopGroupsExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TopGroupsExec: places={}", self.ranking.places)
+    }
+}
+
+impl ExecutionPlan for TopGroupsExec {
+    fn name(&self) -> &'static str {
+        "TopGroupsExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.input.properties()
+    }
+
+    fn children(&self) -> Vec<&Plan> {
+        vec![&self.input]
+    }
+
+    fn apply_expressions(&self, _: &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
+        let [input] = &children[..] else { return internal_err!("{} has one input, but got {}", self.name(), children.len()) };
+        Ok(Self::plan(input, self.ranking.clone()))
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let output_rows = MetricBuilder::new(&self.metrics).output_rows(partition);
+        let task = Task::new(Arc::new(self.clone()), partition, context, &self.metrics);
+        let input = task.input()?;
+        // Buffered batches are always ready, so each one consumes the cooperative budget to let the statement be cancelled.
+        let batches = stream::once(self.clone().output(task, input)).try_flatten().then(|batch| async {
+            tokio::task::coop::consume_budget().await;
+            batch
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(
+            self.schema(),
+            batches.inspect_ok(move |batch| output_rows.add(batch.num_rows())),
+        )))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+}

@@ -1,0 +1,113 @@
+//! Drops the rows of groups that cannot be among the first of `GROUP BY … ORDER BY aggregate LIMIT n`.
+//!
+//! Grouping by many keys misses the CPU caches for each row, but a small array of counters does not (Fang et al., "Computing
+//! Iceberg Queries Efficiently", 1998).
+//!
+//! 1. The rows are buffered. Each row's key is hashed to a bucket, which keeps an upper bound for all of its groups: the sum of
+//!    its positive values, or its best value for `min` and `max`.
+//! 2. The groups of the best buckets are aggregated exactly. The n-th best of them is the threshold.
+//! 3. Only the rows of the buckets whose bound reaches the threshold are passed on to the aggregate.
+//!
+//! All rows are passed on if memory is short, or if the bounds rule out few buckets. This file places the operator of `exec.rs` in
+//! a plan, and `bounds.rs` decides which rows it keeps.
+
+mod bounds;
+mod exec;
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::physical_expr::PhysicalSortExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, aggregate_expressions};
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::{ExecutionPlanProperties as _, InputOrderMode};
+
+use self::bounds::{Measure, Ranking};
+use self::exec::TopGroupsExec;
+use crate::Plan;
+use crate::codes::{as_partial, is_exchange};
+use crate::keys::KeyTable;
+use crate::sort::words::has_words;
+
+/// Maximum limit for which groups are dropped.
+const MAX_PLACES: usize = 1 << 10;
+
+/// Inserts the operator below each aggregate of which only the first groups are wanted. The operator compares the rows of all
+/// partitions, so the plan must run on one node.
+pub(crate) fn keep_top_groups(plan: Plan) -> Result<Plan> {
+    plan.transform_down(|plan| {
+        if plan.is::<RecursiveQueryExec>() {
+            return Ok(Transformed::new(plan, false, TreeNodeRecursion::Jump));
+        }
+        let order = match plan.downcast_ref::<SortPreservingMergeExec>() {
+            Some(merge) => Some(merge.expr()),
+            None => plan.downcast_ref().map(SortExec::expr).filter(|_| plan.output_partitioning().partition_count() == 1),
+        };
+        let top = order.zip(plan.fetch().filter(|places| (1..=MAX_PLACES).contains(places)));
+        let rewritten = top.and_then(|(order, places)| with_input(&plan, below(plan.children()[0], order.first(), places)?));
+        Ok(rewritten.map_or(Transformed::no(plan), Transformed::yes))
+    })
+    .data()
+}
+
+fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
+    replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
+}
+
+/// Returns `plan` with the operator inserted, if `key` is the result of an aggregate at the top of the plan.
+fn below(plan: &Plan, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
+    let column = key.expr.downcast_ref::<Column>()?.index();
+    if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+        let key = PhysicalSortExpr::new(Arc::clone(&projection.expr()[column].expr), key.options);
+        return with_input(plan, below(projection.input(), &key, places)?);
+    }
+    if let Some(sort) = plan.downcast_ref::<SortExec>().filter(|sort| sort.expr().first() == key) {
+        return with_input(plan, below(sort.input(), key, places)?);
+    }
+    let last = plan.downcast_ref::<AggregateExec>()?;
+    // The exchange reads all partitions concurrently, so they can wait for each other.
+    let exchange = Some(last.input()).filter(|input| is_exchange(input) && input.fetch().is_none())?;
+    let states = exchange.children()[0];
+    let is_final = matches!(last.mode(), AggregateMode::Final | AggregateMode::FinalPartitioned);
+    let function = column.checked_sub(last.group_expr().expr().len()).filter(|_| is_final)?;
+    let states = match as_partial(states) {
+        Some(partial) => with_input(states, TopGroupsExec::plan(partial.input(), ranking(partial, function, key, places)?))?,
+        None => TopGroupsExec::plan(states, ranking(last, function, key, places)?),
+    };
+    with_input(plan, with_input(exchange, states)?)
+}
+
+/// Describes how the input of `aggregate` ranks its groups, if the function at index `at` has bounds in the order of `key`.
+fn ranking(aggregate: &AggregateExec, at: usize, key: &PhysicalSortExpr, places: usize) -> Option<Ranking> {
+    let schema = aggregate.input().schema();
+    let is_partial = *aggregate.mode() == AggregateMode::Partial;
+    let function = aggregate.aggr_expr().get(at)?;
+    let keys = aggregate.group_expr().input_exprs();
+    let key_types = keys.iter().map(|key| key.data_type(&schema).ok()).collect::<Option<Vec<_>>>()?;
+    let inputs = aggregate_expressions(aggregate.aggr_expr(), aggregate.mode(), keys.len()).ok()?;
+    let [value] = &inputs[at][..] else { return None };
+    let value_type = value.data_type(&schema).ok()?;
+    let is_exact = has_words(&value_type) && !value_type.is_floating();
+    let measure = match (function.fun().name(), key.options.descending) {
+        ("count", true) if is_partial => Measure::Count,
+        ("count" | "sum", true) if is_exact && (value_type.is_signed_integer() || value_type.is_decimal()) => Measure::Sum,
+        ("max", true) | ("min", false) if is_exact => Measure::Extreme,
+        _ => return None,
+    };
+    // The keys are evaluated several times, so they must be cheap.
+    let qualifies = keys.iter().all(|key| key.is::<Column>())
+        && KeyTable::supports(&key_types)
+        && !aggregate.group_expr().has_grouping_set()
+        && *aggregate.input_order_mode() == InputOrderMode::Linear
+        && !function.is_distinct()
+        && !is_volatile(value)
+        && (!is_partial || aggregate.filter_expr()[at].is_none());
+    qualifies.then(|| Ranking { keys, key_types, value: Arc::clone(value), measure, options: key.options, places })
+}
