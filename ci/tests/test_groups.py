@@ -95,3 +95,17 @@ def test_groups_that_cannot_reach_a_limit_are_dropped(skewed, key, call, order, 
     sql = f"SELECT {key}, {call} AS measure, avg(gain) FROM visits GROUP BY 1 ORDER BY measure {order}, 1 LIMIT 20 OFFSET 2"
     skewed.check(sql, ordered=True)
     assert ("bounded=" in analyzed(skewed, sql)) == is_bounded
+
+
+@pytest.mark.parametrize(("clauses", "files"), [
+    ("ORDER BY id LIMIT 5 OFFSET 50000", 1),
+    ("ORDER BY id DESC LIMIT 5 OFFSET 80000", 1),
+    ("ORDER BY id LIMIT 5 OFFSET 79998", 2),
+    ("ORDER BY k, id LIMIT 5 OFFSET 50000", 3),
+    ("WHERE k > 10 ORDER BY id LIMIT 5 OFFSET 50000", 3),
+])
+def test_a_deep_page_reads_only_the_files_that_may_have_its_rows(both, clauses, files):
+    sql = f"SELECT k + 1, id FROM many {clauses}"
+    both.check(sql, ordered=True)
+    plan = analyzed(both, sql)
+    assert sum(f"{first:08}.parquet" in plan for first in range(0, ROWS, ROWS // 3)) == files, plan

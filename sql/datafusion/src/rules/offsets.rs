@@ -2,7 +2,9 @@
 //!
 //! A scan below `LIMIT 10 OFFSET 120` with row groups of 50 rows becomes a scan of the third row group, below
 //! `LIMIT 10 OFFSET 20`. The new scan has one partition, which reads the table's files in order. So consecutive pages of a table
-//! neither overlap nor leave gaps.
+//! neither overlap nor leave gaps. `sorted.rs` skips files for an offset above a sort.
+
+mod sorted;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -49,7 +51,7 @@ pub struct SkipRowGroups;
 impl PhysicalOptimizerRule for SkipRowGroups {
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         plan.transform_down(|plan| {
-            Ok(match narrowed(&plan)? {
+            Ok(match narrowed(&plan)?.or_else(|| sorted::narrowed(&plan)) {
                 Some(narrowed) => Transformed::new(narrowed, true, TreeNodeRecursion::Jump),
                 None => Transformed::no(plan),
             })
