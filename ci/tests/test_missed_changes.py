@@ -143,7 +143,6 @@ def test_a_refresh_reaches_a_paused_node_after_the_others_were_restarted(tmp_pat
                 for at in together:
                     nodes.servers[at].process.kill()
                     nodes.servers[at].process.wait()
-                    (tmp_path / f"disk{at}" / "refreshed").unlink()
                 for at in together:
                     nodes.start(at)
                 nodes.await_members([0, 1])

@@ -74,7 +74,7 @@ fn panel(turn: i64) -> Case {
 }
 
 fn top_rows(turn: i64) -> Case {
-    let mut ids: Vec<i64> = (since(turn)..ROWS).collect();
+    let mut ids: Vec<i64> = (since(turn)..ROWS).filter(|&id| cents(id) >= ROWS - 100).collect();
     ids.sort_unstable_by_key(|&id| -cents(id));
     ids.truncate(10);
     (format!("SELECT id, number FROM '{ORDERS}' WHERE id >= {} ORDER BY cents DESC LIMIT 10", since(turn)), ids)
