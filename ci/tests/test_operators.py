@@ -252,7 +252,8 @@ def test_random_statements_with_shortcuts(served, kind, shown, nodes, seeds):
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_statistics_of_pairs_keep_the_digits_of_large_values(served, nodes):
     names = ["corr", "covar_pop", "covar_samp", *(f"regr_{name}" for name in ["slope", "r2", "count", "avgy", "sxx", "syy", "sxy"])]
-    calls = [f"{name}(few, half + SHIFT)" for name in names] + ["regr_intercept(few, half) FILTER (WHERE flag)", "regr_avgx(few, half) FILTER (WHERE short = 'a')"]
+    calls = [f"{name}(few, half + SHIFT)" for name in names]
+    calls += ["regr_intercept(few, half) FILTER (WHERE flag)", "regr_avgx(few, half) FILTER (WHERE short = 'a')"]
     sql = f"SELECT {', '.join(calls)} FROM t GROUP BY short ORDER BY short"
     # No statistic changes if its values are shifted, but sums of raw squares would lose all digits.
     for ours, right in zip(served(nodes).ours(sql.replace("SHIFT", "1000000000")), served(nodes).theirs(sql.replace("SHIFT", "0")), strict=True):
