@@ -119,7 +119,8 @@ async fn lists_and_refreshes_of_unknown_names_begin_few_searches() {
     // A search of an empty bucket is one request, and a list within the freshness bound makes none.
     assert_eq!((listed(&lake).await.len(), lake.take_pages()), (0, 1));
     for number in 0..20 {
-        let refreshed = Box::pin(lake.engine.refresh(&[format!("missing{number}")], &Caller::everybody())).await;
+        let refreshed =
+            Box::pin(lake.engine.refresh(&[format!("missing{number}")], &Caller::everybody(), &ScanMeter::default())).await;
         assert!(refreshed.unwrap_err().message.contains("no such table"));
     }
     // Refreshes may begin three searches in a row, and so may any unknown name.

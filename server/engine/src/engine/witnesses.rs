@@ -1,10 +1,11 @@
 //! Detects changes that catching up (`catch_up.rs`) cannot deliver.
 //!
 //! The log of changes lives in memory, and each process passes it on to the processes that start later. If all peers restart
-//! while this node is paused or cut off, their log is lost. So a node remembers its *witnesses*: the peer processes whose logs
-//! are known to be complete. When a new process appears, a witness must still respond, or the node checks everything again.
+//! while this node is paused or cut off, their log is lost. So a node remembers its *witnesses*: the peer processes that it has
+//! known without a gap. When a new process appears, a witness must still respond, or the node checks everything again.
 //!
-//! A peer that drains is forgotten, because this node was in contact with it until its end.
+//! A peer that drains is forgotten, because this node was in contact with it until its end. Nodes that were away
+//! together are each other's witnesses, because checking everything after each crash of a peer would cost too many requests.
 //!
 //! Tests: `ci/tests/test_missed_changes.py`.
 
