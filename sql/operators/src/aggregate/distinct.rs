@@ -68,7 +68,9 @@ impl DistinctValues {
         };
         let DataType::List(item) = aggregate.state_fields().ok()?[0].data_type().clone() else { return None };
         let value_type = item.data_type().clone();
-        (value_type.is_floating() || KeyTable::supports(std::slice::from_ref(&value_type)))
+        // In a user's own session, `count(DISTINCT)` tells floats apart by their bits, so it keeps `DataFusion`'s accumulator.
+        let takes_floats = statistic != Statistic::Count;
+        (takes_floats && value_type.is_floating() || KeyTable::supports(std::slice::from_ref(&value_type)))
             .then(|| Self::new(statistic, value_type))
     }
 
