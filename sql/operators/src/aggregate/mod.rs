@@ -27,7 +27,6 @@ use datafusion::physical_plan::aggregates::{
     AggregateExec, AggregateMode, PhysicalGroupBy, aggregate_expressions, evaluate_group_by,
 };
 use datafusion::physical_plan::{ExecutionPlan as _, InputOrderMode};
-use flightcache_size::copied_bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 pub use self::accumulators::groups_accumulator;
@@ -46,8 +45,6 @@ const MAX_PARTIAL_GROUPS: usize = 4 << 20;
 const MAX_ROWS_PER_REVISIT: usize = 32;
 /// Number of rows of a batch that are checked for that.
 const REVISIT_SAMPLE_ROWS: usize = 2 << 10;
-/// Approximate size of the lists in a batch of states that is handed over, in bytes.
-const HANDED_LIST_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Aggregate {
@@ -260,8 +257,7 @@ impl Aggregate {
             task.timed(|| self.add(&mut groups, &batch))?;
             if groups.table.len() > MAX_ROWS || !budget.resize(groups.bytes()) {
                 drop(budget);
-                return task
-                    .hand_over(self.emit(groups, false, &task)?.chain(input).map_ok(in_small_slices).try_flatten().boxed());
+                return task.hand_over(self.emit(groups, false, &task)?.chain(input).boxed());
             }
         }
         Ok(self.emit(groups, true, &task)?.inspect(move |_| _ = &budget).boxed())
@@ -282,15 +278,6 @@ impl Aggregate {
         let keys: ArrayRef = Arc::new(groups.into_keys());
         self.batches(keys.len(), move |rows| Ok(vec![keys.slice(rows.start, rows.len())]), accumulators, true, task)
     }
-}
-
-/// Splits a batch of states that has long lists. `DataFusion`'s aggregate spills only between batches, and its accumulators take
-/// many times the size of a list.
-fn in_small_slices(states: RecordBatch) -> Batches {
-    let lists = states.columns().iter().filter(|column| column.data_type().is_nested());
-    let bytes: usize = lists.map(|column| copied_bytes(column)).sum();
-    let step = (states.num_rows() / (1 + bytes / HANDED_LIST_BYTES)).max(1);
-    batches_of(states.schema(), states.num_rows(), step, move |rows| Ok(slices(states.columns(), &rows)))
 }
 
 impl Groups {
