@@ -178,8 +178,8 @@ pub(super) struct Extremes {
     is_max: bool,
     /// Greatest value of each group so far. For `min`, values are stored with their bits inverted, which reverses their order.
     greatest: Vec<Option<i128>>,
-    /// Like `greatest`, for the values that fit 64 bits. These states are a quarter of the size, and are updated without a branch.
-    /// `i64::MIN` stands for no value.
+    /// Like `greatest`, for the values that fit 64 bits. These states are a quarter of the size, and are updated without a
+    /// branch. `i64::MIN` stands for no value.
     narrow: Vec<i64>,
 }
 

@@ -1,5 +1,5 @@
-//! `count(DISTINCT)`, `mode` and `quantile_disc` for many groups. A group's state is the list of its distinct values. For the last
-//! two functions, a second list says how often each value occurs.
+//! `count(DISTINCT)`, `mode` and `quantile_disc` for many groups. A group's state is the list of its distinct values. For `mode`
+//! and `quantile_disc`, a second list says how often each value occurs.
 //!
 //! A single hash table holds all (group, value) pairs. The accumulators of single groups instead keep one set per group, which
 //! takes kilobytes even for a single string.

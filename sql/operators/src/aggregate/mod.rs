@@ -43,7 +43,7 @@ use crate::{Batches, Expr, MAX_ROWS, Plan};
 const MAX_PARTIAL_GROUPS: usize = 4 << 20;
 /// Rows count as returning to old groups if at least one in this number does.
 const MAX_ROWS_PER_REVISIT: usize = 32;
-/// Number of rows of a batch that are checked for that.
+/// Number of rows of each batch that are sampled to see whether they return to old groups.
 const REVISIT_SAMPLE_ROWS: usize = 2 << 10;
 
 #[derive(Debug)]

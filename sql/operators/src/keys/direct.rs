@@ -1,4 +1,4 @@
-//! Numbers integer keys of a narrow range without hashing them.
+//! Assigns numbers to integer keys of a narrow range, without hashing them.
 //!
 //! The columns of a key are the digits of one number, which indexes an array. A digit is the value's distance from the start of
 //! its column's range, plus one, or 0 for NULL. A value outside its range widens that range, and the array is then built again.

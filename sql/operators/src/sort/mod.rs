@@ -1,8 +1,9 @@
 //! Sorts without a limit, or with a limit that is too large for a heap.
 //!
 //! The sort buffers its input batches, encodes the sort keys as integers (`records.rs`), sorts these integers, and fetches the
-//! rows last (`runs.rs`). With a limit, whenever the sort holds twice the limit, it drops most rows beyond the limit (`select.rs`)
-//! and reports the last remaining key to the scan as a dynamic filter. Below an offset (`page.rs`), it drops the first rows too.
+//! rows last (`runs.rs`). With a limit, whenever the sort holds twice the limit, it drops most rows beyond the limit
+//! (`select.rs`) and reports the last remaining key to the scan as a dynamic filter. Below an offset (`page.rs`), it drops the
+//! first rows too.
 
 mod page;
 mod radix;
@@ -218,8 +219,8 @@ pub fn sort_once(plan: Plan) -> Result<Plan> {
     .data()
 }
 
-/// Returns whether a single sort can replace `merge`. The merge may rely on a key that is constant within each partition, and that
-/// the sorts below it therefore lack.
+/// Returns whether a single sort can replace `merge`. The merge may rely on a key that is constant within each partition. The
+/// sorts below the merge omit such a key.
 fn is_in_order(sort: &Plan, merge: &SortPreservingMergeExec) -> bool {
     sort.equivalence_properties().ordering_satisfy(merge.expr().clone()).unwrap_or(false)
 }

@@ -88,8 +88,8 @@ impl Ranking {
         if self.measure == Measure::Extreme { bound.max(score) } else { bound.max(0).saturating_add(score.max(0)) }
     }
 
-    /// Returns, for each bucket, whether it may hold one of the first groups of all `parts`. Returns `None` if too few buckets can
-    /// be ruled out.
+    /// Returns, for each bucket, whether it may hold one of the first groups of all `parts`. Returns `None` if too few buckets
+    /// can be ruled out.
     pub(super) async fn winners(&self, parts: &[&BucketedRows]) -> Result<Option<Vec<bool>>> {
         let mut bounds = vec![EMPTY; BUCKETS];
         for part in parts {

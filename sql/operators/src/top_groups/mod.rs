@@ -8,8 +8,8 @@
 //! 2. The groups of the best buckets are aggregated exactly. The n-th best of them is the threshold.
 //! 3. Only the rows of the buckets whose bound reaches the threshold are passed on to the aggregate.
 //!
-//! All rows are passed on if memory is short, or if the bounds rule out few buckets. This file places the operator of `exec.rs` in
-//! a plan, and `bounds.rs` decides which rows it keeps.
+//! All rows are passed on if memory is short, or if the bounds rule out few buckets. This file places the operator of `exec.rs`
+//! in a plan, and `bounds.rs` decides which rows it keeps.
 
 mod bounds;
 mod exec;
