@@ -35,9 +35,9 @@ def view(browser, lake):  # noqa: F811
 def start(view, statement):
     from selenium.webdriver.common.keys import Keys
 
-    editor = view.find_element("id", "statement")
-    editor.clear()
-    editor.send_keys(statement, Keys.CONTROL, Keys.ENTER)
+    # Typing the statement would render the page once for each character.
+    editor = view.execute_script("return Object.assign(document.getElementById('statement'), {value: arguments[0]})", statement)
+    editor.send_keys(Keys.CONTROL, Keys.ENTER)
 
 
 def cells(view):
