@@ -24,7 +24,7 @@ def wide(rows):
     # A few lists fill a page of their own.
     lengths = np.where(ids % 50_000 == 777, 20_000, ids % 4)
     tags = pa.ListArray.from_arrays(np.concatenate([[0], np.cumsum(lengths)]), rng.integers(0, 2**62, int(np.sum(lengths))), mask=pa.array(ids % 8 == 0))
-    text = pa.array([rng.bytes(16).hex() for _ in range(rows)], mask=ids % 11 == 0)
+    text = pa.array(rng.bytes(16 * rows).hex(" ", 16).split(), mask=ids % 11 == 0)
     place = pa.StructArray.from_arrays([ids * 3, rng.random(rows)], ["seq", "y"], mask=pa.array(ids % 13 == 0))
     return pa.table({"id": ids, "kind": pc.cast(pa.array(ids % 20), pa.string()), "text": text, "tags": tags, "place": place})
 

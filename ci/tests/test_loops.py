@@ -1,14 +1,26 @@
 """Data that is larger than the cache, and what the server predicts for other capacities."""
 
+import functools
 import random
 import subprocess
 
 import conftest
 import numpy as np
+import pyarrow as pa
 import pytest
+import sample_store
 from counted import lake, parquet
 
 MIB = 1 << 20
+
+
+@pytest.fixture(autouse=True)
+def own_etags(monkeypatch):
+    """Gives each test its own cache of ETags.
+
+    A loop has more files than the shared cache holds. And if that cache has an equal file of an earlier test, each request compares all bytes.
+    """
+    monkeypatch.setattr(sample_store, "etag_of", functools.cache(sample_store.etag_of.__wrapped__))
 
 
 def files(lake, name, mebibytes):
@@ -49,9 +61,11 @@ def test_a_loop_hits_what_fits_from_its_third_round(read, times):
 
 @pytest.mark.parametrize("read", ["filter", "statement"])
 def test_a_loop_over_small_compressed_files_keeps_their_footers(read):
+    pages = pa.array([f"page/{number}" for number in range(5000)])
+
     def file(seed):
         values = np.random.default_rng(seed).integers(0, 10**6, (3, 40_000))
-        return parquet({"a": values[0] / 7, "b": values[1], "s": [f"page/{value % 5000}" for value in values[2]]}, compression="zstd", row_group_size=20_000)
+        return parquet({"a": values[0] / 7, "b": values[1], "s": pages.take(values[2] % 5000)}, compression="zstd", row_group_size=20_000)
 
     objects = {f"t/{at:02}.parquet": file(at) for at in range(18)}
     size = sum(map(len, objects.values()))
@@ -79,7 +93,7 @@ def test_an_aggregate_begins_with_the_cached_row_groups():
 
 @pytest.mark.parametrize("read", ["scan", "aggregate"])
 def test_a_hot_table_outlasts_repeated_scans(read):
-    objects = {"hot.parquet": large_groups(4), "large.parquet": large_groups(24), **{f"{at}.parquet": large_groups(8) for at in range(4)}}
+    objects = {"hot.parquet": large_groups(4), "large.parquet": large_groups(24), **dict.fromkeys((f"{at}.parquet" for at in range(4)), large_groups(8))}
     with lake("--capacity", "16MiB", objects=objects) as cache:
         for others in [["0", "0", "1", "1", "2", "2", "3", "3"], ["large"] * 5]:
             for name in ["hot"] * 5 + others:

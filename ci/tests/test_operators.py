@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 from beside_duckdb import pair
+from long_results import check_long
 
 ROWS = 40_000
 # Keys of each kind that the operators pack or order in a way of their own.
@@ -132,7 +133,8 @@ def check(both, kind, seeds):
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("nodes", "seeds"), [(1, range(5)), (3, range(5, 7))], ids=["one", "three"])
 def test_random_statements(served, kind, nodes, seeds):
-    check(served(nodes), kind, seeds)
+    for seed in seeds:
+        check_long(served(nodes), kind(random.Random(seed)), ordered=kind is sort)
 
 
 @pytest.mark.slow
@@ -181,7 +183,7 @@ def test_a_value_that_a_window_repeats_is_not_held_for_all_rows(tmp_path):
 def test_expressions_with_shortcuts(served, expression, shortcut):
     # The join keeps the scan from evaluating them.
     sql = f"SELECT t.id, {expression} FROM (SELECT id FROM u) AS ids LEFT JOIN t USING (id)"
-    served(1).check(sql)
+    check_long(served(1), sql)
     assert f"{shortcut}_shortcut=" in analyzed(served(1), sql)
 
 
@@ -203,7 +205,7 @@ def test_rows_that_other_calls_need_stay(served, sql):
 ])
 def test_an_operator_without_memory_hands_over(tmp_path, sql, operator):
     with serve(tmp_path, 1, "--sql-memory", "48MiB") as both:
-        both.check(sql, ordered=operator == "radix")
+        check_long(both, sql, ordered=operator == "radix")
         assert any(f"algorithm={operator}" in line and "handed_over=" in line for line in analyzed(both, sql).splitlines())
 
 
@@ -245,7 +247,7 @@ def value_frames(chance):
 def test_random_statements_with_shortcuts(served, kind, shown, nodes, seeds):
     statements = [kind(random.Random(seed)) for seed in seeds]
     for sql in statements:
-        served(nodes).check(sql, ordered=kind is page)
+        check_long(served(nodes), sql, ordered=kind is page)
     assert nodes > 1 or any(shown in analyzed(served(1), sql) for sql in statements)
 
 

@@ -12,6 +12,7 @@ from unittest import mock
 import bucket
 import conftest
 import counted
+import numpy as np
 import pyarrow as pa
 import pytest
 from doors import until
@@ -185,7 +186,8 @@ def test_the_command_line_shows_the_hit_rate_of_reused_answers():
 @pytest.mark.parametrize("reuse", ["on", "off"])
 @pytest.mark.parametrize("volatile", ["", ", random()"], ids=["answers", "states"])
 def test_a_trace_has_the_sizes_and_uses_of_resident_chunks(tmp_path, reuse, volatile):
-    columns = {"city": [f"a city with a long name {row % 20}" for row in range(ROWS)], "n": [row % 100 for row in range(ROWS)]}
+    cities = pa.array([f"a city with a long name {number}" for number in range(20)])
+    columns = {"city": cities.take(np.arange(ROWS) % 20), "n": np.arange(ROWS) % 100}
     table = counted.parquet(columns, row_group_size=100_000, compression="none")
     with counting_lake(reuse, "--record", tmp_path / "trace.jsonl") as lake:
         lake.put("t.parquet", table)

@@ -44,6 +44,16 @@ def values(table):
     return repr(table.to_pylist())
 
 
+def assert_same_values(found, expected):
+    """Asserts that two tables have the same `values`. Columns that Arrow finds equal are not converted, which saves most of the time."""
+    assert (found.column_names, found.num_rows) == (expected.column_names, expected.num_rows)
+    for name, ours, right in zip(found.column_names, found.columns, expected.columns):
+        # To Arrow, -0.0 equals 0.0.
+        has_floats = "float" in str(right.type) or "double" in str(right.type)
+        if has_floats or not ours.equals(right):
+            assert values(ours) == values(right), name
+
+
 @pytest.fixture(scope="session")
 def table():
     rng = np.random.default_rng(servers.seed(7))

@@ -12,13 +12,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
-from conftest import ROWS, parquet, servers, values
+from conftest import ROWS, assert_same_values, parquet, servers, values
 from flightcache import answers
 
 
 def test_types(cache, url, table):
     read = pa.table(cache.scan(url))
-    assert read.schema.names == table.schema.names and values(read) == values(table)
+    assert_same_values(read, table)
     assert pa.schema(cache.scan(url)) == read.schema
     strings = {pa.string(), pa.string_view()}
     assert all(a.type == b.type or {a.type, b.type} <= strings for a, b in zip(read.schema, table.schema) if not pa.types.is_nested(a.type))
@@ -37,7 +37,7 @@ FILTERS = {
 @pytest.mark.parametrize("sql", FILTERS)
 def test_filter_projection_limit(cache, url, table, sql):
     expected = table.filter(FILTERS[sql](table))
-    assert values(cache.scan(url, filter=sql).to_arrow()) == values(expected)
+    assert_same_values(cache.scan(url, filter=sql).to_arrow(), expected)
     few = cache.scan(url, filter=sql, columns=["text", "word"], limit=7)
     assert values(few.to_arrow()) == values(expected.select(["text", "word"]).slice(0, 7))
 
@@ -73,7 +73,7 @@ def test_readers(cache, url, table):
     assert rows.to_pandas().equals(pa.table(rows).to_pandas())
     assert list(rows.to_pandas()["text"]) == plain["text"].to_pylist()
     read = pa.RecordBatchReader.from_stream(rows).read_all()
-    assert values(read) == values(plain)
+    assert_same_values(read, plain)
 
 
 def test_each_reading_asks_anew(s3, cache):
@@ -90,7 +90,7 @@ def test_each_reading_asks_anew(s3, cache):
 
 
 def test_rows_are_read_as_they_are_taken(s3, server, cache):
-    table = pa.table({"n": pa.array(range(8_000_000), pa.int64())})
+    table = pa.table({"n": pa.arange(0, 8_000_000)})
     url = s3.put("python/long.parquet", parquet(table, row_group_size=250_000))
     pa.table(cache.scan(url))
     before = cache.stats()
