@@ -149,9 +149,13 @@ def test_an_owner_that_hangs_costs_one_wait(store):
     table, _ = write(store, None, "small", files=30)
     with started(store, 3) as nodes:
         nodes[2].server.process.send_signal(signal.SIGSTOP)
-        began = time.monotonic()
-        assert len(nodes[0].server.act("table", {"url": table.url})[0]["objects"]) == 30
-        assert time.monotonic() - began < 30
+        try:
+            began = time.monotonic()
+            assert len(nodes[0].server.act("table", {"url": table.url})[0]["objects"]) == 30
+            assert time.monotonic() - began < 30
+        finally:
+            # Closing a client waits for its node.
+            nodes[2].server.process.send_signal(signal.SIGCONT)
 
 
 @pytest.mark.parametrize(("sample", "action"), [("listing-1", "listing"), ("footer-1", "load_footer")])

@@ -137,7 +137,9 @@ def test_a_decimal_beside_a_float_is_the_nearest_double(lake, decimal):
     }
     url = write(lake.directory / f"lake/d{decimal.precision}", files) + "/"
     admin = lake.user("admin")
-    assert admin.table({"url": url, "columns": ["x"]}).column(0).combine_chunks() == pa.array(doubles)
+    # In a cluster, a flight has several endpoints. A ticket of the whole scan returns all rows, in order.
+    scanned = admin.redeem(flight.Ticket(json.dumps({"url": url, "columns": ["x"]})))
+    assert scanned.column(0).combine_chunks() == pa.array(doubles)
     assert admin.rows(f"SELECT min(x), max(x), count(DISTINCT x) FROM '{url}'") == [(min(doubles), max(doubles), len(set(doubles)))]
     for bound in [doubles[0], doubles[24], doubles[25], doubles[len(doubles) // 2], doubles[-2]]:
         for operator, holds in [("=", bound.__eq__), ("<", bound.__gt__), (">=", bound.__le__)]:
