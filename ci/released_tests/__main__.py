@@ -4,6 +4,7 @@ By default it runs the tests that were changed or deleted since that release, an
 """
 
 import argparse
+import gc
 import io
 import os
 import re
@@ -29,6 +30,8 @@ OF_THE_CHECKOUT = (
     "ci/tests/test_docs.py::test_the_table_of_settings_is_current",
     "python/tests/test_examples.py::test_the_readme",
 )
+# Tests whose released form never ends, and so cannot be listed as failing. This one closes a client of a node that it has paused.
+ENDLESS = {"0.1.4": ["ci/tests/test_cold_reads.py::test_an_owner_that_hangs_costs_one_wait"]}
 # It stands in for cargo, with which a released test could overwrite today's programs.
 NO_CARGO = "#!/bin/sh\necho 'A released test must not build: add it to OF_THE_CHECKOUT in ci/released_tests.' >&2\nexit 1\n"
 # The exit statuses of pytest for: all passed, some failed, and none was selected.
@@ -123,10 +126,12 @@ def main() -> None:
     except ValueError as error:
         sys.exit(f"{failing}: {error}")
 
+    # The syntax trees have millions of nodes and no cycles.
+    gc.disable()
     released = Tree(released_files(revision))
     changed = changed_tests(released, Tree(present_files()))
     accounted = accounted_lines(accounts_text, changed)
-    tests = [test for test in released.tests if not test.startswith(OF_THE_CHECKOUT)]
+    tests = [test for test in released.tests if not test.startswith(OF_THE_CHECKOUT) and test not in ENDLESS.get(arguments.release, [])]
     for only in arguments.only:
         if not any(is_within(test, only) for test in tests):
             sys.exit(f"ci/test-released: {arguments.release} has no test of the programs in {only}")

@@ -132,6 +132,9 @@ class Tree:
 
     def __init__(self, files: Files) -> None:
         self.files = files
+        # Most tests reach the same files.
+        self.resolve = functools.cache(self.files_of)
+        self.file_digest = functools.cache(lambda path: digest(files[path]))
         # The files that each path stands for. A folder within a suite stands for its data.
         self.targets = {path: [path] for path in files}
         for path in files:
@@ -141,7 +144,7 @@ class Tree:
         functions = [(path, name) for path in sorted(paths) for each in definitions(files[path]) if not each.owner for name in each.names]
         self.tests = list(dict.fromkeys(f"{path}::{name}" for path, name in functions if name.startswith("test_")))
 
-    def resolve(self, file: str, written: str) -> list[str]:
+    def files_of(self, file: str, written: str) -> list[str]:
         """Returns the files that a path in `file` stands for, if any."""
         candidates = (f"{file.rpartition('/')[0]}/{written}", f"{suite_of(file)}/{written}", f"ci/{written}", written)
         return next((self.targets[candidate] for candidate in candidates if candidate in self.targets), [])
@@ -174,7 +177,8 @@ class Tree:
                     pending += waiting.pop(name, [])
                 mentioned |= each.mentions
                 for written in each.paths:
-                    reach(self.resolve(path, written))
+                    if paths := self.resolve(path, written):
+                        reach(paths)
 
         code = {f"{path} {each.code}" for path, each in used}
         cases = {case for _, each in used for case in each.cases}
@@ -182,7 +186,7 @@ class Tree:
             if path.endswith(".sql"):
                 cases |= {line for line in self.files[path].decode().splitlines() if line.strip() and not line.startswith("--")}
             elif not path.endswith(".py"):
-                code.add(f"{path} {digest(self.files[path])}")
+                code.add(f"{path} {self.file_digest(path)}")
         return Contents(frozenset(code), frozenset(cases))
 
 
