@@ -5,7 +5,7 @@
 //! refreshed, because that would double the number of list requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -61,7 +61,8 @@ pub(crate) struct ListingCache {
     resident: Arc<Cache<ListingKey, ListingEntry, Error>>,
     in_flight_bytes: Arc<AtomicU64>,
     changes: Arc<ChangeLog>,
-    peers: Arc<OnceLock<Arc<dyn ListingPeers>>>,
+    /// The lock is held only to clone or replace the value.
+    peers: Arc<RwLock<Option<Arc<dyn ListingPeers>>>>,
 }
 
 impl ListingCache {
@@ -155,7 +156,8 @@ impl ListingCache {
         meter: &Arc<ScanMeter>,
     ) -> Result<Listed> {
         let key = ListingKey::of(&target);
-        if let Some(peers) = self.peers.get().cloned() {
+        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(peers) = peers {
             let is_fresh = self.freshness(&key, bound);
             // The owner may not know of a recent change yet, so the request includes the times of the last changes.
             let changed_at =
@@ -237,10 +239,10 @@ impl ListingCache {
 }
 
 impl Tables {
-    /// Makes this node request listings from their owners. Only the first call has an effect.
+    /// Makes this node request listings from their owners. A later call replaces the peers.
     #[doc(hidden)]
     pub fn share_listings(&self, peers: Arc<dyn ListingPeers>) {
-        let _ = self.listings.peers.set(peers);
+        *self.listings.peers.write().unwrap_or_else(PoisonError::into_inner) = Some(peers);
     }
 
     /// Responds to a peer's request for a listing, from the cache or the store. The peer has checked its caller's rights.
