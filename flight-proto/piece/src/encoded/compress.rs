@@ -3,8 +3,8 @@
 
 use std::sync::LazyLock;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _};
-use arrow::compute::cast;
+use arrow::array::{Array as _, ArrayRef, AsArray as _, UInt32Array};
+use arrow::compute::{cast, take};
 use arrow::datatypes::DataType;
 use vortex_array::arrays::DictArray;
 use vortex_array::serde::SerializeOptions;
@@ -16,12 +16,12 @@ use vortex_buffer::ByteBuffer;
 
 use crate::session::{SESSION, WRITE_CONTEXT};
 
-/// Minimum average number of rows per distinct value at which strings are dictionary-encoded.
+/// Minimum average number of rows per distinct value at which values are dictionary-encoded.
 const MIN_ROWS_PER_VALUE: usize = 4;
-/// Number of rows that are sampled to detect repeated strings. If a piece has at most 16K distinct values, at least a ninth of
+/// Number of rows that are sampled to detect repeated values. If a piece has at most 16K distinct values, at least a ninth of
 /// the sampled rows repeat an earlier value.
 const SAMPLE_ROWS: usize = 4 << 10;
-/// Minimum number of distinct values at which this module builds a dictionary. Vortex finds smaller dictionaries by itself.
+/// Minimum number of distinct strings at which this module builds a dictionary. Vortex finds smaller dictionaries by itself.
 const MIN_VALUES: usize = 64;
 
 pub(super) static COMPRESSOR: LazyLock<BtrBlocksCompressor> = LazyLock::new(|| schemes().build());
@@ -53,12 +53,17 @@ pub(super) fn compress(array: &ArrayRef, max_bytes: usize) -> Option<(Vec<ByteBu
         encoded.serialize(&WRITE_CONTEXT, &SESSION, &SerializeOptions { offset: 0, include_padding: true }).ok()
     };
     let is_timestamp = matches!(array.data_type(), DataType::Timestamp(..));
-    let parts = as_dictionary(array)
+    let if_small = |parts: Vec<ByteBuffer>| {
+        let len = parts.iter().map(vortex_buffer::Buffer::len).sum();
+        (len < max_bytes).then_some((parts, len))
+    };
+    let parts = (array.data_type().is_string().then(|| as_dictionary(array, MIN_VALUES)).flatten())
         .and_then(serialize)
         .or_else(|| serialize(with(&COMPRESSOR, array.clone())?))
         .or_else(|| serialize(is_timestamp.then(|| with(&WITHOUT_PARTS, array.clone()))??))?;
-    let len = parts.iter().map(vortex_buffer::Buffer::len).sum();
-    (len < max_bytes).then_some((parts, len))
+    // Random ids need all their bits, so only a dictionary can compress them.
+    let may_be_ids = matches!(array.data_type(), DataType::Int64 | DataType::UInt64);
+    if_small(parts).or_else(|| if_small(serialize(may_be_ids.then(|| as_dictionary(array, 1))??)?))
 }
 
 fn with(compressor: &BtrBlocksCompressor, array: ArrayRef) -> Option<vortex_array::ArrayRef> {
@@ -66,20 +71,21 @@ fn with(compressor: &BtrBlocksCompressor, array: ArrayRef) -> Option<vortex_arra
     compressor.compress(&plain, &mut SESSION.create_execution_ctx()).ok()
 }
 
-/// Dictionary-encodes strings that have hundreds or thousands of distinct values, such as paths and cities. Returns `None` for
-/// other arrays.
+/// Dictionary-encodes an array whose values repeat, such as paths, cities or ids. Returns `None` for other arrays, and if a sample
+/// has fewer than `min_values` distinct values.
 ///
-/// Such strings hardly repeat in Vortex's sample, so Vortex would compress each row. A dictionary is smaller, and can be filtered
-/// and grouped by its codes.
-fn as_dictionary(array: &ArrayRef) -> Option<vortex_array::ArrayRef> {
-    if !array.data_type().is_string() {
-        return None;
-    }
-    let value_type = if *array.data_type() == DataType::LargeUtf8 { DataType::LargeUtf8 } else { DataType::Utf8 };
+/// Thousands of distinct strings hardly repeat in Vortex's sample, so Vortex would compress each row. A dictionary is smaller, and
+/// can be filtered and grouped by its codes.
+fn as_dictionary(array: &ArrayRef, min_values: usize) -> Option<vortex_array::ArrayRef> {
+    let value_type = if *array.data_type() == DataType::Utf8View { DataType::Utf8 } else { array.data_type().clone() };
     let folded = DataType::Dictionary(Box::new(DataType::UInt16), Box::new(value_type));
-    let sample = cast(&array.slice(0, array.len().min(SAMPLE_ROWS)), &folded).ok()?;
+    // The first rows show short runs. Rows from all over the array show cycles, as of devices that report in turn.
+    let first = array.len().min(SAMPLE_ROWS / 2);
+    let later = (first..array.len()).step_by((array.len() - first).div_ceil(SAMPLE_ROWS / 2).max(1));
+    let rows = UInt32Array::from_iter_values((0..first).chain(later).map(|row| row as u32));
+    let sample = cast(&take(array, &rows, None).ok()?, &folded).ok()?;
     let valid = sample.len() - sample.null_count();
-    if !(MIN_VALUES..=valid - valid / 16).contains(&sample.as_any_dictionary().values().len()) {
+    if !(min_values..=valid - valid / 16).contains(&sample.as_any_dictionary().values().len()) {
         return None;
     }
     let whole = if sample.len() == array.len() { sample } else { cast(array, &folded).ok()? };

@@ -262,3 +262,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn random_ids_and_cycles_of_strings_get_a_dictionary_that_vortex_reads() {
+    let rows = 24_000;
+    let id = |row: usize| (!row.is_multiple_of(9)).then(|| (row as i64 % 301).wrapping_mul(0x5851_F42D_4C95_7F2D));
+    let ids: ArrayRef = Arc::new((0..rows).map(id).collect::<arrow::array::Int64Array>());
+    let names: ArrayRef = Arc::new(StringArray::from_iter_values((0..rows).map(|row| format!("sensor-{}", row % 5_000))));
+    for array in [ids, names] {
+        let encoded = EncodedArray::encode(&array).unwrap();
+        assert!(encoded.is_dictionary(), "{encoded:?}");
+        let field = Field::new("", array.data_type().clone(), true);
+        let read =
+            SESSION.arrow().execute_arrow(encoded.decoder.array.clone(), Some(&field), &mut SESSION.create_execution_ctx());
+        assert_same(&read.unwrap(), &array, "by Vortex");
+        assert_same(&encoded.read(0..rows, None, array.data_type()).unwrap(), &array, "by our kernels");
+    }
+}

@@ -13,7 +13,7 @@ use arrow::buffer::BooleanBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, internal_datafusion_err};
-use flightcache_piece::{Chunk, ColumnReader, Form, PIECE_ROWS, PieceList, PieceReader, Selection, is_integer_like};
+use flightcache_piece::{Chunk, ColumnReader, Form, PIECE_ROWS, Piece, PieceList, PieceReader, Selection, is_integer_like};
 use flightcache_proto::Error;
 
 use self::dictionaries::{DictionaryCache, read_type};
@@ -267,7 +267,7 @@ impl ChunkReader {
         let (_, reader) = current.get_or_insert_with(|| (at, PieceReader::new(&pieces.as_slice()[at], &self.data_type)));
         let rows = window.range.start - starts[at]..window.range.end - starts[at];
         let mask = window.mask.as_ref();
-        if !is_integer_like(&self.data_type) {
+        if !is_integer_like(&self.data_type) || matches!(&pieces.as_slice()[at], Piece::Encoded(piece) if piece.is_dictionary()) {
             return reader.form(rows, mask);
         }
         match reader.integers(rows.clone(), mask)? {

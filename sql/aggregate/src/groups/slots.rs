@@ -77,15 +77,10 @@ impl SlotTable {
         if !ids.contains(&EMPTY) {
             return Ok(ids);
         }
-        let mut first_rows = Vec::new();
-        let missing_rows: Vec<u32> = (0..).zip(&ids).filter(|(_, id)| **id == EMPTY).map(|(row, _)| row).collect();
-        for &row in &missing_rows {
-            let id = &mut self.ids[slots[row as usize] as usize];
-            if *id == EMPTY {
-                *id = PENDING;
-                first_rows.push(row);
-            }
-        }
+        let missing_rows = retained((0..ids.len() as u32).collect(), |row| ids[row] == EMPTY);
+        let table = &mut self.ids[..];
+        let first_rows =
+            retained(missing_rows.clone(), |row| std::mem::replace(&mut table[slots[row] as usize], PENDING) == EMPTY);
         for (slot, id) in gather(slots, &first_rows).into_iter().zip(look_up(first_rows)?) {
             self.ids[slot as usize] = id;
         }
@@ -94,6 +89,18 @@ impl SlotTable {
         }
         Ok(ids)
     }
+}
+
+/// Keeps the rows for which `keep` holds. The loop has no branch, which would be hard to predict.
+fn retained(mut rows: Vec<u32>, mut keep: impl FnMut(usize) -> bool) -> Vec<u32> {
+    let mut len = 0;
+    for at in 0..rows.len() {
+        let row = rows[at];
+        rows[len] = row;
+        len += usize::from(keep(row as usize));
+    }
+    rows.truncate(len);
+    rows
 }
 
 fn numbers<S: Slot>(keys: &[Codes], rows: usize) -> Vec<S> {
