@@ -34,11 +34,12 @@ impl OptimizerRule for CorrectCalls {
             return Ok(Transformed::no(plan));
         }
         let input = Arc::clone(plan.inputs()[0].schema());
+        let group_keys = if let LogicalPlan::Aggregate(aggregate) = &plan { aggregate.group_expr.clone() } else { Vec::new() };
         rewrite_calls(plan, &mut |expr| match expr {
             Expr::AggregateFunction(call) => {
                 let has_key = extreme_by_length(&mut call.func, &mut call.params.args, &input, config);
                 call.params.distinct &= !has_key;
-                Ok(self.correct_aggregate(call) || has_key)
+                Ok(self.correct_aggregate(call, &group_keys) || has_key)
             }
             Expr::WindowFunction(call) => {
                 let has_key = match &mut call.fun {
@@ -58,7 +59,7 @@ impl OptimizerRule for CorrectCalls {
 impl CorrectCalls {
     /// Removes needless `ORDER BY` keys from an aggregate call, and replaces its function if `DataFusion`'s is faulty for this
     /// call. Returns whether the call changed.
-    fn correct_aggregate(&self, call: &mut AggregateFunction) -> bool {
+    fn correct_aggregate(&self, call: &mut AggregateFunction, group_keys: &[Expr]) -> bool {
         let AggregateFunction { func, params } = call;
         let keys = params.order_by.len();
         // Accumulators that ignore order would mistake the `ORDER BY` keys for additional arguments.
@@ -66,6 +67,10 @@ impl CorrectCalls {
             params.order_by.clear();
         }
         drop_repeated(&mut params.order_by);
+        // The order of `DISTINCT ON` begins with the group keys, which are the same in all rows of a group.
+        if func.name() == "first_value" {
+            params.order_by.retain(|key| key.expr.is_volatile() || !group_keys.contains(&key.expr));
+        }
         // Other rules generate calls of `DataFusion`'s own `min` and `max`, which must be replaced with ours.
         let mut replacement = extremes::replacement(func);
         let is_ordered = !params.order_by.is_empty();
