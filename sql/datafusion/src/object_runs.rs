@@ -36,6 +36,7 @@ const MAX_REMOTE_RUN_OBJECTS: u64 = 4 << 10;
 /// Size at which a run ends if a scan on one node has several partitions, in bytes. An idle partition can take over only whole
 /// runs.
 const MAX_RUN_BYTES: u64 = 128 << 20;
+const MANY_STATES: f64 = 4_096.0;
 
 /// Packs the files of a plan's scans into runs, and has scans below a sort with a limit read only the [top rows](crate::top).
 /// Apply it last: the plan can be run, but no longer be optimised.
@@ -80,7 +81,8 @@ fn in_one_partition(plan: &Plan) -> Option<Plan> {
 fn in_each_partition(plan: &Plan) -> Option<Plan> {
     let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
     let mut config = config.clone();
-    let max_bytes = if config.file_groups.len() > 1 && source.cache.is_in_process() { MAX_RUN_BYTES } else { u64::MAX };
+    let is_shared = config.file_groups.len() > 1 && source.cache.is_in_process() && !has_many_states(source);
+    let max_bytes = if is_shared { MAX_RUN_BYTES } else { u64::MAX };
     // A run is named after its first file, and has no statistics by which it could be reordered later.
     let ordered = |files: &FileGroup| FileGroup::new(source.reorder_files(files.files().to_vec()));
     let keeps_order = plan.output_ordering().is_some() || source.order.is_none();
@@ -95,11 +97,17 @@ fn in_each_partition(plan: &Plan) -> Option<Plan> {
 fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
     let files = config.file_groups.iter().map(FileGroup::len).sum::<usize>();
     let is_worthwhile = !source.cache.is_in_process()
-        || files >= MIN_FILES
+        || (files >= MIN_FILES || files > config.file_groups.len() && has_many_states(source))
             && config.limit.is_none()
             && source.dynamic.is_empty()
             && (source.join_filters.is_empty() || source.aggregate.is_some());
     is_worthwhile && source.routed.is_none() && !names_files(source)
+}
+
+/// Returns whether a scan may have so many groups that filling their tables again for each request would take a large part of its
+/// time. Such a scan gets long runs. No core stays idle, because a request aggregates its row groups in parallel.
+fn has_many_states(source: &CachedSource) -> bool {
+    source.most_states.is_some_and(|states| states > MANY_STATES)
 }
 
 pub(crate) fn names_files(source: &CachedSource) -> bool {
