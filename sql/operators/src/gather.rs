@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray as _, PrimitiveArray, StringArray, UInt32Array, downcast_primitive, new_null_array};
+use arrow::array::{
+    Array, ArrayRef, AsArray as _, BooleanArray, PrimitiveArray, StringArray, UInt32Array, downcast_primitive, new_null_array,
+};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute;
 use arrow::datatypes::DataType;
@@ -13,6 +15,8 @@ use crate::{NONE, texts};
 
 /// Prefetch distance, in rows.
 pub(crate) const PREFETCH_ROWS: usize = 32;
+/// Number of values up to which an array is assumed to be in the CPU caches, so that prefetching would only cost time.
+const CACHED_VALUES: usize = 128 << 10;
 
 /// Converts row indices to an Arrow array in which [`NONE`] becomes NULL.
 pub(crate) fn indices(mut rows: Vec<u32>) -> UInt32Array {
@@ -24,6 +28,13 @@ pub(crate) fn indices(mut rows: Vec<u32>) -> UInt32Array {
         *row *= u32::from(*row != NONE);
     }
     UInt32Array::new(rows.into(), Some(nulls))
+}
+
+/// Overwrites the values of the rows that are NULL.
+pub(crate) fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, value: T) {
+    if let Some(nulls) = nulls.filter(|nulls| nulls.null_count() > 0) {
+        (!nulls.inner()).set_indices().for_each(|row| values[row] = value);
+    }
 }
 
 /// Returns a mask of the rows for whose two values `test` holds.
@@ -41,7 +52,8 @@ pub(crate) fn take(values: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
         return Ok(new_null_array(values.data_type(), rows.len()));
     }
     let numbers: &[u32] = rows.values();
-    let taken = (rows.null_count() == 0).then(|| gather(&[&**values], rows.len(), |at| (0, numbers[at] as usize)));
+    let is_faster = rows.null_count() == 0 && (values.len() > CACHED_VALUES || values.data_type().is_string());
+    let taken = is_faster.then(|| gather(&[&**values], rows.len(), |at| (0, numbers[at] as usize)));
     Ok(taken.flatten().map_or_else(|| compute::take(values, rows, None), Ok)?)
 }
 
@@ -68,6 +80,11 @@ fn gather(arrays: &[&dyn Array], rows: usize, place: impl Fn(usize) -> (usize, u
     }
     downcast_primitive! {
         arrays[0].data_type() => (of_type),
+        DataType::Boolean => {
+            let flags: Vec<&BooleanBuffer> = arrays.iter().map(|&array| array.as_boolean().values()).collect();
+            let flag = |(array, row): (usize, usize)| flags[array].value(row);
+            Some(Arc::new(BooleanArray::new(BooleanBuffer::collect_bool(rows, |at| flag(place(at))), nulls())))
+        }
         DataType::Utf8 => {
             let strings: Vec<&StringArray> = arrays.iter().map(|&array| array.as_string()).collect();
             texts::gather((0..rows).map(place).map(|(array, row)| (strings[array], row)), nulls())

@@ -6,21 +6,28 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, InputOrderMode, PlanProperties,
+};
 use futures::TryStreamExt as _;
 
 use crate::aggregate::Aggregate;
+use crate::codes::is_exchange;
 use crate::join::HashJoin;
 use crate::row_by_row::RowByRow;
 use crate::shortcuts::shortcut_names;
 use crate::sort::{Page, Sort};
 use crate::task::Task;
-use crate::window::Window;
-use crate::{Batches, Expr, Plan};
+use crate::window::{PartitionTotals, Window};
+use crate::{Batches, CompactBatchesExec, Expr, Plan};
 
 /// An alternative implementation of one of `DataFusion`'s operators.
 pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
@@ -40,20 +47,44 @@ pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
 ///
 /// Call this function last, because no optimizer rule or plan codec recognizes the operators that it creates.
 pub fn substitute(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool) -> Result<Plan> {
+    substituted(plan, runs_elsewhere, true)
+}
+
+fn substituted(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool, needs_order: bool) -> Result<Plan> {
     // The operators of a recursive query run many times, on few rows.
     if runs_elsewhere(&*plan) || plan.is::<RecursiveQueryExec>() {
         return Ok(plan);
     }
-    let plan = plan.map_children(|child| substitute(child, runs_elsewhere).map(Transformed::yes))?.data;
-    Ok(with_algorithm(plan))
+    let reads_order = reads_order(&plan, needs_order);
+    let plan = plan.map_children(|child| substituted(child, runs_elsewhere, reads_order).map(Transformed::yes))?.data;
+    Ok(with_algorithm(plan, needs_order))
 }
 
-fn with_algorithm(original: Plan) -> Plan {
+/// Returns whether the order of an operator's input may matter. `needs_order` says whether the order of its output may.
+fn reads_order(plan: &Plan, needs_order: bool) -> bool {
+    if let Some(sort) = plan.downcast_ref::<SortExec>() {
+        let known = sort.input().equivalence_properties().extract_common_sort_prefix(sort.expr().clone());
+        return !known.is_ok_and(|(ordered_keys, is_sorted)| ordered_keys.is_empty() && !is_sorted);
+    }
+    if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
+        return *aggregate.input_order_mode() != InputOrderMode::Linear
+            || aggregate.aggr_expr().iter().any(|function| !function.order_bys().is_empty());
+    }
+    if is_exchange(plan) {
+        return plan.output_ordering().is_some() || plan.children()[0].output_partitioning().partition_count() == 1;
+    }
+    needs_order
+        || plan.fetch().is_some()
+        || !(plan.is::<ProjectionExec>() || plan.is::<FilterExec>() || plan.is::<CompactBatchesExec>())
+}
+
+fn with_algorithm(original: Plan, needs_order: bool) -> Plan {
     fn erased(algorithm: impl Algorithm + 'static) -> Arc<dyn Algorithm> {
         Arc::new(algorithm)
     }
     let algorithm = (Sort::of(&original).map(erased))
         .or_else(|| Page::of(&original).map(erased))
+        .or_else(|| PartitionTotals::of(&original).filter(|_| !needs_order).map(erased))
         .or_else(|| Window::of(&original).map(erased))
         .or_else(|| Aggregate::of(&original).map(erased))
         .or_else(|| HashJoin::of(&original).map(erased))
@@ -109,7 +140,7 @@ impl ExecutionPlan for SubstituteExec {
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
-        replace_children_if_necessary(Arc::clone(&self.original), children).map(with_algorithm)
+        replace_children_if_necessary(Arc::clone(&self.original), children).map(|plan| with_algorithm(plan, true))
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

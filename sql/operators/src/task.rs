@@ -54,10 +54,8 @@ impl Task {
         work()
     }
 
-    /// Returns the operator's only input, skipping a `CompactBatchesExec` that was inserted for `DataFusion`'s algorithm.
     fn source(&self) -> &Plan {
-        let input = self.original.children()[0];
-        if input.is::<CompactBatchesExec>() { input.children()[0] } else { input }
+        source_of(&self.original)
     }
 
     pub(crate) fn input(&self) -> Result<Batches> {
@@ -97,6 +95,12 @@ impl Task {
         }
         Ok(output.boxed())
     }
+}
+
+/// Returns the only input of an operator, skipping a `CompactBatchesExec` that was inserted for `DataFusion`'s algorithm.
+pub(crate) fn source_of(plan: &Plan) -> &Plan {
+    let input = plan.children()[0];
+    if input.is::<CompactBatchesExec>() { input.children()[0] } else { input }
 }
 
 /// A memory reservation that an algorithm can release by handing its rows over to `DataFusion`'s operator.
@@ -173,12 +177,17 @@ pub(crate) fn batches_of(
         let end = rows.min(start + step);
         batch_of(&schema, columns(start..end)?, end - start)
     };
-    // Each batch consumes Tokio's cooperative budget, so that the task yields and the statement can be cancelled.
+    cancellable(stream::iter((0..rows).step_by(step).map(batch)).boxed())
+}
+
+/// Makes each batch consume Tokio's cooperative budget. The task then yields even if the batches are always ready, so that the
+/// statement can be cancelled.
+pub(crate) fn cancellable(batches: Batches) -> Batches {
     let next = |batch| async {
         tokio::task::coop::consume_budget().await;
         batch
     };
-    stream::iter((0..rows).step_by(step).map(batch)).then(next).boxed()
+    batches.then(next).boxed()
 }
 
 /// A plan that replaces an operator's input in a hand-over, and returns the remaining rows of one partition.

@@ -7,11 +7,14 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, BooleanArray};
 use arrow::buffer::NullBuffer;
-use datafusion::common::{Result, internal_err};
+use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::GroupsAccumulatorAdapter;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_expr::expressions::Literal;
 
+use super::all_values::AllValues;
+use super::buffered::Deferred;
 use super::distinct::DistinctValues;
 use super::first_values::FirstValues;
 use super::moments::GroupedMoments;
@@ -26,7 +29,7 @@ pub fn groups_accumulator(aggregate: &Arc<AggregateFunctionExpr>) -> Result<Box<
         return aggregate.create_groups_accumulator();
     }
     let aggregate = Arc::clone(aggregate);
-    Ok(Box::new(GroupsAccumulatorAdapter::new(move || aggregate.create_accumulator())))
+    Ok(Box::new(Deferred::new(GroupsAccumulatorAdapter::new(move || aggregate.create_accumulator()))))
 }
 
 /// Returns this crate's accumulator for `aggregate`. None of them needs sorted rows, even if the call has an `ORDER BY`.
@@ -34,7 +37,8 @@ pub(super) fn own_accumulator(aggregate: &AggregateFunctionExpr) -> Option<Box<d
     fn erased(accumulator: impl GroupsAccumulator + 'static) -> Box<dyn GroupsAccumulator> {
         Box::new(accumulator)
     }
-    (DistinctValues::of(aggregate).map(erased))
+    (AllValues::of(aggregate).map(erased))
+        .or_else(|| DistinctValues::of(aggregate).map(erased))
         .or_else(|| FirstValues::of(aggregate).map(erased))
         .or_else(|| GroupedMoments::of(aggregate.fun().name()).map(erased))
 }
@@ -43,6 +47,14 @@ pub(super) fn own_accumulator(aggregate: &AggregateFunctionExpr) -> Option<Box<d
 pub(super) fn passing(filter: Option<&BooleanArray>, nulls: Option<&NullBuffer>) -> Option<NullBuffer> {
     let is_true = filter.map(|filter| NullBuffer::new(filter.values().clone()));
     NullBuffer::union(NullBuffer::union(is_true.as_ref(), filter.and_then(BooleanArray::nulls)).as_ref(), nulls)
+}
+
+/// Returns the second argument of a quantile, if it is a valid fraction.
+pub(super) fn fraction_of(aggregate: &AggregateFunctionExpr) -> Option<f64> {
+    match aggregate.expressions().get(1)?.downcast_ref::<Literal>()?.value() {
+        ScalarValue::Float64(Some(fraction @ 0.0..=1.0)) => Some(*fraction),
+        _ => None,
+    }
 }
 
 pub(super) fn check_all(emit_to: EmitTo) -> Result<()> {

@@ -1,5 +1,5 @@
-//! `count(DISTINCT)`, `mode` and `quantile_disc` for many groups. A group's state is the list of its distinct values. For `mode`
-//! and `quantile_disc`, a second list says how often each value occurs.
+//! `count(DISTINCT)`, `sum(DISTINCT)`, `mode`, `quantile_disc` and `histogram` for many groups. A group's state is the list of its
+//! distinct values. For the last three functions, a second list says how often each value occurs.
 //!
 //! A single hash table holds all (group, value) pairs. The accumulators of single groups instead keep one set per group, which
 //! takes kilobytes even for a single string.
@@ -7,17 +7,23 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Int64Array, ListArray, UInt32Array, make_comparator};
-use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::array::{
+    Array as _, ArrayRef, AsArray as _, BooleanArray, Int64Array, MapArray, StructArray, UInt32Array, UInt64Array,
+    make_comparator,
+};
+use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow::compute::{SortOptions, cast, filter};
-use arrow::datatypes::{DataType, Field, Float64Type, Int64Type, UInt32Type, UInt64Type};
-use datafusion::common::{Result, ScalarValue, resources_err};
+use arrow::datatypes::{DataType, FieldRef, Float64Type, Int64Type, UInt32Type, UInt64Type};
+use datafusion::common::{Result, resources_err};
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
-use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
-use datafusion::physical_expr::expressions::Literal;
+use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
+use datafusion::physical_expr::expressions::lit;
 
-use super::accumulators::{check_all, passing};
+use super::accumulators::{check_all, fraction_of, groups_accumulator, passing};
+use super::buffered::by_group;
+use super::lists::{item_types, items, lists, non_empty, ranges};
+use super::quantiles::{canonical, discrete_rank};
 use crate::gather::{indices, take};
 use crate::keys::KeyTable;
 use crate::sort::words::ordered_words;
@@ -25,12 +31,14 @@ use crate::{MAX_ROWS, NONE};
 
 /// Maximum number of values that are merged at a time, since a list of states may be long.
 const STEP_VALUES: usize = 8 << 10;
-/// Relative tolerance for rounding errors in the rank of a quantile. It equals that of `quantile_disc` for a single group.
-const RANK_TOLERANCE: f64 = 1e-15;
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, PartialEq)]
 enum Statistic {
     Count,
+    /// `sum(DISTINCT)`, with the plain `sum` that adds the values and checks for an overflow.
+    Sum(Arc<AggregateFunctionExpr>),
+    /// A map from each value to its frequency. The field describes the entries.
+    Histogram(FieldRef),
     /// The most frequent value. Of several such values, it is the first in this order.
     Mode(SortOptions),
     /// The first value in this order that the given fraction of the rows does not come after.
@@ -41,7 +49,7 @@ pub(super) struct DistinctValues {
     statistic: Statistic,
     value_type: DataType,
     pairs: KeyTable,
-    /// Number of rows with each pair. Empty for `Statistic::Count`.
+    /// Number of rows with each pair. Empty unless the statistic needs it.
     frequencies: Vec<i64>,
     /// Number of distinct values in each group.
     counts: Vec<i64>,
@@ -57,17 +65,18 @@ struct GroupedValues {
 impl DistinctValues {
     pub(super) fn of(aggregate: &AggregateFunctionExpr) -> Option<Self> {
         let order = aggregate.order_bys().first().map(|key| key.options).unwrap_or_default();
-        let statistic = match (aggregate.fun().name(), &aggregate.expressions()[..], aggregate.is_distinct()) {
-            (_, [_], true) if *aggregate.fun() == *count_udaf() => Statistic::Count,
-            ("mode", [_], false) => Statistic::Mode(order),
-            ("quantile_disc", [_, fraction], false) => match fraction.downcast_ref::<Literal>()?.value() {
-                ScalarValue::Float64(Some(fraction @ 0.0..=1.0)) => Statistic::Quantile(order, *fraction),
-                _ => return None,
-            },
+        let value_type = item_types(aggregate)?.swap_remove(0);
+        let statistic = match (aggregate.fun().name(), aggregate.field().data_type(), aggregate.is_distinct()) {
+            (_, _, true) if *aggregate.fun() == *count_udaf() && aggregate.expressions().len() == 1 => Statistic::Count,
+            ("sum", DataType::Int64, true) => {
+                let plain = AggregateExprBuilder::new(Arc::new(aggregate.fun().clone()), vec![lit(0_i64)]);
+                Statistic::Sum(Arc::new(plain.alias(aggregate.name()).build().ok()?))
+            }
+            ("histogram", DataType::Map(entries, _), false) => Statistic::Histogram(Arc::clone(entries)),
+            ("mode", _, false) => Statistic::Mode(order),
+            ("quantile_disc", _, false) => Statistic::Quantile(order, fraction_of(aggregate)?),
             _ => return None,
         };
-        let DataType::List(item) = aggregate.state_fields().ok()?[0].data_type().clone() else { return None };
-        let value_type = item.data_type().clone();
         // In a user's own session, `count(DISTINCT)` tells floats apart by their bits, so it keeps `DataFusion`'s accumulator.
         let takes_floats = statistic != Statistic::Count;
         (takes_floats && value_type.is_floating() || KeyTable::supports(std::slice::from_ref(&value_type)))
@@ -92,8 +101,7 @@ impl DistinctValues {
     fn add(&mut self, values: &ArrayRef, ids: &[usize], rows: Option<&BooleanArray>, times: impl Fn(usize) -> i64) -> Result<()> {
         let (mut values, rows) = self.counted(values, rows)?;
         if self.value_type.is_floating() {
-            // All NaNs are the same value, and so are both zeros.
-            let bits = |value: f64| if value.is_nan() { f64::NAN } else { value + 0.0 }.to_bits();
+            let bits = |value| canonical(value).to_bits();
             values = Arc::new(cast(&values, &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, UInt64Type>(bits));
         }
         let rows: Vec<usize> = rows.map_or_else(|| (0..ids.len()).collect(), |rows| rows.valid_indices().collect());
@@ -105,29 +113,37 @@ impl DistinctValues {
             self.counts[id as usize] += i64::from(is_new);
             next += u32::from(is_new);
         }
-        if self.statistic != Statistic::Count {
+        if self.has_frequencies() {
             self.frequencies.resize(self.pairs.len(), 0);
             numbers.into_iter().zip(rows).for_each(|(number, row)| self.frequencies[number as usize] += times(row));
         }
         if self.pairs.len() > MAX_ROWS { resources_err!("an aggregate has more than {MAX_ROWS} distinct values") } else { Ok(()) }
     }
 
+    fn has_frequencies(&self) -> bool {
+        !matches!(self.statistic, Statistic::Count | Statistic::Sum(_))
+    }
+
+    fn sums(&self, plain: &Arc<AggregateFunctionExpr>) -> Result<ArrayRef> {
+        let columns = self.pairs.columns(0..self.pairs.len())?;
+        let ids: Vec<usize> = columns[0].as_primitive::<UInt32Type>().values().iter().map(|&id| id as usize).collect();
+        // Without a filter, an accumulator may assume that each group has a row.
+        let all = BooleanBuffer::new_set(ids.len()).into();
+        let mut sums = groups_accumulator(plain)?;
+        sums.update_batch(&columns[1..], &ids, Some(&all), self.counts.len())?;
+        sums.evaluate(EmitTo::All)
+    }
+
     fn take_all(&mut self, emit_to: EmitTo) -> Result<Self> {
         check_all(emit_to)?;
-        Ok(std::mem::replace(self, Self::new(self.statistic, self.value_type.clone())))
+        Ok(std::mem::replace(self, Self::new(self.statistic.clone(), self.value_type.clone())))
     }
 
     /// Brings the values of each group together, with a counting sort.
     fn grouped(self) -> Result<GroupedValues> {
         let columns = self.pairs.columns(0..self.pairs.len())?;
         drop(self.pairs);
-        let offsets = OffsetBuffer::<i32>::from_lengths(self.counts.iter().map(|&count| count as usize));
-        let mut places = offsets.to_vec();
-        let mut order = vec![0_u32; columns[0].len()];
-        for (pair, &id) in (0..).zip(columns[0].as_primitive::<UInt32Type>().values()) {
-            order[places[id as usize] as usize] = pair;
-            places[id as usize] += 1;
-        }
+        let (offsets, order) = by_group(columns[0].as_primitive::<UInt32Type>().values(), self.counts.len());
         let frequencies = order.iter().map_while(|&pair| self.frequencies.get(pair as usize).copied()).collect();
         let mut values = take(&columns[1], &order.into())?;
         if self.value_type.is_floating() {
@@ -137,12 +153,8 @@ impl DistinctValues {
     }
 
     fn states(&self, GroupedValues { offsets, values, frequencies }: GroupedValues) -> Result<Vec<ArrayRef>> {
-        let list = |items: ArrayRef| -> Result<ArrayRef> {
-            let item = Arc::new(Field::new_list_field(items.data_type().clone(), true));
-            Ok(Arc::new(ListArray::try_new(item, offsets.clone(), items, None)?))
-        };
-        let frequencies = (self.statistic != Statistic::Count).then(|| Arc::new(Int64Array::from(frequencies)) as ArrayRef);
-        std::iter::once(values).chain(frequencies).map(list).collect()
+        let frequencies = self.has_frequencies().then(|| Arc::new(Int64Array::from(frequencies)) as ArrayRef);
+        std::iter::once(values).chain(frequencies).map(|items| lists(&offsets, items, None)).collect()
     }
 }
 
@@ -154,11 +166,6 @@ impl GroupsAccumulator for DistinctValues {
 
     fn merge_batch(&mut self, states: &[ArrayRef], ids: &[usize], groups: usize) -> Result<()> {
         self.counts.resize(groups, 0);
-        let items = |lists: &ArrayRef| {
-            let lists = lists.as_list::<i32>();
-            let first = lists.offsets()[0];
-            lists.values().slice(first as usize, (lists.offsets()[lists.len()] - first) as usize)
-        };
         let values = items(&states[0]);
         let frequencies =
             states.get(1).map(|lists| items(lists).as_primitive::<Int64Type>().values().clone()).unwrap_or_default();
@@ -173,23 +180,39 @@ impl GroupsAccumulator for DistinctValues {
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let all = self.take_all(emit_to)?;
-        let (Statistic::Mode(order) | Statistic::Quantile(order, _)) = self.statistic else {
-            return Ok(Arc::new(Int64Array::from(all.counts)));
+        let order = match &self.statistic {
+            Statistic::Count => return Ok(Arc::new(Int64Array::from(all.counts))),
+            Statistic::Sum(plain) => return all.sums(plain),
+            Statistic::Histogram(_) => SortOptions::default(),
+            Statistic::Mode(order) | Statistic::Quantile(order, _) => *order,
         };
         let GroupedValues { offsets, values, frequencies } = all.grouped()?;
         let compare = make_comparator(&values, &values, order)?;
         let mut rows: Vec<(u64, usize)> = ordered_words(&values, order)?.into_iter().zip(0..).collect();
-        let chosen = offsets.windows(2).map(|ends| {
-            let group = ends[0] as usize..ends[1] as usize;
-            rows[group.clone()].sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| compare(a.1, b.1)));
+        ranges(&offsets).for_each(|group| rows[group].sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| compare(a.1, b.1))));
+        if let Statistic::Histogram(field) = &self.statistic
+            && let DataType::Struct(fields) = field.data_type()
+        {
+            let keys = take(&values, &rows.iter().map(|&(_, row)| row as u32).collect())?;
+            let counts = UInt64Array::from_iter_values(rows.iter().map(|&(_, row)| frequencies[row] as u64));
+            let entries = StructArray::try_new(fields.clone(), vec![keys, Arc::new(counts)], None)?;
+            return Ok(Arc::new(MapArray::try_new(
+                Arc::clone(field),
+                offsets.clone(),
+                entries,
+                Some(non_empty(&offsets)),
+                false,
+            )?));
+        }
+        let chosen = ranges(&offsets).map(|group| {
             let mut rows = rows[group.clone()].iter().map(|&(_, row)| row);
             let Statistic::Quantile(_, fraction) = self.statistic else {
                 return rows.min_by_key(|&row| Reverse(frequencies[row]));
             };
-            let mut rank = (frequencies[group].iter().sum::<i64>() as f64 * fraction * (1.0 - RANK_TOLERANCE)).ceil() as i64;
+            let mut rank = discrete_rank(frequencies[group].iter().sum(), fraction);
             rows.find(|&row| {
                 rank -= frequencies[row];
-                rank <= 0
+                rank < 0
             })
         });
         take(&values, &indices(chosen.map(|row| row.map_or(NONE, |row| row as u32)).collect()))

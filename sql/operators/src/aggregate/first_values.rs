@@ -8,15 +8,15 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, UInt32Array, new_empty_array};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
-use arrow::compute::{LexicographicalComparator, SortColumn, SortOptions, cast, concat, is_not_null};
+use arrow::compute::{LexicographicalComparator, SortColumn, SortOptions, is_not_null};
 use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
-use flightcache_size::{compact, held_bytes};
 
 use super::accumulators::{check_all, passing};
+use super::buffered::BufferedRows;
 use crate::NONE;
 use crate::gather::{indices, mask_of, take};
 use crate::sort::words::{has_words, lower_least, ordered_words};
@@ -31,11 +31,8 @@ pub(super) struct FirstValues {
     ignores_nulls: bool,
     seen_rows: u64,
     least_words: Vec<u64>,
-    /// The group of each candidate.
-    groups: Vec<u32>,
-    /// The arrays of the candidates for each column: the value, and then the sort keys. Each column has at least one array.
-    columns: Vec<Vec<ArrayRef>>,
-    column_bytes: usize,
+    /// The columns of the candidates are the value, and then the sort keys.
+    candidates: BufferedRows,
 }
 
 impl FirstValues {
@@ -51,9 +48,7 @@ impl FirstValues {
             ignores_nulls: aggregate.ignore_nulls() || name == "any_value",
             seen_rows: 0,
             least_words: Vec::new(),
-            groups: Vec::new(),
-            columns: fields.iter().map(|field| vec![new_empty_array(field.data_type())]).collect(),
-            column_bytes: 0,
+            candidates: BufferedRows::new(fields.iter().map(|field| field.data_type())),
         })
     }
 
@@ -63,27 +58,13 @@ impl FirstValues {
         rows.map_or_else(|| BooleanBuffer::new_set(values.len()), NullBuffer::into_inner)
     }
 
-    fn keep(&mut self, columns: &[ArrayRef], rows: &UInt32Array) -> Result<()> {
-        for (arrays, column) in self.columns.iter_mut().zip(columns) {
-            let kept = [compact(cast(&take(column, rows)?, arrays[0].data_type())?)];
-            self.column_bytes += held_bytes(&kept);
-            arrays.extend(kept);
-        }
-        Ok(())
-    }
-
     /// Removes all candidates. Returns their columns, and the best candidate of each group or [`NONE`].
     fn take_best(&mut self) -> Result<(Vec<ArrayRef>, Vec<u32>)> {
-        let mut columns = Vec::new();
-        for arrays in &mut self.columns {
-            columns.push(concat(&arrays.iter().map(AsRef::as_ref).collect::<Vec<_>>())?);
-            arrays.truncate(1);
-        }
-        self.column_bytes = 0;
+        let (groups, columns) = self.candidates.take()?;
         let key = |(values, &options)| SortColumn { values: Arc::clone(values), options: Some(options) };
         let keys = LexicographicalComparator::try_new(&columns[1..].iter().zip(&self.order).map(key).collect::<Vec<_>>())?;
         let mut best = vec![NONE; self.least_words.len()];
-        for (row, group) in std::mem::take(&mut self.groups).into_iter().enumerate() {
+        for (row, group) in groups.into_iter().enumerate() {
             let best = &mut best[group as usize];
             // Without an order, a row becomes a candidate only if it beats all earlier candidates.
             if *best == NONE || self.order.is_empty() || keys.compare(row, *best as usize).is_lt() {
@@ -109,22 +90,18 @@ impl GroupsAccumulator for FirstValues {
             lower_least(least, ids[start..end].iter().copied(), &words[start..end]);
         }
         let leading = &eligible & &mask_of(ids, &words, |id, word| word == least[id]);
-        let rows: Vec<u32> = leading.set_indices_u32().collect();
-        if !rows.is_empty() {
-            self.groups.extend(rows.iter().map(|&row| ids[row as usize] as u32));
-            self.keep(values, &rows.into())?;
-        }
-        if self.groups.len() > 2 * groups + SPARE_CANDIDATES {
+        self.candidates.push(values, ids, Some(&leading.into()))?;
+        if self.candidates.len() > 2 * groups + SPARE_CANDIDATES {
             let (columns, best) = self.take_best()?;
-            let rows: Vec<u32>;
-            (self.groups, rows) = (0_u32..).zip(best).filter(|&(_, row)| row != NONE).unzip();
-            self.keep(&columns, &rows.into())?;
+            let (ids, rows): (Vec<usize>, Vec<u32>) = best.into_iter().enumerate().filter(|&(_, row)| row != NONE).unzip();
+            let rows = rows.into();
+            self.candidates.push(&columns.iter().map(|column| take(column, &rows)).collect::<Result<Vec<_>>>()?, &ids, None)?;
         }
         Ok(())
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], ids: &[usize], groups: usize) -> Result<()> {
-        self.update_batch(states, ids, Some(states[self.columns.len()].as_boolean()), groups)
+        self.update_batch(states, ids, Some(states[1 + self.order.len()].as_boolean()), groups)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
@@ -146,6 +123,6 @@ impl GroupsAccumulator for FirstValues {
     }
 
     fn size(&self) -> usize {
-        self.least_words.capacity() * size_of::<u64>() + self.groups.capacity() * size_of::<u32>() + self.column_bytes
+        self.least_words.capacity() * size_of::<u64>() + self.candidates.bytes()
     }
 }

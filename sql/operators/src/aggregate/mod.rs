@@ -8,10 +8,14 @@
 //! states have the schema of the input. A final aggregate with a dense integer key needs no hash table (`dense.rs`).
 
 mod accumulators;
+mod all_values;
+mod buffered;
 mod dense;
 mod distinct;
 mod first_values;
+mod lists;
 mod moments;
+mod quantiles;
 mod ranks;
 
 use std::ops::Range;

@@ -10,8 +10,10 @@ use arrow::buffer::NullBuffer;
 use arrow::datatypes::{Float64Type, UInt64Type};
 use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use prefetch_index::prefetch_index;
 
 use super::accumulators::passing;
+use crate::gather::PREFETCH_ROWS;
 
 /// The moments of pairs of values. As in SQL, `y` is the first argument and `x` is the second.
 #[derive(Clone, Copy, Default)]
@@ -116,7 +118,10 @@ impl GroupsAccumulator for GroupedMoments {
         self.groups.resize(groups, Moments::default());
         let groups = &mut self.groups[..];
         let [y, x] = [0, 1].map(|at| &values[at].as_primitive::<Float64Type>().values()[..]);
-        let add = |row: usize| groups[ids[row]] = groups[ids[row]].with_pair(y[row], x[row]);
+        let add = |row: usize| {
+            prefetch_index(&*groups, ids.get(row + PREFETCH_ROWS).copied().unwrap_or(0));
+            groups[ids[row]] = groups[ids[row]].with_pair(y[row], x[row]);
+        };
         match passing(filter, NullBuffer::union(values[0].nulls(), values[1].nulls()).as_ref()) {
             Some(rows) => rows.valid_indices().for_each(add),
             None => (0..ids.len()).for_each(add),
@@ -131,7 +136,8 @@ impl GroupsAccumulator for GroupedMoments {
         for (column, values) in self.columns.iter().zip(&states[1..]) {
             rows.iter_mut().zip(values.as_primitive::<Float64Type>().values()).for_each(|(row, &value)| *column(row) = value);
         }
-        for (&id, row) in ids.iter().zip(rows) {
+        for (at, (&id, row)) in ids.iter().zip(rows).enumerate() {
+            prefetch_index(&self.groups, ids.get(at + PREFETCH_ROWS).copied().unwrap_or(id));
             self.groups[id] = self.groups[id].merged(row);
         }
         Ok(())

@@ -126,6 +126,13 @@ impl CodesExec {
     }
 }
 
+/// If `plan` decodes keys and `column` follows all of them, returns the position of that column in the plan's input.
+pub(crate) fn result_before_decoding(plan: &Plan, column: usize) -> Option<usize> {
+    let Direction::Decode(dictionaries) = &plan.downcast_ref::<CodesExec>()?.direction else { return None };
+    let positions = || dictionaries.iter().flat_map(|dictionary| &dictionary.positions);
+    positions().all(|&position| position < column).then(|| column - positions().count() + dictionaries.len())
+}
+
 impl DisplayAs for CodesExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let columns = match &self.direction {

@@ -35,8 +35,10 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::{ExecutionPlanProperties as _, InputOrderMode, Partitioning};
 
+pub(crate) use self::exec::result_before_decoding;
 use self::exec::{CodesExec, Dictionary};
-use self::route::{build_side_of, column, columns_in, with_code};
+pub(crate) use self::route::column;
+use self::route::{build_side_of, columns_in, with_code};
 use crate::keys::KeyTable;
 use crate::texts::is_text;
 use crate::{CompactBatchesExec, Expr, Plan, TopRowsExec};

@@ -24,7 +24,7 @@ use crate::{Expr, Plan};
 type InputColumn = (usize, usize);
 
 /// Returns an output column of `plan`, with its name.
-pub(super) fn column(plan: &Plan, at: usize) -> (Expr, String) {
+pub(crate) fn column(plan: &Plan, at: usize) -> (Expr, String) {
     let name = plan.schema().field(at).name().clone();
     (Arc::new(Column::new(&name, at)), name)
 }

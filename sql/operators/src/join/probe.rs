@@ -1,5 +1,6 @@
 //! Probes the join table with one batch, and produces the output rows in the order of that batch.
 
+use std::cell::LazyCell;
 use std::sync::atomic::Ordering;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, UInt32Array, new_null_array};
@@ -19,6 +20,13 @@ use crate::task::{batch_of, evaluate};
 pub(super) struct Pairs {
     pub(super) build: Vec<u32>,
     pub(super) probe: Vec<u32>,
+}
+
+impl Pairs {
+    /// Pairs each probe row with the build row at its position in `build`.
+    fn of_all(build: Vec<u32>) -> Self {
+        Self { probe: (0..build.len() as u32).collect(), build }
+    }
 }
 
 pub(super) struct Probe<'a> {
@@ -45,19 +53,15 @@ impl<'a> Probe<'a> {
 
     /// Advances the probe by about `max_pairs` pairs of rows with equal keys, and returns the resulting output.
     pub(super) fn step(&mut self, max_pairs: usize) -> Result<RecordBatch> {
+        if self.table.next_rows.is_empty() && self.join.filter.is_none() {
+            return self.with_unique_keys();
+        }
         let first_row = self.row;
         let mut pairs = self.pairs(max_pairs);
         if let Some(filter) = self.join.filter.as_ref().filter(|_| !pairs.build.is_empty()) {
             pairs = self.filtered(&pairs, filter)?;
         }
-        if self.join.tracks_build_rows() {
-            for matched in pairs.build.iter().map(|&row| &self.table.matched[row as usize]) {
-                // Load first, because an unconditional store would invalidate the cache line on the other cores each time.
-                if !matched.load(Ordering::Relaxed) {
-                    matched.store(true, Ordering::Relaxed);
-                }
-            }
-        }
+        self.table.mark_matched(&pairs.build);
         let output = match self.join.kind {
             JoinType::Inner | JoinType::Left => pairs,
             JoinType::LeftSemi | JoinType::LeftAnti => Pairs::default(),
@@ -66,25 +70,44 @@ impl<'a> Probe<'a> {
         gather(&self.join.schema, &self.join.columns, self.table, Some(&self.batch), output)
     }
 
+    /// Returns the output for the whole batch, if each row's candidate is its only match.
+    fn with_unique_keys(&mut self) -> Result<RecordBatch> {
+        self.table.mark_matched(&self.candidates);
+        self.row = self.batch.num_rows();
+        let output = match self.join.kind {
+            JoinType::LeftSemi | JoinType::LeftAnti => Pairs::default(),
+            JoinType::Right | JoinType::Full => Pairs::of_all(std::mem::take(&mut self.candidates)),
+            kind => self.first_pairs(kind != JoinType::RightAnti),
+        };
+        gather(&self.join.schema, &self.join.columns, self.table, Some(&self.batch), output)
+    }
+
+    /// Ends the probe, and pairs rows with their first candidates: either the rows that have one, or those that have none.
+    fn first_pairs(&mut self, has_candidate: bool) -> Pairs {
+        let mut build = std::mem::take(&mut self.candidates);
+        self.row = build.len();
+        if has_candidate && !build.contains(&NONE) {
+            return Pairs::of_all(build);
+        }
+        // To avoid a branch, every row is written, and `count` advances only for a wanted row.
+        let mut probe = vec![0; build.len()];
+        let mut count = 0;
+        for row in 0..build.len() {
+            let candidate = build[row];
+            (build[count], probe[count]) = (candidate, row as u32);
+            count += usize::from((candidate != NONE) == has_candidate);
+        }
+        build.truncate(count);
+        probe.truncate(count);
+        Pairs { build, probe }
+    }
+
     /// Returns the next pairs of build and probe rows that have equal keys.
     fn pairs(&mut self, max_pairs: usize) -> Pairs {
         let JoinTable { next_rows, matched, .. } = self.table;
         let has_filter = self.join.filter.is_some();
         if next_rows.is_empty() || (!has_filter && matches!(self.join.kind, JoinType::RightSemi | JoinType::RightAnti)) {
-            // Each probe row has at most one pair. To avoid a branch, every row is written, and `count` advances only for a
-            // match.
-            let mut build = std::mem::take(&mut self.candidates);
-            let mut probe = vec![0; build.len()];
-            let mut count = 0;
-            for row in 0..build.len() {
-                let candidate = build[row];
-                (build[count], probe[count]) = (candidate, row as u32);
-                count += usize::from(candidate != NONE);
-            }
-            self.row = build.len();
-            build.truncate(count);
-            probe.truncate(count);
-            return Pairs { build, probe };
+            return self.first_pairs(true);
         }
         // A left semi or anti join only needs to know whether a build row has a match, so each chain is walked only once.
         let skips_matched = !has_filter && matches!(self.join.kind, JoinType::LeftSemi | JoinType::LeftAnti);
@@ -151,10 +174,11 @@ pub(super) fn gather(
     pairs: Pairs,
 ) -> Result<RecordBatch> {
     let rows = pairs.build.len();
-    let has_each_once =
-        batch.is_some_and(|batch| batch.num_rows() == rows && pairs.probe.iter().zip(0..).all(|(&row, at)| row == at));
+    let has_each_once = batch.is_some_and(|batch| {
+        batch.num_rows() == rows && pairs.probe.iter().zip(0..rows as u32).fold(0, |bits, (row, at)| bits | (row ^ at)) == 0
+    });
     let has_build_rows = table.rows.num_rows() > 0;
-    let build = indices(pairs.build);
+    let build = LazyCell::new(|| indices(pairs.build));
     let probe = UInt32Array::from(pairs.probe);
     let column = |(column, field): (&ColumnIndex, &FieldRef)| -> Result<ArrayRef> {
         Ok(match (column.side, batch) {

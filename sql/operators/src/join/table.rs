@@ -13,6 +13,7 @@ use futures::TryStreamExt as _;
 
 use super::Join;
 use crate::compact_batches::own;
+use crate::gather::fill_nulls;
 use crate::keys::KeyTable;
 use crate::sort::words::words;
 use crate::task::{KeptRows, evaluate};
@@ -43,7 +44,7 @@ enum Index {
     /// The keys index the table directly. Holds the minimum key as a `u64` word, and a key's number is its distance from that
     /// minimum.
     Direct(u64),
-    Hashed(KeyTable),
+    Hashed(Box<KeyTable>),
 }
 
 impl JoinTable {
@@ -88,7 +89,7 @@ impl JoinTable {
                 tokio::task::coop::consume_budget().await;
             }
             let distinct = table.len();
-            (Index::Hashed(table), distinct)
+            (Index::Hashed(Box::new(table)), distinct)
         };
         reservation.try_grow(count * (2 * size_of::<u32>() + size_of::<AtomicBool>()))?;
         let is_identity = matches!(index, Index::Hashed(_)) && distinct == count && nulls.is_none();
@@ -116,14 +117,25 @@ impl JoinTable {
             Index::Direct(least) => {
                 let mut rows: Vec<u32> =
                     words(&keys[0])?.iter().map(|word| first_row(word.wrapping_sub(*least) as usize)).collect();
-                for (row, is_valid) in rows.iter_mut().zip(keys[0].nulls().into_iter().flatten()) {
-                    *row = if is_valid { *row } else { NONE };
-                }
+                fill_nulls(&mut rows, keys[0].nulls(), NONE);
                 Ok(rows)
             }
             Index::Hashed(table) if self.first_rows.is_empty() => table.find(keys),
             // A key that contains NULL has no chain, unless the join treats NULLs as equal.
             Index::Hashed(table) => Ok(table.find(keys)?.into_iter().map(|number| first_row(number as usize)).collect()),
+        }
+    }
+
+    /// Records that the build `rows` have a match, if the join needs to know. [`NONE`] is ignored.
+    pub(super) fn mark_matched(&self, rows: &[u32]) {
+        if self.matched.is_empty() {
+            return;
+        }
+        for matched in rows.iter().filter_map(|&row| self.matched.get(row as usize)) {
+            // Load first, because an unconditional store would invalidate the cache line on the other cores each time.
+            if !matched.load(Ordering::Relaxed) {
+                matched.store(true, Ordering::Relaxed);
+            }
         }
     }
 

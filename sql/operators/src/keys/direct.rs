@@ -7,12 +7,14 @@ use arrow::array::{Array as _, ArrayRef};
 use datafusion::common::Result;
 use prefetch_index::prefetch_index;
 
-use crate::gather::PREFETCH_ROWS;
+use crate::gather::{PREFETCH_ROWS, fill_nulls};
 use crate::sort::words::{bounds, has_distinct_words, words};
 use crate::{MAX_ROWS, NONE};
 
 /// Number of slots up to which the array may be used, however few of them are occupied.
 const SMALL_SLOTS: usize = 512 << 10;
+/// Number of slots up to which the array is assumed to be in the CPU caches.
+const CACHED_SLOTS: usize = 32 << 10;
 /// Maximum number of slots per key in a larger array, which then takes about as much memory as a hash table.
 const MAX_SLOTS_PER_KEY: usize = 16;
 /// Maximum number of slots per row seen so far. This bounds the cost of clearing the array.
@@ -45,20 +47,17 @@ impl DirectIndex {
             if !has_distinct_words(column) {
                 return Ok(None);
             }
-            let words = words(column)?;
-            let wider = bounds(&words, column.nulls()).map(|bounds| widened(*range, bounds)).or(*range);
-            if std::mem::replace(range, wider) != wider {
-                self.numbers = Vec::new();
+            let mut words = words(column)?;
+            if !range.is_some_and(|range| covers(range, &words)) {
+                let wider = bounds(&words, column.nulls()).map(|bounds| widened(*range, bounds)).or(*range);
+                if std::mem::replace(range, wider) != wider {
+                    self.numbers = Vec::new();
+                }
             }
             let before_least = range.map_or(0, |(least, _)| least.wrapping_sub(1));
-            let term = |word: u64| (word.wrapping_sub(before_least) as u32).wrapping_mul(stride as u32);
-            let rows = slots.iter_mut().zip(words);
-            match column.nulls() {
-                None => rows.for_each(|(slot, word)| *slot = slot.wrapping_add(term(word))),
-                Some(nulls) => {
-                    rows.zip(nulls)
-                        .for_each(|((slot, word), is_valid)| *slot = slot.wrapping_add(term(word) * u32::from(is_valid)));
-                }
+            fill_nulls(&mut words, column.nulls(), before_least);
+            for (slot, word) in slots.iter_mut().zip(&words) {
+                *slot = slot.wrapping_add((word.wrapping_sub(before_least) as u32).wrapping_mul(stride as u32));
             }
             stride = stride.saturating_mul(digits(*range));
             if stride > MAX_ROWS as u64 {
@@ -85,8 +84,9 @@ impl DirectIndex {
     pub(super) fn number(&mut self, slots: &mut [u32], next: usize) -> Vec<u32> {
         let mut first_rows = Vec::new();
         let numbers = &mut self.numbers[..];
+        let is_large = numbers.len() > CACHED_SLOTS;
         for row in 0..slots.len() {
-            if let Some(&later) = slots.get(row + PREFETCH_ROWS) {
+            if is_large && let Some(&later) = slots.get(row + PREFETCH_ROWS) {
                 prefetch_index(&*numbers, later as usize);
             }
             let number = &mut numbers[slots[row] as usize];
@@ -98,6 +98,11 @@ impl DirectIndex {
         }
         first_rows
     }
+}
+
+/// Returns whether all words lie in a narrow range. Unlike comparisons of 64 bits, subtractions are vectorised on every processor.
+fn covers((least, greatest): (u64, u64), words: &[u64]) -> bool {
+    words.iter().fold(0, |signs, &word| signs | word.wrapping_sub(least) | greatest.wrapping_sub(word)) >> 63 == 0
 }
 
 /// Returns the number of different digits of a column, including the digit of NULL.

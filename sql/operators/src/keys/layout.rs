@@ -2,13 +2,18 @@
 //!
 //! A fixed-width value takes its own bits, plus one bit that marks NULL. A string takes the two words of its Arrow view. For a
 //! long string (more than 12 bytes), the second word is a hash of the bytes, and the table also compares the bytes themselves.
+//!
+//! A table begins with a *narrow* layout, in which 64-bit values and decimals take exactly one word, and one rare value stands for
+//! NULL. It changes to the wide layout when it meets that value, or a decimal that needs more bits.
 
-use std::hash::BuildHasher as _;
+use std::hash::{BuildHasher as _, Hasher as _};
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayData, ArrayRef, LargeBinaryArray, LargeStringArray, MAX_INLINE_VIEW_LEN, make_array};
+use arrow::array::{
+    Array as _, ArrayData, ArrayRef, AsArray as _, LargeBinaryArray, LargeStringArray, MAX_INLINE_VIEW_LEN, UInt8Array,
+    make_array,
+};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
-use arrow::compute::cast;
 use arrow::datatypes::{ArrowNativeType, DataType};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::RandomState;
@@ -17,6 +22,8 @@ use crate::texts::{Texts, is_text};
 
 /// The first word of a NULL string. No string is that long.
 const NULL_TEXT: u64 = u64::MAX;
+/// The value that stands for NULL in a narrow layout. It is arbitrary.
+pub(super) const NULL_WORD: i64 = -0x7A3C_19E5_D284_6B0F;
 
 #[derive(Debug)]
 pub(super) struct Layout {
@@ -33,6 +40,10 @@ enum Place {
     Fixed {
         value: usize,
         null: usize,
+    },
+    /// A column that takes one word of a narrow layout.
+    Word {
+        word: usize,
     },
     Text {
         word: usize,
@@ -68,7 +79,7 @@ fn width(data_type: &DataType) -> Option<usize> {
 
 impl Layout {
     /// Computes the layout of keys with the given column types, which must all be [supported](is_supported).
-    pub(super) fn new(types: &[DataType]) -> Self {
+    pub(super) fn new(types: &[DataType], is_wide: bool) -> Self {
         // Number of bits used in each word.
         let mut taken: Vec<usize> = Vec::new();
         let mut place = |bits: usize| {
@@ -82,7 +93,9 @@ impl Layout {
         let mut texts = Vec::new();
         let mut columns = Vec::new();
         for data_type in types {
-            let at = if let Some(bytes) = width(data_type) {
+            let at = if !is_wide && width(data_type) >= Some(8) {
+                Place::Word { word: place(64) / 64 }
+            } else if let Some(bytes) = width(data_type) {
                 Place::Fixed { value: place(bytes * 8), null: place(1) }
             } else {
                 let word = place(128) / 64;
@@ -94,6 +107,29 @@ impl Layout {
         Self { columns, words: taken.len(), texts }
     }
 
+    pub(super) fn types(&self) -> Vec<DataType> {
+        self.columns.iter().map(|(data_type, _)| data_type.clone()).collect()
+    }
+
+    /// Returns a mask of the rows that this layout can hold, or `None` if it can hold all rows.
+    pub(super) fn packable(&self, columns: &[ArrayRef]) -> Option<NullBuffer> {
+        fn mask<T: ArrowNativeType>(data: &ArrayData, fits: impl Fn(T) -> bool) -> Option<NullBuffer> {
+            let values = &data.buffer::<T>(0)[..data.len()];
+            let all_fit = values.iter().fold(true, |all_fit, &value| all_fit & fits(value));
+            (!all_fit).then(|| (0..values.len()).map(|row| data.is_null(row) || fits(values[row])).collect())
+        }
+        let of_column = |(column, (data_type, place)): (&ArrayRef, &(DataType, Place))| match (place, width(data_type)) {
+            (Place::Word { .. }, Some(8)) => mask(&column.to_data(), |value: i64| value != NULL_WORD),
+            (Place::Word { .. }, _) => {
+                mask(&column.to_data(), |value: i128| i64::try_from(value).unwrap_or(NULL_WORD) != NULL_WORD)
+            }
+            _ => None,
+        };
+        let masks = columns.iter().zip(&self.columns).filter_map(of_column).filter(|rows| rows.null_count() > 0);
+        masks.fold(None, |all, rows| NullBuffer::union(all.as_ref(), Some(&rows)))
+    }
+
+    /// Packs the keys of a batch. A row that is not [packable](Self::packable) gets arbitrary words.
     pub(super) fn pack(&self, columns: &[ArrayRef], seed: u64) -> Result<PackedKeys> {
         let mut words = vec![0; columns[0].len() * self.words];
         let mut texts = Vec::new();
@@ -101,8 +137,8 @@ impl Layout {
         for (column, (data_type, place)) in columns.iter().zip(&self.columns) {
             match *place {
                 Place::Fixed { value, null } => {
-                    let data = if *data_type == DataType::Boolean {
-                        cast(column, &DataType::UInt8)?.to_data()
+                    let data = if let Some(flags) = column.as_boolean_opt() {
+                        UInt8Array::new(flags.values().iter().map(u8::from).collect(), flags.nulls().cloned()).into_data()
                     } else {
                         column.to_data()
                     };
@@ -114,6 +150,8 @@ impl Layout {
                         _ => self.pack_fixed::<i128>(&data, &mut words, value, null),
                     }
                 }
+                Place::Word { word } if width(data_type) == Some(8) => self.pack_word::<u64>(&column.to_data(), &mut words, word),
+                Place::Word { word } => self.pack_word::<i128>(&column.to_data(), &mut words, word),
                 Place::Text { word } => {
                     let views = Texts::of(column)?;
                     has_long_text |= self.pack_text(&views, column.nulls(), &mut words, word, seed);
@@ -141,16 +179,32 @@ impl Layout {
         }
     }
 
+    fn pack_word<T: ArrowNativeType + Into<i128>>(&self, data: &ArrayData, words: &mut [u64], word: usize) {
+        words.chunks_exact_mut(self.words).zip(data.buffer::<T>(0)).for_each(|(key, &value)| key[word] = value.into() as u64);
+        for row in data.nulls().map(|nulls| !nulls.inner()).iter().flat_map(BooleanBuffer::set_indices) {
+            words[row * self.words + word] = NULL_WORD as u64;
+        }
+    }
+
     /// Writes a string column into the packed keys, and returns whether any string is too long to be inlined.
     fn pack_text(&self, texts: &Texts, nulls: Option<&NullBuffer>, words: &mut [u64], word: usize, seed: u64) -> bool {
-        let hasher = RandomState::with_seed(seed);
-        let mut has_long_text = false;
-        texts.for_each_head(|row, head| {
-            let is_long = head as u32 > MAX_INLINE_VIEW_LEN;
-            has_long_text |= is_long;
-            let second = if is_long { hasher.hash_one(texts.value(row)) } else { (head >> 64) as u64 };
-            words[row * self.words + word..][..2].copy_from_slice(&[head as u64, second]);
+        let mut keys = words.chunks_exact_mut(self.words);
+        let mut longest = 0;
+        texts.for_each_head(|_, head| {
+            longest = longest.max(head as u32);
+            if let Some(key) = keys.next() {
+                key[word..word + 2].copy_from_slice(&[head as u64, (head >> 64) as u64]);
+            }
         });
+        let has_long_text = longest > MAX_INLINE_VIEW_LEN;
+        if has_long_text {
+            let state = RandomState::with_seed(seed);
+            for (row, key) in words.chunks_exact_mut(self.words).enumerate().filter(|(_, key)| long_length(key[word]).is_some()) {
+                let mut hasher = state.build_hasher();
+                hasher.write(texts.value(row));
+                key[word + 1] = hasher.finish();
+            }
+        }
         for row in nulls.map(|nulls| !nulls.inner()).iter().flat_map(BooleanBuffer::set_indices) {
             words[row * self.words + word..][..2].copy_from_slice(&[NULL_TEXT, 0]);
         }
@@ -169,8 +223,9 @@ impl Layout {
         let stride = self.words + self.texts.len();
         let rows = words.len() / stride;
         let keys = || words.chunks_exact(stride);
-        let nulls = |is_null: &dyn Fn(&[u64]) -> bool| {
-            let valid = BooleanBuffer::collect_bool(rows, |row| !is_null(&words[row * stride..]));
+        // A row is NULL if the bits of `mask` in one of its words equal `null`.
+        let nulls = |word: usize, mask: u64, null: u64| {
+            let valid = BooleanBuffer::collect_bool(rows, |row| words[row * stride + word] & mask != null);
             Some(NullBuffer::new(valid)).filter(|nulls| nulls.null_count() > 0)
         };
         let mut texts = 0..;
@@ -186,8 +241,17 @@ impl Layout {
                         _ => Buffer::from_vec(keys().map(|key| wide(low(key), key[value / 64 + 1]) as i128).collect()),
                     };
                     let data_type = if *data_type == DataType::Boolean { DataType::UInt8 } else { data_type.clone() };
-                    let nulls = nulls(&|key| key[null / 64] >> (null % 64) & 1 == 1);
+                    let nulls = nulls(null / 64, 1 << (null % 64), 1 << (null % 64));
                     Ok(make_array(ArrayData::builder(data_type).len(rows).add_buffer(values).nulls(nulls).build()?))
+                }
+                Place::Word { word } => {
+                    let values = keys().map(|key| key[word] as i64).map(|value| if value == NULL_WORD { 0 } else { value });
+                    let values = match width(data_type) {
+                        Some(8) => Buffer::from_vec(values.collect()),
+                        _ => Buffer::from_vec(values.map(i128::from).collect()),
+                    };
+                    let nulls = nulls(word, u64::MAX, NULL_WORD as u64);
+                    Ok(make_array(ArrayData::builder(data_type.clone()).len(rows).add_buffer(values).nulls(nulls).build()?))
                 }
                 Place::Text { word } => {
                     let text = texts.next().unwrap_or_default();
@@ -203,7 +267,7 @@ impl Layout {
                             bytes.truncate(end);
                         }
                     }
-                    let nulls = nulls(&|key| key[word] == NULL_TEXT);
+                    let nulls = nulls(word, u64::MAX, NULL_TEXT);
                     Ok(if data_type.is_string() {
                         Arc::new(LargeStringArray::try_new(offsets, bytes.into(), nulls)?)
                     } else {

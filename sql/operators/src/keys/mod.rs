@@ -1,8 +1,8 @@
 //! A hash table that numbers distinct keys, in the order in which they first appear. NULL equals NULL.
 //!
 //! A look-up reads a slot, then the key that the slot refers to, then the bytes of the key's strings. In a large table, each of
-//! these reads misses the CPU caches and depends on the previous read. So while one row is looked up, the slot, key and strings
-//! of later rows are prefetched.
+//! these reads misses the CPU caches and depends on the previous read. So each kind of read is a loop of its own over a few
+//! hundred rows, which prefetches for the next loop. Only the rows that these loops do not find are searched one by one.
 //!
 //! Two kinds of keys need fewer look-ups or none: those that come in runs (`runs.rs`), and narrow integers (`direct.rs`).
 
@@ -10,6 +10,7 @@ mod direct;
 mod group_values;
 mod layout;
 mod runs;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -26,15 +27,18 @@ pub use self::group_values::group_values;
 use self::layout::{Layout, PackedKeys, long_length};
 use self::runs::by_runs;
 pub(crate) use self::runs::changes;
+use self::slots::Slots;
 use crate::NONE;
-use crate::gather::take;
+use crate::gather::{fill_nulls, take};
 
-/// Base distance between the stages of prefetching, in rows.
-const DISTANCE: usize = 8;
-/// Number of rows for which the table reserves slots at a time.
+/// Number of rows that are looked up together.
 const STEP_ROWS: usize = 256;
-/// Number of keys below which a table is assumed to fit in the CPU caches.
-const CACHED_KEYS: usize = 16 << 10;
+/// Number of words up to which the keys are assumed to be in the CPU caches.
+const CACHED_WORDS: usize = 32 << 10;
+/// Number of keys up to which a table keeps its index sparse.
+const FEW_KEYS: usize = 2 << 10;
+/// Number of keys that are hashed at a time when the index grows.
+const REHASHED_KEYS: usize = 4 << 10;
 /// Size at which the blocks that store long strings stop doubling, in bytes.
 const MAX_BLOCK_BYTES: usize = 2 << 20;
 const MIN_BLOCK_BYTES: usize = 8 << 10;
@@ -45,9 +49,7 @@ pub(crate) struct KeyTable {
     layout: Layout,
     /// Random hash seed, which prevents an attacker from choosing keys that collide.
     seed: u64,
-    /// The hash slots, of which at most half are occupied. A slot holds a key's hash in its high 32 bits and the key's number
-    /// plus one in its low 32 bits, or is 0 if empty. The highest bits of the hash select the slot where linear probing begins.
-    slots: Vec<u64>,
+    slots: Slots,
     /// The index that replaces `slots` while it is in use, or `None` if the keys can never be indexed directly.
     direct: Option<DirectIndex>,
     /// The keys, in the order of their numbers. Each key's packed words are followed by one word per string column, which holds
@@ -82,9 +84,9 @@ impl KeyTable {
     /// Creates an empty table for keys of the given column types, which must be [supported](Self::supports).
     pub(crate) fn new(types: &[DataType]) -> Self {
         let seed = RandomState::new().hash_one(0);
-        let layout = Layout::new(types);
+        let layout = Layout::new(types, false);
         let direct = layout.texts.is_empty().then(|| DirectIndex::new(types.len()));
-        Self { layout, seed, slots: Vec::new(), direct, keys: Vec::new(), len: 0, blocks: Vec::new(), block_bytes: 0 }
+        Self { layout, seed, slots: Slots::default(), direct, keys: Vec::new(), len: 0, blocks: Vec::new(), block_bytes: 0 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -92,7 +94,8 @@ impl KeyTable {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        (self.slots.capacity() + self.keys.capacity()) * size_of::<u64>()
+        self.slots.bytes()
+            + self.keys.capacity() * size_of::<u64>()
             + self.block_bytes
             + self.direct.as_ref().map_or(0, DirectIndex::bytes)
     }
@@ -106,13 +109,16 @@ impl KeyTable {
     pub(crate) fn searchable(types: &[DataType], keys: usize) -> Self {
         let mut table = Self { direct: None, ..Self::new(types) };
         table.keys.reserve(keys * table.stride());
-        table.reserve_slots(keys.max(1));
+        table.reserve_slots(keys.max(keys.clamp(1, FEW_KEYS) * slots::SPARSE_CAPACITY));
         table
     }
 
     /// Returns the number assigned to each row's key, and inserts the keys that are new.
     pub(crate) fn add(&mut self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
         by_runs(columns, |columns| {
+            if self.layout.packable(columns).is_some() {
+                self.widen()?;
+            }
             if let Some(numbers) = self.add_directly(columns)? {
                 return Ok(numbers);
             }
@@ -121,12 +127,29 @@ impl KeyTable {
         })
     }
 
+    /// Packs the keys again, in the layout that can hold all values.
+    fn widen(&mut self) -> Result<()> {
+        let layout = Layout::new(&self.layout.types(), true);
+        let mut keys = Vec::new();
+        for first in (0..self.len).step_by(REHASHED_KEYS) {
+            let packed = layout.pack(&self.columns(first..self.len.min(first + REHASHED_KEYS))?, self.seed)?;
+            for (words, old) in packed.words.chunks(layout.words).zip(self.keys[first * self.stride()..].chunks(self.stride())) {
+                keys.extend(words.iter().chain(&old[self.layout.words..]));
+            }
+        }
+        (self.layout, self.keys) = (layout, keys);
+        if self.slots.capacity() > 0 {
+            self.rehash(self.slots.capacity());
+        }
+        Ok(())
+    }
+
     /// Like [`KeyTable::add`], but returns `None` and adds nothing if the keys have to be hashed.
     fn add_directly(&mut self, columns: &[ArrayRef]) -> Result<Option<Vec<u32>>> {
         let Some(mut direct) = self.direct.take() else { return Ok(None) };
         let Some(mut numbers) = direct.slots(columns)? else { return Ok(None) };
         if !direct.is_in_use() && direct.allocate(self.len) {
-            self.slots = Vec::new();
+            self.slots = Slots::default();
             let Some(mut known) = direct.slots(&self.columns(0..self.len)?)? else { return Ok(None) };
             direct.number(&mut known, 0);
         }
@@ -148,7 +171,9 @@ impl KeyTable {
     pub(crate) fn find(&self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
         by_runs(columns, |columns| {
             let packed = self.layout.pack(columns, self.seed)?;
-            Ok(with_words!(self.find_packed(&packed)))
+            let mut numbers = with_words!(self.find_packed(&packed));
+            fill_nulls(&mut numbers, self.layout.packable(columns).as_ref(), NONE);
+            Ok(numbers)
         })
     }
 
@@ -169,20 +194,15 @@ impl KeyTable {
 
     #[inline(always)]
     fn add_packed(&mut self, words: usize, packed: &PackedKeys) -> Vec<u32> {
-        // Each element holds the row's hash at first, and is then overwritten with the key's number.
-        let mut numbers = self.hashes(words, &packed.words);
-        for start in (0..numbers.len()).step_by(STEP_ROWS) {
-            let rows = start..numbers.len().min(start + STEP_ROWS);
-            self.reserve_slots(rows.len());
-            let is_large = self.len >= CACHED_KEYS;
-            for row in rows {
-                if is_large {
-                    self.prefetch(&numbers[row..], packed);
-                }
-                let hash = numbers[row];
-                numbers[row] = match self.search(words, packed, row, hash) {
+        let hashes = self.hashes(words, words, &packed.words);
+        let mut numbers = vec![NONE; hashes.len()];
+        for (first, numbers) in (0..).step_by(STEP_ROWS).zip(numbers.chunks_mut(STEP_ROWS)) {
+            self.reserve_slots(numbers.len());
+            for at in self.find_most(words, packed, &hashes, first, numbers) {
+                let row = first + at;
+                numbers[at] = match self.search(words, packed, row, hashes[row]) {
                     Ok(number) => number,
-                    Err(slot) => self.insert(words, packed, row, hash, slot),
+                    Err(slot) => self.insert(words, packed, row, hashes[row], slot),
                 };
             }
         }
@@ -191,45 +211,92 @@ impl KeyTable {
 
     #[inline(always)]
     fn find_packed(&self, words: usize, packed: &PackedKeys) -> Vec<u32> {
-        let mut numbers = self.hashes(words, &packed.words);
-        for row in 0..numbers.len() {
-            if self.len >= CACHED_KEYS {
-                self.prefetch(&numbers[row..], packed);
+        let hashes = self.hashes(words, words, &packed.words);
+        let mut numbers = vec![NONE; hashes.len()];
+        for (first, numbers) in (0..).step_by(STEP_ROWS).zip(numbers.chunks_mut(STEP_ROWS)) {
+            for at in self.find_most(words, packed, &hashes, first, numbers) {
+                numbers[at] = self.search(words, packed, first + at, hashes[first + at]).unwrap_or(NONE);
             }
-            numbers[row] = self.search(words, packed, row, numbers[row]).unwrap_or(NONE);
         }
         numbers
     }
 
+    /// Returns the hash of the first `words` words of each key. The keys are `stride` words apart.
     #[inline(always)]
-    fn hashes(&self, words: usize, keys: &[u64]) -> Vec<u32> {
+    fn hashes(&self, words: usize, stride: usize, keys: &[u64]) -> Vec<u64> {
         let mix = |hash: u64, word: &u64| {
             let product = u128::from(hash ^ word) * u128::from(MULTIPLIER);
             product as u64 ^ (product >> 64) as u64
         };
-        let hash = |key: &[u64]| (key.iter().fold(self.seed, mix).wrapping_mul(MULTIPLIER) >> 32) as u32;
-        keys.chunks_exact(words).map(hash).collect()
+        let mut hashes = vec![0; keys.len() / stride];
+        // The high bits of a product are the best mixed, and the low bits of a hash choose the slot.
+        for (hash, key) in hashes.iter_mut().zip(keys.chunks_exact(stride)) {
+            *hash = key[..words].iter().fold(self.seed, mix).wrapping_mul(MULTIPLIER).swap_bytes();
+        }
+        hashes
+    }
+
+    /// Sets the `numbers` of most of the known keys among the rows from `first` on. Returns the positions in `numbers` of the
+    /// other rows, in ascending order.
+    #[inline(always)]
+    fn find_most(
+        &self,
+        words: usize,
+        packed: &PackedKeys,
+        hashes: &[u64],
+        first: usize,
+        numbers: &mut [u32],
+    ) -> impl Iterator<Item = usize> + use<> {
+        let mut others: [u8; STEP_ROWS] = std::array::from_fn(|at| at as u8);
+        let mut count = numbers.len();
+        if self.len > 0 {
+            let (keys, stride) = (&self.keys[..], self.stride());
+            self.slots.candidates(hashes, first, self.len, numbers);
+            if keys.len() > CACHED_WORDS {
+                for &number in &*numbers {
+                    prefetch_index(keys, number as usize * stride);
+                }
+            }
+            let mut differences = [0; STEP_ROWS];
+            let rows = packed.words[first * words..].chunks_exact(words);
+            for ((difference, &number), key) in differences.iter_mut().zip(&*numbers).zip(rows) {
+                *difference = differing_bits(&keys[number as usize * stride..][..words], key);
+            }
+            self.compare_texts(packed, first, numbers, &mut differences);
+            count = 0;
+            if differences != [0; STEP_ROWS] {
+                for (at, &difference) in differences.iter().enumerate() {
+                    others[count % STEP_ROWS] = at as u8;
+                    count += usize::from(difference != 0);
+                }
+            }
+        }
+        (0..count).map(move |at| usize::from(others[at]))
+    }
+
+    /// Sets a bit in the difference of each row that has another long string than the key with the row's number.
+    fn compare_texts(&self, packed: &PackedKeys, first: usize, numbers: &[u32], differences: &mut [u64]) {
+        for (text, values) in packed.texts.iter().enumerate() {
+            let mut known = [None; STEP_ROWS];
+            for (known, &number) in known.iter_mut().zip(numbers) {
+                *known = self.long_text(&self.keys[number as usize * self.stride()..], text).inspect(|&bytes| {
+                    prefetch_index(bytes, 0);
+                    prefetch_index(bytes, bytes.len() - 1);
+                });
+            }
+            for ((difference, known), row) in differences.iter_mut().zip(&known).zip(first..) {
+                *difference |= u64::from(known.is_some_and(|bytes| bytes != values.value(row)));
+            }
+        }
     }
 
     /// Looks up a row's key. Returns `Ok` with the key's number, or `Err` with the index of the free slot where the key belongs.
     #[inline(always)]
-    fn search(&self, words: usize, packed: &PackedKeys, row: usize, hash: u32) -> Result<u32, usize> {
-        let key = &packed.words[row * words..][..words];
-        let mut at = self.home(hash);
-        loop {
-            let slot = self.slots[at];
-            if (slot >> 32) as u32 == hash && slot != 0 {
-                let number = slot as u32 - 1;
-                let known = &self.keys[number as usize * self.stride()..];
-                let difference = known[..words].iter().zip(key).fold(0, |difference, (a, b)| difference | (a ^ b));
-                if difference == 0 && (packed.texts.is_empty() || self.has_same_texts(known, packed, row)) {
-                    return Ok(number);
-                }
-            } else if slot == 0 {
-                return Err(at);
-            }
-            at = (at + 1) & (self.slots.len() - 1);
-        }
+    fn search(&self, words: usize, packed: &PackedKeys, row: usize, hash: u64) -> Result<u32, usize> {
+        self.slots.search(hash, |number| {
+            let known = &self.keys[number as usize * self.stride()..];
+            differing_bits(&known[..words], &packed.words[row * words..][..words]) == 0 && self.has_same_texts(known, packed, row)
+        })
     }
 
     #[inline]
@@ -250,15 +317,15 @@ impl KeyTable {
     }
 
     #[inline(always)]
-    fn insert(&mut self, words: usize, packed: &PackedKeys, row: usize, hash: u32, slot: usize) -> u32 {
+    fn insert(&mut self, words: usize, packed: &PackedKeys, row: usize, hash: u64, slot: usize) -> u32 {
         let key = &packed.words[row * words..][..words];
-        self.keys.extend(key.iter().copied());
+        self.keys.extend_from_slice(key);
         for text in 0..self.layout.texts.len() {
             let location = long_length(key[self.layout.texts[text]]).map_or(0, |_| self.store(packed.texts[text].value(row)));
             self.keys.push(location);
         }
+        self.slots.occupy(slot, hash, self.len as u32);
         self.len += 1;
-        self.slots[slot] = u64::from(hash) << 32 | self.len as u64;
         self.len as u32 - 1
     }
 
@@ -277,67 +344,30 @@ impl KeyTable {
         (offset as u64) << 32 | number as u64
     }
 
-    /// Prefetches the slots, keys and strings of later rows. `hashes` starts with the hash of the current row.
-    #[inline(always)]
-    fn prefetch(&self, hashes: &[u32], packed: &PackedKeys) {
-        let Some(hashes) = hashes.first_chunk::<{ 4 * DISTANCE + 1 }>() else { return };
-        prefetch_index(&self.slots, self.home(hashes[4 * DISTANCE]));
-        prefetch_index(&self.keys, self.likely_key(hashes[2 * DISTANCE]));
-        if !packed.texts.is_empty() {
-            let key = &self.keys[self.likely_key(hashes[DISTANCE])..];
-            for text in 0..packed.texts.len() {
-                let Some(bytes) = self.long_text(key, text) else { continue };
-                prefetch_index(bytes, 0);
-                prefetch_index(bytes, bytes.len() - 1);
-            }
-        }
-    }
-
-    /// Returns the offset in `keys` of the key with this hash, if the key is in its home slot or the next slot. Otherwise returns
-    /// 0, which saves the caller a branch.
-    #[inline(always)]
-    fn likely_key(&self, hash: u32) -> usize {
-        let home = self.home(hash);
-        let number = |slot: u64| if (slot >> 32) as u32 == hash { slot as u32 } else { 0 };
-        number(self.slots[home]).max(number(self.slots[(home + 1) & (self.slots.len() - 1)])).saturating_sub(1) as usize
-            * self.stride()
-    }
-
     #[inline]
     fn reserve_slots(&mut self, keys: usize) {
-        if 2 * (self.len + keys) > self.slots.len() {
-            // A small table gets a lower load factor, which reduces collisions.
-            let room = if self.len + keys < CACHED_KEYS { 8 } else { 2 };
-            self.rehash((room * (self.len + keys)).next_power_of_two());
+        let capacity = (self.len + keys).max(self.len.min(FEW_KEYS) * slots::SPARSE_CAPACITY);
+        if capacity > self.slots.capacity() {
+            self.rehash(capacity);
         }
     }
 
-    /// Resizes the table to `slots` slots. Slots are nearly sorted by hash, so this reads and writes memory sequentially.
-    fn rehash(&mut self, slots: usize) {
-        let mut old = std::mem::replace(&mut self.slots, vec![0; slots]);
-        if old.is_empty() {
-            // The keys so far were indexed directly, and so have no strings.
-            old = (1..)
-                .zip(self.hashes(self.layout.words, &self.keys))
-                .map(|(count, hash)| u64::from(hash) << 32 | count)
-                .collect();
+    /// Builds the index again, with room for at least `capacity` keys.
+    fn rehash(&mut self, capacity: usize) {
+        self.slots = Slots::with_capacity(capacity);
+        for (first, keys) in (0..).step_by(REHASHED_KEYS).zip(self.keys.chunks(REHASHED_KEYS * self.stride())) {
+            self.slots.extend(&with_words!(self.hashes(self.stride(), keys)), first);
         }
-        for slot in old.into_iter().filter(|&slot| slot != 0) {
-            let mut at = self.home((slot >> 32) as u32);
-            while self.slots[at] != 0 {
-                at = (at + 1) & (slots - 1);
-            }
-            self.slots[at] = slot;
-        }
-    }
-
-    #[inline]
-    fn home(&self, hash: u32) -> usize {
-        ((u64::from(hash) * self.slots.len() as u64) >> 32) as usize
     }
 
     #[inline]
     fn stride(&self) -> usize {
         self.layout.words + self.layout.texts.len()
     }
+}
+
+/// Returns 0 if two keys have the same words.
+#[inline]
+fn differing_bits(key: &[u64], other: &[u64]) -> u64 {
+    key.iter().zip(other).fold(0, |difference, (a, b)| difference | (a ^ b))
 }

@@ -1,7 +1,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{AsArray as _, BooleanArray, Int64Array};
+use arrow::array::{AsArray as _, BooleanArray, Decimal128Array, Int64Array, StringArray};
 use arrow::datatypes::Int64Type;
 
 use super::*;
@@ -41,4 +41,28 @@ fn keys_keep_their_numbers_while_the_table_changes_its_index() {
 #[test]
 fn a_late_row_ends_its_run() {
     check(&[|row| Some(if row == 1_234 { 0 } else { (row / 100) << 40 }), |row| (row / 100 != 3).then_some((row / 50) << 40)]);
+}
+
+#[test]
+fn the_value_that_stands_for_null_is_a_key_of_its_own() {
+    let sparse = |row: i64| (row % 9 > 0).then_some(row << 40);
+    check(&[sparse, |row| Some(layout::NULL_WORD + row), sparse]);
+    check(&[Some, |row| (row % 9 > 0).then_some(layout::NULL_WORD), Some]);
+}
+
+#[test]
+fn wide_decimals_differ_from_the_narrow_ones_with_their_low_bits() {
+    let keys = |values: &[Option<i128>]| -> [ArrayRef; 2] {
+        [
+            Arc::new(Decimal128Array::from(values.to_vec())),
+            Arc::new(StringArray::from(vec!["a string of some length"; values.len()])),
+        ]
+    };
+    let all = keys(&[Some((1 << 64) - 5), Some(-5), Some(layout::NULL_WORD.into()), None]);
+    let mut table = KeyTable::searchable(&[all[0].data_type().clone(), DataType::Utf8], 2);
+    assert_eq!(table.find(&all).unwrap(), [NONE; 4]);
+    assert_eq!(table.add(&keys(&[None, Some(-5)])).unwrap(), [0, 1]);
+    assert_eq!(table.find(&all).unwrap(), [NONE, 1, NONE, 0]);
+    assert_eq!(table.add(&all).unwrap(), [2, 1, 3, 0]);
+    assert_eq!(&table.take(&table.find(&all).unwrap()).unwrap()[0], &all[0]);
 }

@@ -11,6 +11,7 @@ use datafusion::common::Result;
 
 use super::ranks;
 use super::words::{bounds, has_distinct_words, words};
+use crate::gather::fill_nulls;
 use crate::texts::is_text;
 
 const MAX_RECORD_BITS: u32 = 4 * 64;
@@ -131,9 +132,7 @@ impl Field {
                 for code in &mut codes {
                     *code = code.abs_diff(first);
                 }
-                for (code, is_valid) in codes.iter_mut().zip(array.nulls().into_iter().flatten()) {
-                    *code *= u64::from(is_valid);
-                }
+                fill_nulls(&mut codes, array.nulls(), 0);
                 Ok(codes)
             }
         }

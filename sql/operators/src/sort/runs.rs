@@ -5,12 +5,14 @@
 //! 3. The rows of these records are fetched. Within each run, these rows are adjacent in memory.
 
 use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
+use arrow::compute::concat;
 use datafusion::common::Result;
 use datafusion::physical_plan::metrics::Time;
 use futures::StreamExt as _;
 
 use super::radix;
 use super::records::Records;
+use super::words::has_words;
 use crate::Batches;
 use crate::gather::{interleave, take};
 use crate::task::batch_of;
@@ -18,6 +20,8 @@ use crate::task::batch_of;
 const BUCKET_BITS: u32 = 11;
 /// Minimum number of rows for which buckets are used. Fewer rows fit in the CPU caches, so the order of access does not matter.
 const MIN_BUCKETED_ROWS: usize = 64 << 10;
+/// Minimum mean number of adjacent rows for which rows are copied in slices.
+const MIN_SLICE_ROWS: usize = 64;
 
 /// Returns the first `wanted` rows of `batches`, in the order of their records. Each record has `N` words.
 pub(super) fn sorted<const N: usize>(
@@ -73,7 +77,7 @@ pub(super) fn sorted<const N: usize>(
             for step in collected.chunks(collected.len().div_ceil(collected.len().div_ceil(batch_rows))) {
                 let timer = compute_time.timer();
                 let positions: Vec<(usize, usize)> = step.iter().map(|record| records.position(record)).collect();
-                let columns = columns.iter().map(|arrays| interleave(arrays, &positions)).collect::<Result<Vec<_>>>()?;
+                let columns = fetch(&columns, &positions)?;
                 drop(timer);
                 yield batch_of(&schema, columns, step.len())?;
                 tokio::task::coop::consume_budget().await;
@@ -81,6 +85,20 @@ pub(super) fn sorted<const N: usize>(
         }
     };
     output.boxed()
+}
+
+/// Copies the rows at `positions`. Rows that were nearly in order already are copied in slices.
+fn fetch(columns: &[Vec<&dyn Array>], positions: &[(usize, usize)]) -> Result<Vec<ArrayRef>> {
+    let max_slices = positions.len() / MIN_SLICE_ROWS;
+    let slices: Vec<_> = positions.chunk_by(|&(run, row), &next| next == (run, row + 1)).take(max_slices + 1).collect();
+    let column = |arrays: &Vec<&dyn Array>| {
+        if slices.len() > max_slices || !has_words(arrays[0].data_type()) {
+            return interleave(arrays, positions);
+        }
+        let parts: Vec<ArrayRef> = slices.iter().map(|rows| arrays[rows[0].0].slice(rows[0].1, rows.len())).collect();
+        Ok(concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>())?)
+    };
+    columns.iter().map(column).collect()
 }
 
 /// Returns the records ordered by bucket, and the original index of each record (`None` if the order is unchanged). Also adds the

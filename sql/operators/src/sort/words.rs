@@ -6,6 +6,7 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::{ArrowNativeType, DataType};
 use datafusion::common::Result;
 
+use crate::gather::fill_nulls;
 use crate::texts::{Texts, is_text};
 
 const SIGN: u64 = 1 << 63;
@@ -64,10 +65,7 @@ pub(crate) fn ordered_words(array: &ArrayRef, options: SortOptions) -> Result<Ve
             *word = !*word;
         }
     }
-    let of_null = if options.nulls_first { 0 } else { u64::MAX };
-    for (word, is_valid) in words.iter_mut().zip(array.nulls().into_iter().flatten()) {
-        *word = if is_valid { *word } else { of_null };
-    }
+    fill_nulls(&mut words, array.nulls(), if options.nulls_first { 0 } else { u64::MAX });
     Ok(words)
 }
 

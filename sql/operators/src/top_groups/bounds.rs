@@ -10,6 +10,7 @@ use datafusion::common::Result;
 use datafusion::common::hash_utils::{RandomState, create_hashes};
 
 use crate::Expr;
+use crate::gather::fill_nulls;
 use crate::keys::{KeyTable, MULTIPLIER};
 use crate::sort::words::{has_distinct_words, ordered_words};
 use crate::task::evaluate;
@@ -68,9 +69,7 @@ impl Ranking {
         let Some((mut scores, nulls)) = self.scores(batch)? else { return Ok(false) };
         // A group that has only NULLs comes first if NULLs do. Its bucket is then always kept.
         let of_null = if self.options.nulls_first && self.measure != Measure::Count { i64::MAX } else { i64::MIN };
-        for (score, is_valid) in scores.iter_mut().zip(nulls.iter().flatten()) {
-            *score = if is_valid { *score } else { of_null };
-        }
+        fill_nulls(&mut scores, nulls.as_ref(), of_null);
         let mut hashes = vec![0; batch.num_rows()];
         create_hashes(&evaluate(&self.keys, batch)?, &RandomState::with_seed(MULTIPLIER), &mut hashes)?;
         let buckets: Vec<u16> = hashes.iter().map(|hash| (hash.wrapping_mul(MULTIPLIER) >> 48) as u16).collect();

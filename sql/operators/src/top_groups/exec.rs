@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::bounds::{BucketedRows, Ranking, rows_in};
 use crate::compact_batches::{coalesced, own};
-use crate::task::{Budget, KeptRows, Task};
+use crate::task::{Budget, KeptRows, Task, cancellable};
 use crate::{Batches, Expr, Plan};
 
 /// Number of rows of all partitions from which bounds are computed. A partition checks whether its bounds rule anything out when
@@ -182,11 +182,7 @@ impl ExecutionPlan for TopGroupsExec {
         let output_rows = MetricBuilder::new(&self.metrics).output_rows(partition);
         let task = Task::new(Arc::new(self.clone()), partition, context, &self.metrics);
         let input = task.input()?;
-        // Buffered batches are always ready, so each one consumes the cooperative budget to let the statement be cancelled.
-        let batches = stream::once(self.clone().output(task, input)).try_flatten().then(|batch| async {
-            tokio::task::coop::consume_budget().await;
-            batch
-        });
+        let batches = cancellable(stream::once(self.clone().output(task, input)).try_flatten().boxed());
         Ok(Box::pin(RecordBatchStreamAdapter::new(
             self.schema(),
             batches.inspect_ok(move |batch| output_rows.add(batch.num_rows())),

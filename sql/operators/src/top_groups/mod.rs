@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
-use datafusion::physical_expr::PhysicalSortExpr;
 use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::{PhysicalSortExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, aggregate_expressions};
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
@@ -31,10 +31,10 @@ use datafusion::physical_plan::{ExecutionPlanProperties as _, InputOrderMode};
 
 use self::bounds::{Measure, Ranking};
 use self::exec::TopGroupsExec;
-use crate::Plan;
-use crate::codes::{as_partial, is_exchange};
+use crate::codes::{as_partial, column, is_exchange, result_before_decoding};
 use crate::keys::KeyTable;
 use crate::sort::words::has_words;
+use crate::{Expr, Plan, TopRows, TopRowsExec};
 
 /// Maximum limit for which groups are dropped.
 const MAX_PLACES: usize = 1 << 10;
@@ -63,13 +63,16 @@ fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
 
 /// Returns `plan` with the operator inserted, if `key` is the result of an aggregate at the top of the plan.
 fn below(plan: &Plan, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
-    let column = key.expr.downcast_ref::<Column>()?.index();
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        let key = PhysicalSortExpr::new(Arc::clone(&projection.expr()[column].expr), key.options);
+        let key = PhysicalSortExpr::new(projection.projection_expr().unproject_expr(&key.expr).ok()?, key.options);
         return with_input(plan, below(projection.input(), &key, places)?);
     }
     if let Some(sort) = plan.downcast_ref::<SortExec>().filter(|sort| sort.expr().first() == key) {
         return with_input(plan, below(sort.input(), key, places)?);
+    }
+    let column = sorted_column(&key.expr)?.index();
+    if let Some(column) = result_before_decoding(plan, column) {
+        return with_input(plan, first_rows(plan.children()[0], column, key, places)?);
     }
     let last = plan.downcast_ref::<AggregateExec>()?;
     // The exchange reads all partitions concurrently, so they can wait for each other.
@@ -82,6 +85,26 @@ fn below(plan: &Plan, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
         None => TopGroupsExec::plan(states, ranking(last, function, key, places)?),
     };
     with_input(plan, with_input(exchange, states)?)
+}
+
+/// Returns the column that a sort key reads. A float is sorted by its canonical value, which has one zero and one NaN.
+fn sorted_column(key: &Expr) -> Option<&Column> {
+    let canonical = key.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == "_canonical");
+    canonical.map_or(Some(key), |call| call.args().first())?.downcast_ref()
+}
+
+/// Returns the sort key with `value` in place of its [column](sorted_column).
+fn key_over(key: &Expr, value: Expr) -> Option<Expr> {
+    if key.is::<Column>() { Some(value) } else { Arc::clone(key).with_new_children(vec![value]).ok() }
+}
+
+/// Drops most of the finished `groups` that are not among the first by the column `at`, so that few keys are decoded.
+fn first_rows(groups: &Plan, at: usize, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
+    let columns: Vec<_> = (0..groups.schema().fields().len()).map(|at| column(groups, at)).collect();
+    let sort_key = (key_over(&key.expr, Arc::clone(&columns[at].0))?, "__sort_key".to_owned());
+    let with_key = ProjectionExec::try_new(columns.iter().cloned().chain([sort_key]), Arc::clone(groups)).ok()?;
+    let rows = TopRows { partition: Vec::new(), key: columns.len(), options: key.options, places, is_dense: false };
+    Some(Arc::new(ProjectionExec::try_new(columns, Arc::new(TopRowsExec::try_new(Arc::new(with_key), rows).ok()?)).ok()?))
 }
 
 /// Describes how the input of `aggregate` ranks its groups, if the function at index `at` has bounds in the order of `key`.
@@ -98,7 +121,7 @@ fn ranking(aggregate: &AggregateExec, at: usize, key: &PhysicalSortExpr, places:
     let measure = match (function.fun().name(), key.options.descending) {
         ("count", true) if is_partial => Measure::Count,
         ("count" | "sum", true) if is_exact && (value_type.is_signed_integer() || value_type.is_decimal()) => Measure::Sum,
-        ("max", true) | ("min", false) if is_exact => Measure::Extreme,
+        ("max", true) | ("min", false) if is_exact || (has_words(&value_type) && !key.expr.is::<Column>()) => Measure::Extreme,
         _ => return None,
     };
     // The keys are evaluated several times, so they must be cheap.
@@ -109,5 +132,6 @@ fn ranking(aggregate: &AggregateExec, at: usize, key: &PhysicalSortExpr, places:
         && !function.is_distinct()
         && !is_volatile(value)
         && (!is_partial || aggregate.filter_expr()[at].is_none());
-    qualifies.then(|| Ranking { keys, key_types, value: Arc::clone(value), measure, options: key.options, places })
+    let value = key_over(&key.expr, Arc::clone(value))?;
+    qualifies.then_some(Ranking { keys, key_types, value, measure, options: key.options, places })
 }

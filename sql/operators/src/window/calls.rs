@@ -24,6 +24,7 @@ use crate::{Expr, NONE};
 pub(super) struct Call {
     function: Function,
     order: Vec<PhysicalSortExpr>,
+    ignores_nulls: bool,
 }
 
 #[derive(Debug)]
@@ -63,19 +64,31 @@ impl Call {
     /// arguments.
     pub(super) fn of(call: &dyn WindowExpr, input: &Schema) -> Option<Self> {
         let order = call.order_by().to_vec();
-        let has_integer_key = matches!(&order[..], [key] if key.expr.data_type(input).is_ok_and(|key| key.is_integer()));
-        let frame = || Frame::of(call.get_window_frame(), has_integer_key);
+        let key = if let [key] = &order[..] { key.expr.data_type(input).ok() } else { None };
+        let frame = || Frame::of(call.get_window_frame(), key.as_ref());
+        let nth = |value: &Expr, place| Some(Function::Nth { value: Arc::clone(value), place, frame: frame()? });
         let Some(function) = window_function(call) else {
             let any = call.as_any();
             let function = (any.downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr))
                 .or_else(|| any.downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr))?;
             let [value] = <[Expr; 1]>::try_from(function.expressions()).ok()?;
-            let aggregate = FrameAggregate::of(function, &value.data_type(input).ok()?)?;
-            return Some(Self { function: Function::Aggregate { value, aggregate, frame: frame()? }, order });
+            let ignores_nulls = function.ignore_nulls();
+            // An `ASOF JOIN` is planned with the aggregate `last_value`.
+            let function = if function.fun().name() == "last_value" && function.order_bys().is_empty() {
+                nth(&value, -1)?
+            } else {
+                Function::Aggregate {
+                    aggregate: FrameAggregate::of(function, &value.data_type(input).ok()?)?,
+                    value,
+                    frame: frame()?,
+                }
+            };
+            return Some(Self { function, order, ignores_nulls });
         };
         let constant = |argument: &Expr| argument.downcast_ref::<Literal>().map(|literal| literal.value().clone());
         let positive = |argument: &Expr| offset(&constant(argument)?).filter(|&number| number > 0);
-        let nth = |value: &Expr, place| Some(Function::Nth { value: Arc::clone(value), place, frame: frame()? });
+        // `DataFusion` shows this option only in the `Debug` output, where it follows all texts of the user.
+        let ignores_nulls = format!("{function:?}").rsplit_once("ignore_nulls: ")?.1.starts_with("true");
         let function = match (function.fun().name(), function.args()) {
             ("row_number", []) => Function::RowNumber,
             ("rank", []) => Function::Rank,
@@ -94,7 +107,7 @@ impl Call {
             ("nth_value", [value, place]) => nth(value, positive(place)?)?,
             _ => return None,
         };
-        Some(Self { function, order })
+        Some(Self { function, order, ignores_nulls })
     }
 
     pub(super) fn order(&self) -> impl Iterator<Item = &Expr> {
@@ -133,26 +146,63 @@ impl Call {
             }
             Function::Shift { value, offset, default } => {
                 let mut values = values(value)?;
+                let counted = CountedRows::new(&values, self.ignores_nulls && *offset != 0);
                 let mut outside = NONE;
                 if !default.is_null() {
                     outside = values.len() as u32;
                     values = concat(&[&values, &default.to_array()?])?;
                 }
                 let shifted = |row: u32, partition: &Range<u32>| {
-                    u32::try_from(i64::from(row) + offset).ok().filter(|row| partition.contains(row)).unwrap_or(outside)
+                    let found = counted.nth(row as usize + usize::from(*offset > 0), *offset);
+                    found.filter(|row| partition.contains(row)).unwrap_or(outside)
                 };
                 Ok(Results::Picked(values, partitions.map_rows(shifted)))
             }
             Function::Nth { value, place, frame } => {
+                let values = values(value)?;
+                let counted = CountedRows::new(&values, self.ignores_nulls);
                 let row = |frame: Range<usize>| {
-                    let row = if *place > 0 { frame.start as i64 + place - 1 } else { frame.end as i64 + place };
-                    if frame.contains(&(row as usize)) { row as u32 } else { NONE }
+                    let found = counted.nth(if *place > 0 { frame.start } else { frame.end }, *place);
+                    found.filter(|&row| frame.contains(&(row as usize))).unwrap_or(NONE)
                 };
-                Ok(Results::Picked(values(value)?, frame.rows(partitions, &peers, &key)?.iter().map(row).collect()))
+                Ok(Results::Picked(values, frame.rows(partitions, &peers, &key)?.iter().map(row).collect()))
             }
             Function::Aggregate { value, aggregate, frame } => {
                 aggregate.evaluate(&values(value)?, &frame.rows(partitions, &peers, &key)?)
             }
+        }
+    }
+}
+
+/// The rows that the offset of a function counts.
+enum CountedRows {
+    All,
+    /// The rows that are not NULL, and the number of such rows before each row and before the end.
+    Valid {
+        rows: Vec<u32>,
+        before: Vec<u32>,
+    },
+}
+
+impl CountedRows {
+    fn new(values: &ArrayRef, ignores_nulls: bool) -> Self {
+        let Some(nulls) = values.logical_nulls().filter(|_| ignores_nulls) else { return Self::All };
+        let mut count = 0;
+        let mut before = vec![0];
+        before.extend(nulls.iter().map(|is_valid| {
+            count += u32::from(is_valid);
+            count
+        }));
+        Self::Valid { rows: nulls.inner().set_indices_u32().collect(), before }
+    }
+
+    /// Returns the counted row at `place`. The first one from `start` on has the place 0 or 1, and the last one before it has -1.
+    #[inline]
+    fn nth(&self, start: usize, place: i64) -> Option<u32> {
+        let distance = place - i64::from(place > 0);
+        match self {
+            Self::All => u32::try_from(start as i64 + distance).ok(),
+            Self::Valid { rows, before } => rows.get(usize::try_from(i64::from(before[start]) + distance).ok()?).copied(),
         }
     }
 }

@@ -2,16 +2,19 @@
 
 use std::ops::Range;
 
-use arrow::array::Array as _;
+use arrow::array::{Array as _, AsArray as _};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::SortColumn;
+use arrow::datatypes::{DataType, Decimal128Type, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{WindowFrame, WindowFrameBound, WindowFrameUnits};
 
-use crate::sort::words::ordered_words;
+use crate::gather::fill_nulls;
+use crate::sort::words::words;
 
 /// An offset that exceeds the size of any partition, and to which a row index can be added without an overflow.
 const MAX_OFFSET: i64 = 1 << 40;
+const DAY_NS: i64 = 86_400_000_000_000;
 
 /// Runs of rows with equal keys, stored as the index of each run's first row, followed by the total number of rows.
 pub(super) struct Runs(Vec<u32>);
@@ -44,7 +47,7 @@ enum Bound {
     Peers,
     /// An offset from the current row, in rows. Negative offsets refer to preceding rows.
     Rows(i64),
-    /// An offset from the current row's sort key, which is an integer.
+    /// An offset from the current row's sort key, in the units in which the key is stored.
     Range(i64),
 }
 
@@ -59,10 +62,10 @@ pub(super) struct Frames {
 }
 
 impl Frame {
-    /// Converts `frame`, or returns `None` if a bound is a `GROUPS` offset, or a `RANGE` offset that is not an integer.
-    pub(super) fn of(frame: &WindowFrame, has_integer_key: bool) -> Option<Self> {
-        let exact =
-            |distance: &ScalarValue| offset(distance).filter(|distance| has_integer_key && (0..MAX_OFFSET).contains(distance));
+    /// Converts `frame`, or returns `None` if a bound is a `GROUPS` offset, or a `RANGE` offset without a fixed size.
+    /// `key` is the type of the sort key, if there is only one.
+    pub(super) fn of(frame: &WindowFrame, key: Option<&DataType>) -> Option<Self> {
+        let exact = |distance: &ScalarValue| in_units(distance, key?).filter(|&distance| distance >= 0);
         let bound = |bound: &WindowFrameBound| match (bound, frame.units) {
             _ if bound.is_unbounded() => Some(Bound::Partition),
             (WindowFrameBound::CurrentRow, WindowFrameUnits::Rows) => Some(Bound::Rows(0)),
@@ -98,25 +101,47 @@ impl Frame {
     }
 }
 
+/// Converts a `RANGE` offset to the units in which a key is stored. Months have no fixed size, nor do days in a time zone.
+fn in_units(distance: &ScalarValue, key: &DataType) -> Option<i64> {
+    match (distance, key) {
+        (ScalarValue::Decimal128(distance, _, scale), DataType::Decimal128(_, of_key)) if scale == of_key => {
+            (*distance)?.try_into().ok()
+        }
+        (ScalarValue::IntervalMonthDayNano(Some(interval)), _) if interval.months == 0 => {
+            let unit_ns = match key {
+                DataType::Timestamp(_, Some(zone)) if interval.days != 0 && !matches!(&**zone, "UTC" | "+00:00") => return None,
+                DataType::Date32 => DAY_NS,
+                DataType::Timestamp(TimeUnit::Second, _) => 1_000_000_000,
+                DataType::Timestamp(TimeUnit::Millisecond, _) => 1_000_000,
+                DataType::Timestamp(TimeUnit::Microsecond, _) => 1_000,
+                DataType::Timestamp(TimeUnit::Nanosecond, _) => 1,
+                _ => return None,
+            };
+            let total_ns = DAY_NS.checked_mul(interval.days.into())?.checked_add(interval.nanoseconds)?;
+            (total_ns % unit_ns == 0).then_some(total_ns / unit_ns)
+        }
+        _ => offset(distance).filter(|&distance| key.is_integer() && distance < MAX_OFFSET),
+    }
+}
+
 /// Returns, for each row, the first row of its partition whose key is at least `offset` further along the order. For the end of a
 /// frame, the key must be more than `offset` further. The bounds of a NULL enclose the NULLs.
 fn range_bounds(partitions: &Runs, key: &SortColumn, offset: i64, is_end: bool) -> Result<Vec<u32>> {
     let options = key.options.unwrap_or_default();
-    let words = ordered_words(&key.values, options)?;
-    let nulls = key.values.nulls();
-    let of_null: i128 = if options.nulls_first { -1 << 80 } else { 1 << 80 };
-    let shifted = |row: u32, offset: i64| {
-        if nulls.is_some_and(|nulls| nulls.is_null(row as usize)) {
-            of_null
-        } else {
-            i128::from(words[row as usize]) + i128::from(offset)
-        }
+    let in_order = |key: i128| if options.descending { !key } else { key };
+    let mut keys: Vec<i128> = match key.values.as_primitive_opt::<Decimal128Type>() {
+        Some(decimals) => decimals.values().iter().copied().map(in_order).collect(),
+        None => words(&key.values)?.into_iter().map(|word| in_order(word.into())).collect(),
     };
+    // No decimal of 38 digits comes near these values.
+    let of_null = if options.nulls_first { i128::MIN } else { i128::MAX - 1 };
+    fill_nulls(&mut keys, key.values.nulls(), of_null);
     let mut bound = 0;
     Ok(partitions.map_rows(|row, partition| {
-        let target = shifted(row, offset) + i128::from(is_end);
+        let key = keys[row as usize];
+        let target = key.saturating_add(i128::from(if key == of_null { 0 } else { offset }) + i128::from(is_end));
         bound = partition.start.max(bound);
-        while bound < partition.end && shifted(bound, 0) < target {
+        while bound < partition.end && keys[bound as usize] < target {
             bound += 1;
         }
         bound
@@ -125,7 +150,7 @@ fn range_bounds(partitions: &Runs, key: &SortColumn, offset: i64, is_end: bool) 
 
 /// Converts an integer scalar to an `i64`, clamped to ±[`MAX_OFFSET`].
 pub(super) fn offset(value: &ScalarValue) -> Option<i64> {
-    let ScalarValue::Int64(offset) = value.cast_to(&arrow::datatypes::DataType::Int64).ok()? else { return None };
+    let ScalarValue::Int64(offset) = value.cast_to(&DataType::Int64).ok()? else { return None };
     Some(offset.filter(|_| value.data_type().is_integer())?.clamp(-MAX_OFFSET, MAX_OFFSET))
 }
 

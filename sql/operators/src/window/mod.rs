@@ -6,6 +6,7 @@
 mod aggregates;
 mod calls;
 mod frames;
+mod totals;
 
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use self::calls::Call;
 pub(crate) use self::calls::window_function;
 use self::frames::Runs;
+pub(crate) use self::totals::PartitionTotals;
 use crate::keys::changes;
 use crate::sort::words::has_words;
 use crate::substitute::Algorithm;
@@ -32,6 +34,8 @@ use crate::{Batches, Expr, Plan};
 const WORKING_BYTES: usize = 64;
 /// Estimated memory per row for the result of each function, in bytes.
 const RESULT_BYTES: usize = 16;
+/// The `Debug` output of the [private options](has_private_options) that only `DataFusion`'s operator supports.
+const UNSUPPORTED_OPTIONS: [&str; 3] = ["filter: Some(", "is_reversed: true", "CalendarFrame {"];
 
 /// Returns the window calls of `plan`, if it is a window operator whose input is sorted by the partition keys.
 pub(crate) fn sorted_calls(plan: &dyn ExecutionPlan) -> Option<&[Arc<dyn WindowExpr>]> {
@@ -45,10 +49,14 @@ pub(crate) fn sorted_calls(plan: &dyn ExecutionPlan) -> Option<&[Arc<dyn WindowE
 /// These options are `FILTER`, `IGNORE NULLS`, reversal by the planner, and the frame within a `CalendarFrame` of
 /// `flightcache_functions`. They can be detected only in the `Debug` output.
 pub fn has_private_options(plan: &dyn ExecutionPlan) -> bool {
+    shows_any(plan, &UNSUPPORTED_OPTIONS) || shows_any(plan, &["ignore_nulls: true"])
+}
+
+fn shows_any(plan: &dyn ExecutionPlan, options: &[&str]) -> bool {
     let calls = (plan.downcast_ref().map(WindowAggExec::window_expr))
         .or_else(|| plan.downcast_ref().map(BoundedWindowAggExec::window_expr));
     let text = format!("{calls:?}");
-    ["filter: Some(", "ignore_nulls: true", "is_reversed: true", "CalendarFrame {"].iter().any(|option| text.contains(option))
+    options.iter().any(|option| text.contains(option))
 }
 
 #[derive(Debug)]
@@ -68,7 +76,7 @@ impl Window {
         // early.
         let qualifies = input.pipeline_behavior() != EmissionType::Incremental
             && keys().all(|key| key.data_type(&input.schema()).is_ok_and(|key| has_words(&key)))
-            && !has_private_options(&**plan);
+            && !shows_any(&**plan, &UNSUPPORTED_OPTIONS);
         qualifies.then_some(Self { partition, calls })
     }
 

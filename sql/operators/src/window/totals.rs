@@ -1,0 +1,96 @@
+//! Aggregates over whole partitions, such as `sum(x) OVER (PARTITION BY k)`, without a sort.
+//!
+//! The operator reads the input of the sort below it. It buffers and groups these rows, and then appends the results of each row's
+//! group. The rows stay unsorted, so no operator above may rely on their order.
+
+use std::sync::Arc;
+
+use arrow::array::UInt32Array;
+use arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::logical_expr::EmitTo;
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion::physical_expr::window::{PlainAggregateWindowExpr, WindowExpr};
+use datafusion::physical_plan::sorts::sort::SortExec;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::{has_private_options, sorted_calls};
+use crate::gather::take;
+use crate::keys::KeyTable;
+use crate::substitute::{Algorithm, SubstituteExec};
+use crate::task::{KeptRows, Task, batch_of, cancellable, evaluate, source_of};
+use crate::{Batches, Expr, Plan, groups_accumulator};
+
+/// The functions whose accumulators for many groups need no correction.
+const FUNCTIONS: [&str; 10] = ["count", "sum", "avg", "min", "max", "median", "var", "var_pop", "stddev", "stddev_pop"];
+
+#[derive(Debug)]
+pub(crate) struct PartitionTotals {
+    keys: Vec<Expr>,
+    key_types: Vec<DataType>,
+    functions: Vec<Arc<AggregateFunctionExpr>>,
+    sort: SubstituteExec,
+}
+
+impl PartitionTotals {
+    pub(crate) fn of(plan: &Plan) -> Option<Self> {
+        let calls = sorted_calls(&**plan)?;
+        let keys = calls.first()?.partition_by().to_vec();
+        let function = |call: &Arc<dyn WindowExpr>| {
+            let function = call.as_any().downcast_ref::<PlainAggregateWindowExpr>()?.get_aggregate_expr();
+            let frame = call.get_window_frame();
+            let is_whole = frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded() && call.partition_by() == keys;
+            (is_whole && FUNCTIONS.contains(&function.fun().name())).then(|| Arc::new(function.clone()))
+        };
+        let functions = calls.iter().map(function).collect::<Option<_>>()?;
+        let sort = source_of(plan).downcast_ref::<SubstituteExec>()?.clone();
+        let key_types = keys.iter().map(|key| key.data_type(&sort.original.schema()).ok()).collect::<Option<Vec<_>>>()?;
+        let qualifies = sort.original.is::<SortExec>()
+            && sort.original.fetch().is_none()
+            && KeyTable::supports(&key_types)
+            && !has_private_options(&**plan);
+        qualifies.then_some(Self { keys, key_types, functions, sort })
+    }
+
+    async fn output(self: Arc<Self>, task: Task, sort: Task, mut input: Batches) -> Result<Batches> {
+        let budget = task.budget();
+        let mut table = KeyTable::new(&self.key_types);
+        let mut accumulators = self.functions.iter().map(groups_accumulator).collect::<Result<Vec<_>>>()?;
+        let mut kept = KeptRows::default();
+        let mut groups = Vec::new();
+        while let Some(batch) = input.try_next().await? {
+            let _timer = task.compute_time.timer();
+            let numbers = table.add(&evaluate(&self.keys, &batch)?)?;
+            let ids: Vec<usize> = numbers.iter().map(|&number| number as usize).collect();
+            for (accumulator, function) in accumulators.iter_mut().zip(&self.functions) {
+                accumulator.update_batch(&evaluate(&function.expressions(), &batch)?, &ids, None, table.len())?;
+            }
+            kept.bytes += size_of_val(&numbers[..]);
+            kept.push(batch);
+            groups.push(UInt32Array::from(numbers));
+            let states: usize = accumulators.iter().map(|accumulator| accumulator.size()).sum();
+            if !kept.fit(&budget) || !budget.resize(kept.bytes + table.bytes() + states) {
+                return task.hand_over(sort.hand_over(kept.followed_by(input))?);
+            }
+        }
+        let results = accumulators.iter_mut().filter(|_| kept.rows > 0).map(|accumulator| accumulator.evaluate(EmitTo::All));
+        let results = task.timed(|| results.collect::<Result<Vec<_>>>())?;
+        let batches = kept.batches.into_iter().zip(groups).map(move |(batch, groups)| {
+            let of_rows = task.timed(|| results.iter().map(|results| take(results, &groups)).collect::<Result<Vec<_>>>())?;
+            batch_of(&task.original.schema(), [batch.columns(), &of_rows].concat(), batch.num_rows())
+        });
+        Ok(cancellable(stream::iter(batches).inspect(move |_| _ = &budget).boxed()))
+    }
+}
+
+impl Algorithm for PartitionTotals {
+    fn name(&self) -> &'static str {
+        "unsorted"
+    }
+
+    fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
+        let sort = self.sort.task(task.partition, Arc::clone(&task.context));
+        let input = sort.compacted_input()?;
+        Ok(stream::once(self.output(task, sort, input)).try_flatten().boxed())
+    }
+}
