@@ -31,7 +31,7 @@ use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use tonic::transport::Endpoint;
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, file, flight, settings, until, values};
+use crate::support::{Cache, file, flight, numbers, settings, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 async fn start() -> Cache {
@@ -94,7 +94,7 @@ fn written(batch: &RecordBatch, properties: WriterProperties) -> Bytes {
 pub(crate) fn compressible(rows: i64, columns: usize) -> Bytes {
     let columns = (0..columns).map(|column| {
         let value = |row: i64| if column == 0 { row } else { row.wrapping_mul(0x1E37_79B9_7F4A_7C15) & 0xFFFF_FFFF_FFFF };
-        (format!("c{column}"), Arc::new((0..rows).map(value).collect::<Int64Array>()) as ArrayRef)
+        (format!("c{column}"), Arc::new(Int64Array::from(numbers(rows, value))) as ArrayRef)
     });
     let deltas = WriterProperties::builder().set_dictionary_enabled(false).set_encoding(Encoding::DELTA_BINARY_PACKED);
     written(
@@ -209,7 +209,8 @@ async fn values_that_share_their_beginnings_come_whatever_they_state() {
     let cache = start().await;
     // Without statistics a file does not state how long its values are once decoded.
     for statistics in [EnabledStatistics::None, EnabledStatistics::Page] {
-        for count in [100, 100_000] {
+        // The larger count takes two pages.
+        for count in [100, 25_000] {
             let text = |prefix: &str| StringArray::from_iter_values((0..count).map(|row| format!("{prefix}-{row}")));
             let long = text(&"station".repeat(8));
             let table =
@@ -224,7 +225,7 @@ async fn values_that_share_their_beginnings_come_whatever_they_state() {
             for transfer in [Transfer::Chunks, Transfer::Arrow] {
                 let (rows, stats) = read(&cache, &format!("s3://lake/{name}"), None, transfer).await.unwrap();
                 assert!(rows.columns() == table.columns(), "{name}, {transfer:?}");
-                if is_stated && count == 100_000 && transfer == Transfer::Chunks {
+                if is_stated && count == 25_000 && transfer == Transfer::Chunks {
                     assert_eq!(stats.row_groups_as_chunks, 1);
                 }
             }

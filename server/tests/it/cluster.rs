@@ -74,7 +74,7 @@ pub(crate) async fn converged(servers: &[&Server]) -> Arc<SlotMap> {
         owning.map(|(node, _)| node.id.clone()).collect::<Vec<_>>()
     };
     let map = || servers[0].engine().slot_map();
-    until("all have one map", || owning(&map()) == ids && servers.iter().all(|server| server.engine().slot_map() == map())).await;
+    until("all have one map", || servers.iter().all(|server| server.engine().slot_map() == map()) && owning(&map()) == ids).await;
     map()
 }
 

@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use tonic::transport::Endpoint;
 
 use crate::store::TestStore;
-use crate::support::{Cache, ManualClock, file, settings, until, values};
+use crate::support::{Cache, ManualClock, file, is_range, settings, until, values};
 
 fn small(capacity: ByteSize, reserve: ByteSize) -> Settings {
     Settings { capacity, reserve: Some(reserve), ..settings() }
@@ -41,7 +41,7 @@ async fn accounted_bytes_stay_bounded_under_churn() {
             async move {
                 let i = (i * 7 + round) % 20;
                 let column = cache.values(&format!("s3://lake/t{i}.parquet"), "c0").await?;
-                assert!(column.into_iter().eq(i * 1_000_000..i * 1_000_000 + 100_000));
+                assert!(is_range(&column, i * 1_000_000..i * 1_000_000 + 100_000));
                 let whole = cache.client.scan(format!("s3://lake/t{i}.parquet")).send().await?.collect().await?;
                 assert_eq!(whole.iter().map(arrow::array::RecordBatch::num_rows).sum::<usize>(), 100_000);
                 Ok::<_, flightcache::Error>(())
@@ -87,13 +87,13 @@ async fn a_row_group_larger_than_memory_streams_through() {
     // The row group has 1.6 MB. One column fits in the cache, and both fit only with the reserve, while they are read.
     let cache = Cache::with(small(ByteSize::mib(1), ByteSize::mib(1)), TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 100_000, 100_000, 2)).await;
-    assert!(cache.values("s3://lake/t.parquet", "c0").await.unwrap().into_iter().eq(0..100_000));
+    assert!(is_range(&cache.values("s3://lake/t.parquet", "c0").await.unwrap(), 0..100_000));
     let some = cache.client.scan("s3://lake/t.parquet").filter("c0 % 1000 = 7").columns(["c0"]).send().await.unwrap();
     assert!(values(&some.collect().await.unwrap()).into_iter().eq((0..100).map(|i| i * 1_000 + 7)));
     let rows = cache.client.scan("s3://lake/t.parquet").rows([99_999, 0, 8_192]).send().await.unwrap();
     assert_eq!(values(&rows.collect().await.unwrap()), [99_999, 0, 8_192]);
     let whole = cache.client.scan("s3://lake/t.parquet").send().await.unwrap().collect().await.unwrap();
-    assert!(values(&whole).into_iter().eq(0..100_000));
+    assert!(is_range(&values(&whole), 0..100_000));
     let stats = cache.settled().await;
     assert!(stats.resident_bytes <= stats.capacity_bytes);
     cache.stop().await;
@@ -198,7 +198,7 @@ fn scans_that_nobody_reads_keep_no_thread_from_others() {
             let first = stream.try_next().await.unwrap().unwrap().num_rows();
             stalled.push((first, stream));
         }
-        assert!(cache.values("s3://lake/t.parquet", "c0").await.unwrap().into_iter().eq(0..1_000));
+        assert!(is_range(&cache.values("s3://lake/t.parquet", "c0").await.unwrap(), 0..1_000));
         for (first, stream) in stalled {
             let rows: usize = stream.collect().await.unwrap().iter().map(arrow::array::RecordBatch::num_rows).sum();
             assert_eq!(first + rows, 3_500_000);

@@ -22,7 +22,7 @@ use crate::cluster::{client, converged, node, start};
 use crate::peers::{ROWS, ThreeServers, URL, get};
 use crate::sql::assert_kind;
 use crate::store::TestStore;
-use crate::support::{file, flight, until, values};
+use crate::support::{file, flight, is_range, until, values};
 
 /// Scans `URL` at one server as a plain Flight client does. `request` holds further JSON fields of the ticket.
 async fn try_ask(server: &Server, request: &str) -> Result<Vec<RecordBatch>, FlightError> {
@@ -54,13 +54,13 @@ async fn plain_clients_are_answered_by_the_owners() {
     let three = ThreeServers::start("owners", |settings| settings).await;
     for _ in 0..2 {
         for server in &three.servers {
-            assert!(values(&ask(server, "").await).into_iter().eq(0..ROWS));
+            assert!(is_range(&values(&ask(server, "").await), 0..ROWS));
             let filtered = ask(server, r#", "columns": ["c0"], "filter": "c0 % 1000 = 7""#).await;
             assert!(values(&filtered).into_iter().eq((7..ROWS).step_by(1_000)));
             // The limit spans several row groups, and ends in the middle of a row group.
-            assert!(values(&ask(server, r#", "limit": 34567"#).await).into_iter().eq(0..34_567));
+            assert!(is_range(&values(&ask(server, r#", "limit": 34567"#).await), 0..34_567));
             let limited = ask(server, r#", "columns": ["c0"], "filter": "c0 >= 95000", "limit": 30000"#).await;
-            assert!(values(&limited).into_iter().eq(95_000..125_000));
+            assert!(is_range(&values(&limited), 95_000..125_000));
             let picked = r#", "rows": [199999, 5, 5, 100000, 12345, 54321], "columns": ["c0"]"#;
             assert_eq!(values(&ask(server, picked).await), [199_999, 5, 5, 100_000, 12_345, 54_321]);
             let picked = r#", "rows": [199999, 5, 100000], "filter": "c0 < 150000", "limit": 1"#;
@@ -114,13 +114,13 @@ async fn what_fits_all_nodes_together_is_read_from_the_store_once() {
         for _ in 0..3 {
             three.store.take_reads();
             for server in &three.servers {
-                assert!(values(&ask(server, "").await).into_iter().eq(0..ROWS));
+                assert!(is_range(&values(&ask(server, "").await), 0..ROWS));
                 let cache = client(server).await;
                 let grouped =
                     format!("SELECT c0 / 50000 AS k, max(c0), max(c1), max(c2), max(c3) FROM '{URL}' GROUP BY 1 ORDER BY 1");
                 assert_eq!(values(&cache.sql(grouped).await.unwrap().collect().await.unwrap()), [0, 1, 2, 3]);
                 let answer = cache.exchange().await.unwrap().scan(ScanRequest::new(URL)).await.unwrap();
-                assert!(values(&answer.batches).into_iter().eq(0..ROWS));
+                assert!(is_range(&values(&answer.batches), 0..ROWS));
             }
         }
         assert_eq!(three.store.take_reads(), [], "in the third round");
@@ -136,7 +136,7 @@ async fn rows_of_several_owners_are_bounded_together() {
         let rows: Vec<_> = (0..count).map(|row| row.to_string()).collect();
         format!(r#", "columns": ["c0"], "rows": [{}]"#, rows.join(","))
     };
-    assert!(values(&ask(&three.servers[0], &rows(ROWS / 2)).await).into_iter().eq(0..ROWS / 2));
+    assert!(is_range(&values(&ask(&three.servers[0], &rows(ROWS / 2)).await), 0..ROWS / 2));
     // All rows take 1.6 MB, which exceeds the memory, although the rows of each single owner would fit.
     let error = try_ask(&three.servers[0], &rows(ROWS)).await.unwrap_err();
     assert_kind(&error, ErrorKind::ResourceExhausted, "all rows");
@@ -158,7 +158,7 @@ async fn what_its_owner_does_not_know_is_read_here() {
     let is_elsewhere = |group: i64| map.owner(Slot::of(URL, Part::RowGroup(group as u32))).id == sourceless.cluster().node_id();
     // The chance that the other server owns none of the 20 row groups is about one in a million.
     let row = (0..20).find(|&group| is_elsewhere(group)).unwrap() * 10_000 + 7;
-    assert!(values(&ask(&server, "").await).into_iter().eq(0..ROWS));
+    assert!(is_range(&values(&ask(&server, "").await), 0..ROWS));
     assert_eq!(values(&ask(&server, &format!(r#", "rows": [{row}, 3], "columns": ["c0"]"#)).await), [row, 3]);
     let exchange = client(&server).await.exchange().await.unwrap();
     let template = exchange.template(ScanRequest { columns: Some(vec!["c0".into()]), ..ScanRequest::new(URL) }).unwrap();
@@ -167,7 +167,7 @@ async fn what_its_owner_does_not_know_is_read_here() {
     // Our client works with either server as its seed.
     for seed in [&server, &sourceless] {
         let cache = client(seed).await;
-        assert!(values(&cache.scan(URL).send().await.unwrap().collect().await.unwrap()).into_iter().eq(0..ROWS));
+        assert!(is_range(&values(&cache.scan(URL).send().await.unwrap().collect().await.unwrap()), 0..ROWS));
         let sums = cache.sql(format!("SELECT sum(c0) FROM '{URL}' GROUP BY c0 % 2 ORDER BY 1")).await.unwrap();
         assert_eq!(values(&sums.collect().await.unwrap()), [9_999_900_000, 10_000_000_000]);
         assert!(cache.evict(URL).await.unwrap().chunks > 0);
@@ -189,7 +189,7 @@ async fn an_overwritten_object_is_read_of_one_version() {
         three.store.put("t.parquet", file(first, ROWS, 10_000, 4)).await;
         client(&three.servers[0]).await.evict(URL).await.unwrap();
         for server in &three.servers {
-            assert!(values(&ask(server, "").await).into_iter().eq(first..ROWS + first));
+            assert!(is_range(&values(&ask(server, "").await), first..ROWS + first));
         }
     }
     three.stop().await;
@@ -219,7 +219,7 @@ async fn what_owners_send_is_accounted_and_given_up_while_its_reader_pauses() {
     let manager = client(server).await;
     manager.set_capacity(1 << 20).await.unwrap();
     let others = get(server, r#"{"url": "s3://lake/small.parquet"}"#.to_owned()).await;
-    assert!(values(&others).into_iter().eq(7..50_007));
+    assert!(is_range(&values(&others), 7..50_007));
     manager.set_capacity(512 << 20).await.unwrap();
     let rest: Vec<RecordBatch> = rows.try_collect().await.unwrap();
     assert!(values(&[first]).into_iter().chain(values(&rest)).eq(0..400_000));

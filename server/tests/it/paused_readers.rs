@@ -13,7 +13,7 @@ use futures::TryStreamExt as _;
 use tonic::transport::Endpoint;
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, settings, until, values};
+use crate::support::{Cache, file, is_range, settings, until, values};
 
 const ROWS: i64 = 200_000;
 
@@ -38,7 +38,7 @@ async fn sixty_four_of_them_keep_nobody_waiting() {
     }
     let others = async {
         for _ in 0..3 {
-            assert!(cache.values(&url(64), "c0").await.unwrap().into_iter().eq(64..ROWS + 64));
+            assert!(is_range(&cache.values(&url(64), "c0").await.unwrap(), 64..ROWS + 64));
             cache.client.evict(&url(64)).await.unwrap();
         }
     };
@@ -46,7 +46,7 @@ async fn sixty_four_of_them_keep_nobody_waiting() {
     for (at, first, stream) in paused {
         let rest = stream.collect().await.unwrap();
         let all: Vec<RecordBatch> = std::iter::once(first).chain(rest).collect();
-        assert!(values(&all).into_iter().eq(at..ROWS + at), "{at}");
+        assert!(is_range(&values(&all), at..ROWS + at), "{at}");
     }
     cache.settled().await;
     cache.stop().await;
@@ -69,14 +69,14 @@ async fn who_loses_partly_encoded_row_groups_reads_the_right_rows() {
     let first = stream.try_next().await.unwrap().unwrap();
     // One row group must still fit, because a load may start at any time. It does not fit beside the other reader's 8 MB.
     cache.client.set_capacity(1 << 20).await.unwrap();
-    assert!(cache.values(&url(1), "c0").await.unwrap().into_iter().eq(1..1_000_001));
+    assert!(is_range(&cache.values(&url(1), "c0").await.unwrap(), 1..1_000_001));
     cache.client.set_capacity(128 << 20).await.unwrap();
     let schema = stream.schema();
     let rest: Vec<RecordBatch> = (&mut stream).try_collect().await.unwrap();
     assert_eq!(stream.stats().rows, 560_000);
     let rows = concat_batches(&schema, std::iter::once(&first).chain(&rest)).unwrap();
     let plain = cache.client.scan(url(0)).transfer(Transfer::Arrow).send().await.unwrap().collect().await.unwrap();
-    assert!(values(std::slice::from_ref(&rows)).into_iter().eq(0..560_000));
+    assert!(is_range(&values(std::slice::from_ref(&rows)), 0..560_000));
     assert_eq!(rows.columns(), concat_batches(&schema, &plain).unwrap().columns());
     cache.settled().await;
     cache.stop().await;
@@ -96,7 +96,7 @@ async fn who_pauses_within_single_rows_keeps_nobody_waiting() {
     let frames = FlightServiceClient::new(channel).do_get(ticket).await.unwrap().into_inner();
     let mut rows = FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into));
     let first = rows.try_next().await.unwrap().unwrap();
-    assert!(cache.values(&url(1), "c0").await.unwrap().into_iter().eq(1..1_000_001));
+    assert!(is_range(&cache.values(&url(1), "c0").await.unwrap(), 1..1_000_001));
     let rest: Vec<RecordBatch> = rows.try_collect().await.unwrap();
     assert!(values(&[first]).into_iter().chain(values(&rest)).eq(0..ROWS));
     cache.settled().await;
@@ -139,7 +139,7 @@ async fn what_is_resident_is_read_while_loads_wait_for_memory() {
     cache.store.put("1.parquet", file(1, ROWS, ROWS as usize, 2)).await;
     for at in 0..2 {
         cache.client.info(&url(at)).await.unwrap();
-        assert!(cache.values("s3://lake/hot.parquet", "c0").await.unwrap().into_iter().eq(7..1_007));
+        assert!(is_range(&cache.values("s3://lake/hot.parquet", "c0").await.unwrap(), 7..1_007));
     }
     // One load holds all memory, and a second load waits for memory.
     cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
@@ -155,11 +155,11 @@ async fn what_is_resident_is_read_while_loads_wait_for_memory() {
     until("the second load is asked for", || missed() > before).await;
     for _ in 0..5 {
         let hot = tokio::time::timeout(Duration::from_mins(1), cache.values("s3://lake/hot.parquet", "c0")).await;
-        assert!(hot.expect("it waits for nothing").unwrap().into_iter().eq(7..1_007));
+        assert!(is_range(&hot.expect("it waits for nothing").unwrap(), 7..1_007));
     }
     cache.store.gate.add_permits(1_000);
     for (at, load) in [(0, first), (1, second)] {
-        assert!(values(&load.await.unwrap().unwrap()).into_iter().eq(at..ROWS + at));
+        assert!(is_range(&values(&load.await.unwrap().unwrap()), at..ROWS + at));
     }
     cache.stop().await;
 }

@@ -12,6 +12,7 @@ use arrow_flight::flight_service_client::FlightServiceClient;
 use flightcache::{Client, ErrorKind, ScanRequest, action};
 use flightcache_proto::route::{EPOCH_HEADER, NO_EPOCH};
 use flightcache_proto::{Part, Slot};
+use flightcache_server::access::Caller;
 use flightcache_server::object::Freshness;
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
@@ -21,7 +22,7 @@ use tonic::transport::Endpoint;
 
 use crate::cluster::{client, converged, node, start};
 use crate::store::TestStore;
-use crate::support::{Cache, file, settings, until, values};
+use crate::support::{Cache, file, is_range, settings, until, values};
 
 pub(crate) const URL: &str = "s3://lake/t.parquet";
 pub(crate) const ROWS: i64 = 200_000;
@@ -65,8 +66,12 @@ impl ThreeServers {
         self.servers.iter().map(|server| figure(&server.engine().stats())).sum()
     }
 
+    /// Stops all servers at once. Their caches are emptied first, so that no server hands chunks over or waits for a lost peer.
     pub(crate) async fn stop(self) {
-        for (at, server) in self.servers.into_iter().enumerate() {
+        for server in &self.servers {
+            server.engine().evict("s3://lake/", &Caller::everybody()).await.unwrap();
+        }
+        let stops = self.servers.into_iter().enumerate().map(async |(at, server)| {
             let (engine, began) = (Arc::clone(server.engine()), tokio::time::Instant::now());
             let ended = server.shutdown().await;
             assert!(
@@ -75,7 +80,8 @@ impl ThreeServers {
                 began.elapsed(),
                 engine.metrics().render().unwrap()
             );
-        }
+        });
+        futures::future::join_all(stops).await;
     }
 }
 
@@ -103,7 +109,7 @@ async fn a_cold_chunk_is_read_once_whoever_asks() {
     let size = file(0, ROWS, 10_000, 4).len() as u64;
     let asked = futures::future::join_all(three.servers.iter().map(whole)).await;
     for rows in asked {
-        assert!(rows.into_iter().eq(0..ROWS));
+        assert!(is_range(&rows, 0..ROWS));
     }
     let read = three.sum(|stats| stats.store_bytes);
     assert!(read < size + FOOTER_BYTES, "{read} bytes read of {size}");
@@ -111,7 +117,7 @@ async fn a_cold_chunk_is_read_once_whoever_asks() {
     // In a second round, each server already has all chunks in its own cache.
     let before = three.sum(|stats| stats.store_bytes + stats.chunks_pulled);
     for rows in futures::future::join_all(three.servers.iter().map(whole)).await {
-        assert!(rows.into_iter().eq(0..ROWS));
+        assert!(is_range(&rows, 0..ROWS));
     }
     assert_eq!(three.sum(|stats| stats.store_bytes + stats.chunks_pulled), before);
     three.stop().await;
@@ -122,7 +128,7 @@ async fn shares_go_to_their_owners_and_routes_are_asked_for_once() {
     let three = ThreeServers::start("routes", |settings| settings).await;
     let reader = client(&three.servers[0]).await;
     for _ in 0..3 {
-        assert!(scan(&reader).await.into_iter().eq(0..ROWS));
+        assert!(is_range(&scan(&reader).await, 0..ROWS));
     }
     assert_eq!(three.sum(|stats| stats.chunks_pulled), 0, "nobody needs another's chunks");
     for (at, server) in three.servers.iter().enumerate() {
@@ -137,12 +143,12 @@ async fn a_node_that_joins_has_its_chunks_of_who_had_them() {
     let change = |settings| settings;
     let mut three = ThreeServers::start("join", change).await;
     let reader = client(&three.servers[0]).await;
-    assert!(scan(&reader).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&scan(&reader).await, 0..ROWS));
     three.store.take_reads();
     three.join("join", change).await;
     // The client routes by the old slot map first, and then by the new map.
     for _ in 0..3 {
-        assert!(scan(&reader).await.into_iter().eq(0..ROWS));
+        assert!(is_range(&scan(&reader).await, 0..ROWS));
     }
     let fourth = three.servers[3].engine().stats();
     assert!(three.owned(3) == 0 || fourth.chunks_pulled > 0 && fourth.resident_footers == 1, "{fourth:?}");
@@ -155,14 +161,14 @@ async fn what_moves_twice_is_had_of_who_has_it() {
     let change = |settings| settings;
     let mut three = ThreeServers::start("twice", change).await;
     let reader = client(&three.servers[0]).await;
-    assert!(scan(&reader).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&scan(&reader).await, 0..ROWS));
     three.store.take_reads();
     // No scan runs between the joins, so the most recent previous owner of a slot may have none of its chunks.
     for _ in 0..3 {
         three.join("twice", change).await;
     }
     for _ in 0..2 {
-        assert!(scan(&reader).await.into_iter().eq(0..ROWS));
+        assert!(is_range(&scan(&reader).await, 0..ROWS));
     }
     assert_eq!(three.store.take_reads(), []);
     three.stop().await;
@@ -193,14 +199,14 @@ async fn what_a_node_that_drains_has_is_taken_over() {
     let fullest = (0..3).max_by_key(|&at| three.owned(at)).unwrap();
     three.servers.swap(fullest, 2);
     let reader = client(&three.servers[0]).await;
-    assert!(scan(&reader).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&scan(&reader).await, 0..ROWS));
     let before = three.sum(|stats| stats.store_bytes);
     reader.drain(three.servers[2].cluster().node_id()).await.unwrap();
     converged(&[&three.servers[0], &three.servers[1]]).await;
     let taken = || three.servers[..2].iter().map(|server| server.engine().stats().resident_chunks).sum::<u64>();
     until("all is taken over, before anybody asks for it", || taken() == 80).await;
     for _ in 0..2 {
-        assert!(scan(&reader).await.into_iter().eq(0..ROWS));
+        assert!(is_range(&scan(&reader).await, 0..ROWS));
     }
     let read = three.sum(|stats| stats.store_bytes) - before;
     assert!(read < FOOTER_BYTES, "{read} bytes read of the store");
@@ -216,14 +222,14 @@ async fn who_is_handed_chunks_has_the_footer_of_who_hands_them() {
     let first = start(&settings(&[]), &store).await;
     converged(&[&first]).await;
     let reader = client(&first).await;
-    assert!(scan(&reader).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&scan(&reader).await, 0..ROWS));
     store.take_reads();
     // The second server has not seen the object, and receives no request for it before the handover.
     let second = start(&settings(&[&first]), &store).await;
     converged(&[&first, &second]).await;
     reader.drain(first.cluster().node_id()).await.unwrap();
     until("all is handed over", || second.engine().stats().resident_chunks == 80).await;
-    assert!(scan(&client(&second).await).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&scan(&client(&second).await).await, 0..ROWS));
     assert_eq!(store.take_reads(), []);
     drop(reader);
     for server in [first, second] {
@@ -231,13 +237,15 @@ async fn who_is_handed_chunks_has_the_footer_of_who_hands_them() {
     }
 }
 
-/// Returns a file with columns of many types. The last column is a dictionary of 200 values of 4,000 bytes each.
+/// Returns a file with columns of many types. The last column is a dictionary of 200 values, which have 4,000 bytes each in
+/// the first row group.
 fn sorts() -> bytes::Bytes {
     let rows = 30_000_i64;
     let words = |count: i64| {
         (0..rows).map(move |row| (row % 7 != 3).then(|| format!("a word that is not so short {}", row * 31 % count)))
     };
-    let long = (0..rows).map(|row| Some(format!("{:01$}", row % 200, 4_000)));
+    let padded: Vec<String> = (0..200).map(|value| format!("{value:04000}")).collect();
+    let long = (0..rows as usize).map(|row| Some(&padded[row % 200][if row < 10_000 { 0 } else { 3_960 }..]));
     let lists = (0..rows).map(|row| (row % 5 != 2).then(|| (0..row % 4).map(Some).collect::<Vec<_>>()));
     let x: ArrayRef = Arc::new((0..rows).map(|row| (row % 3 != 0).then_some(row)).collect::<Int64Array>());
     let y: ArrayRef = Arc::new(words(20_000).collect::<StringArray>());
@@ -267,8 +275,7 @@ fn sorts() -> bytes::Bytes {
 async fn chunks_of_all_sorts_come_as_they_rest() {
     let three = ThreeServers::start("sorts", |settings| settings).await;
     three.store.put("sorts.parquet", sorts()).await;
-    let alone = Cache::with(settings(), TestStore::new()).await;
-    alone.store.put("sorts.parquet", sorts()).await;
+    let alone = Cache::with(settings(), Arc::clone(&three.store)).await;
     let names = ["id", "few", "some", "many", "none", "list", "point", "flag", "long"];
     for name in names {
         let url = "s3://lake/sorts.parquet";
@@ -291,8 +298,7 @@ async fn chunks_of_all_sorts_come_as_they_rest() {
 async fn encoded_chunks_come_as_such() {
     let three = ThreeServers::start("forms", |settings| settings).await;
     three.store.put("sorts.parquet", sorts()).await;
-    let alone = Cache::start().await;
-    alone.store.put("sorts.parquet", sorts()).await;
+    let alone = Cache::with(settings(), Arc::clone(&three.store)).await;
     let ticket = "{\"url\": \"s3://lake/sorts.parquet\"}".to_owned();
     let expected = alone.do_get(ticket.clone()).await.unwrap();
     let expected = concat_batches(&expected[0].schema(), &expected).unwrap();
@@ -322,7 +328,7 @@ async fn two_owners_read_a_cold_chunk_once() {
     let size = file(0, ROWS, 10_000, 4).len() as u64;
     let readers = futures::future::join_all((0..6).map(|at| client(&three.servers[at % 3]))).await;
     for rows in futures::future::join_all(readers.iter().map(scan)).await {
-        assert!(rows.into_iter().eq(0..ROWS));
+        assert!(is_range(&rows, 0..ROWS));
     }
     let read = three.sum(|stats| stats.store_bytes);
     assert!(read < size + FOOTER_BYTES, "{read} bytes read of {size}");
@@ -356,7 +362,7 @@ async fn what_one_sees_overwritten_all_look_at_again() {
     }
     three.store.put("t.parquet", file(7, ROWS, 10_000, 4)).await;
     // The chunks are not cached, so reading them from the store reveals the overwrite.
-    assert!(whole(&three.servers[1]).await.into_iter().eq(7..ROWS + 7));
+    assert!(is_range(&whole(&three.servers[1]).await, 7..ROWS + 7));
     for server in &three.servers {
         let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
         while !whole(server).await.into_iter().eq(7..ROWS + 7) {
@@ -386,7 +392,7 @@ async fn an_eviction_names_who_was_not_reached_and_is_done_elsewhere() {
     converged(&[&first, &second, &third]).await;
     for server in [&first, &second] {
         // The third server is unreachable, so its row groups are read from the store.
-        assert!(whole(server).await.into_iter().eq(0..ROWS));
+        assert!(is_range(&whole(server).await, 0..ROWS));
         assert_eq!(server.engine().stats().resident_chunks, 80);
     }
     let error = client(&first).await.evict("s3://lake/").await.unwrap_err();
@@ -406,13 +412,13 @@ async fn an_eviction_names_who_was_not_reached_and_is_done_elsewhere() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_stopped_hands_over_what_it_has() {
     let mut three = ThreeServers::start("stop", |settings| settings).await;
-    assert!(scan(&client(&three.servers[0]).await).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&scan(&client(&three.servers[0]).await).await, 0..ROWS));
     let before = three.sum(|stats| stats.store_bytes);
     let stopped = three.servers.pop().unwrap();
     let read = stopped.engine().stats().store_bytes;
     assert!(stopped.shutdown().await);
     assert_eq!(three.sum(|stats| stats.resident_chunks), 80);
-    assert!(scan(&client(&three.servers[0]).await).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&scan(&client(&three.servers[0]).await).await, 0..ROWS));
     let read = three.sum(|stats| stats.store_bytes) + read - before;
     assert!(read < FOOTER_BYTES, "{read} bytes read of the store");
     three.stop().await;
@@ -428,7 +434,7 @@ async fn handing_over_ends_by_its_deadline() {
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri = format!("grpc+tcp://{}", mute.local_addr().unwrap());
     converged(&[&first]).await;
-    assert!(whole(&first).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&whole(&first).await, 0..ROWS));
     let second = start(&Settings { advertise: Some(uri), ..node("deadline", &[&first]) }, &store).await;
     converged(&[&first, &second]).await;
     let began = tokio::time::Instant::now();
@@ -461,12 +467,12 @@ async fn warming_counts_what_the_owners_do() {
 async fn a_version_is_validated_by_who_asks_for_it_and_not_by_who_is_asked() {
     let three = ThreeServers::start("always", |settings| Settings { freshness: Freshness::Always, ..settings }).await;
     let asked = || async { whole(&three.servers[0]).await };
-    assert!(asked().await.into_iter().eq(0..ROWS));
+    assert!(is_range(&asked().await, 0..ROWS));
     // At most one read for the footer at each server, and one read for each row group.
     let cold = three.store.take_reads().len();
     assert!(cold <= 3 + 20, "{cold} reads");
     // Each request revalidates the object once, even after a local eviction, when most chunks are pulled from peers.
-    assert!(asked().await.into_iter().eq(0..ROWS));
+    assert!(is_range(&asked().await, 0..ROWS));
     assert_eq!(three.store.take_reads().len(), 1);
     let passed_on = action::UrlRequest { passed_on: true, ..action::UrlRequest::new(URL) };
     let peer = flightcache::peer::Peer::at(
@@ -475,7 +481,7 @@ async fn a_version_is_validated_by_who_asks_for_it_and_not_by_who_is_asked() {
     )
     .unwrap();
     peer.act(action::EVICT, serde_json::to_vec(&passed_on).unwrap()).await.unwrap();
-    assert!(asked().await.into_iter().eq(0..ROWS));
+    assert!(is_range(&asked().await, 0..ROWS));
     let own = three.servers[0].engine().stats().chunks_missed;
     assert!(own > 0);
     let reads = three.store.take_reads().len();
@@ -493,7 +499,7 @@ async fn what_servers_ask_of_each_other_is_no_heat() {
         let lines = map.lines().filter(|line| line.starts_with("flightcache_slot_touched_bytes_total"));
         lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>()
     };
-    assert!(whole(&three.servers[0]).await.into_iter().eq(0..ROWS));
+    assert!(is_range(&whole(&three.servers[0]).await, 0..ROWS));
     assert!(three.servers[0].engine().stats().chunks_pulled > 0);
     assert!(touched(&three.servers[0]) >= 4.0 * 8.0 * ROWS as f64);
     for (at, other) in three.servers.iter().enumerate().skip(1) {
@@ -528,7 +534,7 @@ async fn a_pull_ends_when_its_node_is_lost() {
     };
     let began = tokio::time::Instant::now();
     let (rows, ()) = tokio::join!(get(&first, format!(r#"{{"url": "s3://lake/{name}"}}"#)), lost);
-    assert!(values(&rows).into_iter().eq(0..ROWS));
+    assert!(is_range(&values(&rows), 0..ROWS));
     // The pull ended with the node, well before its timeout of half a minute.
     assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
     assert_eq!(engine.stats().chunks_pulled, 0);

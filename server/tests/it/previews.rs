@@ -127,7 +127,7 @@ fn long_values(rows: usize) -> (RecordBatch, Bytes) {
     let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..rows).map(|row| &long[row % 2])));
     let noise = |row: usize| -> Vec<u8> {
         let word = |at: usize| ((row * 4_096 + at) as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29).to_le_bytes();
-        (0..4_096).flat_map(word).collect()
+        (0..4_096).map(word).collect::<Vec<_>>().into_flattened()
     };
     let noise: ArrayRef = Arc::new(BinaryArray::from_iter_values((0..rows).map(noise)));
     let table = RecordBatch::try_from_iter([("text", texts), ("noise", noise)]).unwrap();

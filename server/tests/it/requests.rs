@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use object_store::GetRange;
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, values};
+use crate::support::{Cache, file, is_range, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -20,7 +20,7 @@ async fn two_hundred_clients_of_a_cold_object_cost_what_one_costs() {
     cache.values("s3://lake/one/t.parquet", "c0").await.unwrap();
     let alone = cache.store.take_reads().len();
     let all = try_join_all((0..200).map(|_| cache.values(URL, "c0"))).await.unwrap();
-    assert!(all.iter().all(|column| column.iter().copied().eq(0..40_000)));
+    assert!(all.iter().all(|column| is_range(column, 0..40_000)));
     assert_eq!(cache.store.take_reads().len(), alone);
     cache.settled().await;
     cache.stop().await;

@@ -1,5 +1,6 @@
 //! Test fixtures: in-process servers, Parquet files, and ways to wait for a condition.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -113,8 +114,25 @@ pub(crate) fn flight(server: &Server) -> FlightServiceClient<Channel> {
 }
 
 pub(crate) fn values(batches: &[RecordBatch]) -> Vec<i64> {
-    let column = |batch: &RecordBatch| batch.column(0).as_any().downcast_ref::<Int64Array>().unwrap().values().to_vec();
-    batches.iter().flat_map(column).collect()
+    let columns = batches.iter().map(|batch| &batch.column(0).as_any().downcast_ref::<Int64Array>().unwrap().values()[..]);
+    columns.collect::<Vec<_>>().concat()
+}
+
+/// Returns `value(row)` for each of `rows` rows. Without optimisation, a plain loop is several times as fast as an iterator.
+pub(crate) fn numbers(rows: i64, value: impl Fn(i64) -> i64) -> Vec<i64> {
+    let mut numbers = vec![0; rows as usize];
+    let slots = &mut numbers[..];
+    let mut row = 0;
+    while row < rows {
+        slots[row as usize] = value(row);
+        row += 1;
+    }
+    numbers
+}
+
+/// Returns whether `values` are exactly the numbers of `range`, in order.
+pub(crate) fn is_range(values: &[i64], range: Range<i64>) -> bool {
+    values == numbers(range.end - range.start, |row| range.start + row)
 }
 
 /// Returns a Parquet file with `columns` columns (`c0`, `c1`, …) and `rows` rows, in row groups of `group_rows` rows.
@@ -122,11 +140,12 @@ pub(crate) fn values(batches: &[RecordBatch]) -> Vec<i64> {
 /// `c0` counts up from `first`. The other columns hold noise that does not compress.
 pub(crate) fn file(first: i64, rows: i64, group_rows: usize, columns: usize) -> Bytes {
     let noise = |column: i64| {
-        (0..rows).map(move |row| (row + 1).wrapping_mul(column.wrapping_mul(0x1E37_79B9_7F4A_7C15)).rotate_left(17))
+        let factor = column.wrapping_mul(0x1E37_79B9_7F4A_7C15);
+        numbers(rows, |row| (row + 1).wrapping_mul(factor).rotate_left(17))
     };
     let arrays = (0..columns).map(|column| {
-        let values: Int64Array = if column == 0 { (first..first + rows).collect() } else { noise(column as i64).collect() };
-        (format!("c{column}"), Arc::new(values) as ArrayRef)
+        let values = if column == 0 { numbers(rows, |row| first + row) } else { noise(column as i64) };
+        (format!("c{column}"), Arc::new(Int64Array::from(values)) as ArrayRef)
     });
     let batch = RecordBatch::try_from_iter(arrays).unwrap();
     let properties = WriterProperties::builder()
