@@ -13,7 +13,7 @@ use arrow_flight::{FlightData, FlightDescriptor};
 use bytes::Bytes;
 use bytesize::ByteSize;
 use flightcache::{ErrorKind, Exchange, ScanRequest};
-use flightcache_proto::exchange::{ExchangeAnswers, ExchangeFormat, ExchangeRequests};
+use flightcache_proto::exchange::{ExchangeAnswers, ExchangeFormat, ExchangeRequests, MAX_TEMPLATES, RowReads};
 use flightcache_server::Settings;
 use flightcache_server::object::Freshness;
 use futures::future::{join_all, try_join_all};
@@ -311,10 +311,11 @@ async fn a_reader_that_stalls_stops_the_work() {
     let form = raw.form;
     // Send 400 messages, each of which has a response of half a MiB.
     let asking = tokio::spawn(async move {
+        let rows: Vec<u64> = (0..8_192).collect();
         for i in 0..asked {
-            let (tags, rows): (Vec<u64>, Vec<u64>) = ((i * 64..(i + 1) * 64).collect(), (0..8_192).collect());
-            let json = serde_json::json!({"rows": [{"template": 1, "tags": tags, "counts": vec![128; 64], "rows": rows}]});
-            let metadata = ExchangeRequests::parse(ExchangeFormat::Json, json.to_string().as_bytes()).unwrap().encode(form);
+            let reads =
+                RowReads { template: 1, tags: (i * 64..(i + 1) * 64).collect(), counts: vec![128; 64], rows: rows.clone() };
+            let metadata = ExchangeRequests { rows: vec![reads], ..ExchangeRequests::default() }.encode(form);
             requests.send(FlightData::new().with_app_metadata(metadata)).await.unwrap();
         }
     });
@@ -556,7 +557,7 @@ async fn templates_come_and_go() {
     let cache = Cache::start().await;
     cache.store.put("t.parquet", file(0, 1_000, 1_000, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
-    let reads = futures::stream::iter(0..6_000_u64).map(|i| {
+    let reads = futures::stream::iter(0..MAX_TEMPLATES as u64 + 200).map(|i| {
         let template = template(&exchange, URL, &["c0"]);
         let exchange = &exchange;
         async move { column_of(&exchange.rows(&template, vec![i % 1_000]).await.unwrap()) == (i % 1_000) as i64 }
@@ -707,15 +708,15 @@ async fn no_message_is_more_than_the_server_takes() {
 
     // Queue more than 4,096 reads, and then as many scans that are cancelled.
     exchange.set_max_batch(1 << 20);
-    let reads = try_join_all((0..6_000).map(|row| exchange.rows(&template, vec![row]))).await.unwrap();
-    assert!(reads.iter().flat_map(column).eq(0..6_000));
-    let mut scans = join_all((0..6_000).map(|_| Box::pin(exchange.scan(ScanRequest::new(URL)))));
+    let reads = try_join_all((0..4_200).map(|row| exchange.rows(&template, vec![row]))).await.unwrap();
+    assert!(reads.iter().flat_map(column).eq(0..4_200));
+    let mut scans = join_all((0..4_200).map(|_| Box::pin(exchange.scan(ScanRequest::new(URL)))));
     assert!((&mut scans).now_or_never().is_none());
     drop(scans);
     assert_eq!(column(&exchange.rows(&template, vec![8]).await.unwrap()), [8]);
 
     // Use more templates than a stream may have open.
-    let templates: Vec<_> = (0..5_000).map(|_| exchange.template(template.scan().clone()).unwrap()).collect();
+    let templates: Vec<_> = (0..MAX_TEMPLATES + 100).map(|_| exchange.template(template.scan().clone()).unwrap()).collect();
     let read = join_all(templates.iter().map(|template| exchange.rows(template, vec![9]))).await;
     let kinds = read.iter().map(|read| read.as_ref().map_or_else(|e| Some(e.kind), |_| None));
     assert!(kinds.clone().all(|kind| matches!(kind, None | Some(ErrorKind::ResourceExhausted))));

@@ -1,7 +1,7 @@
 //! Footers from peers: a footer is accepted only if it is fresh enough, and keeps the age that it had at the peer.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use flightcache_proto::Version;
@@ -24,6 +24,9 @@ use crate::support::file;
 const TTL: Duration = Duration::from_mins(1);
 const URL: &str = "s3://lake/t.parquet";
 
+/// The metrics of all footer caches. No test reads them, and registering them costs more than a cache.
+static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(|| Arc::new(Metrics::new().unwrap()));
+
 fn no_peers(_: PeerFooterQuery) -> PeerFooterFuture {
     std::future::ready(None).boxed()
 }
@@ -45,7 +48,7 @@ fn footers_that_tell(disk: &DiskConfig) -> (Arc<FooterCache>, Receiver<Overwritt
         reserve_timeout: Duration::ZERO,
         policy: Box::new(SegmentedLru { protected_share: 0.8 }),
     });
-    let metrics = Arc::new(Metrics::new().unwrap());
+    let metrics = Arc::clone(&METRICS);
     let disk = DiskCache::open(disk, &memory, &metrics).unwrap();
     let (footers, overwritten) = FooterCache::new(&memory, Arc::clone(&disk), FetchLimits::new(8, metrics));
     (footers, overwritten, disk)

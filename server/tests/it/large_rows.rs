@@ -7,7 +7,7 @@ use arrow::array::{
     StringViewArray, StructArray,
 };
 use arrow::buffer::OffsetBuffer;
-use arrow::compute::{cast, concat_batches};
+use arrow::compute::cast;
 use arrow::datatypes::{Field, Int64Type};
 use arrow::ipc::root_as_message;
 use arrow_flight::utils::flight_data_to_batches;
@@ -68,11 +68,15 @@ async fn serve(rows: &RecordBatch, compression: Compression) -> Cache {
 
 /// Asserts that `batches`, cast to the written types, equal `expected`. A failure does not print the large values.
 fn assert_rows(batches: &[RecordBatch], expected: &RecordBatch, route: &str) {
-    let found = concat_batches(batches[0].schema_ref(), batches).unwrap();
-    assert_eq!(found.num_columns(), expected.num_columns(), "{route}");
-    for (found, expected) in found.columns().iter().zip(expected.columns()) {
-        let is_equal = cast(found, expected.data_type()).unwrap().as_ref() == expected.as_ref();
-        assert!(is_equal, "{route}: {}", expected.data_type());
+    assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), expected.num_rows(), "{route}");
+    let mut first_row = 0;
+    for batch in batches {
+        assert_eq!(batch.num_columns(), expected.num_columns(), "{route}");
+        for (found, expected) in batch.columns().iter().zip(expected.slice(first_row, batch.num_rows()).columns()) {
+            let is_equal = cast(found, expected.data_type()).unwrap().as_ref() == expected.as_ref();
+            assert!(is_equal, "{route}: {}", expected.data_type());
+        }
+        first_row += batch.num_rows();
     }
 }
 
@@ -166,14 +170,18 @@ async fn a_value_of_64_mib_arrives() {
 async fn large_rows_pass_between_servers() {
     // The large row exceeds a stream's flow control window and the memory of a partial aggregate.
     // The table has many rows, because a statement over few rows is not split into stages.
-    let rows = table(Arc::new(StringArray::from(texts(40_000, 40 << 20))));
+    let rows = table(Arc::new(StringArray::from(texts(40_000, 33 << 20))));
+    let file = parquet(&rows, Compression::UNCOMPRESSED, 4_000);
     for (name, sql_one_node) in [("large-rows-owners", ByteSize::gib(1)), ("large-rows-stages", ByteSize::b(1))] {
         let three = ThreeServers::start(name, |settings| Settings { sql_one_node, ..roomy(settings) }).await;
-        three.store.put("large.parquet", parquet(&rows, Compression::UNCOMPRESSED, 4_000)).await;
+        three.store.put("large.parquet", file.clone()).await;
         until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(3))).await;
         for server in &three.servers {
-            assert_rows(&plain(server, "").await, &rows, "scan");
-            assert_rows(&plain(server, r#", "rows": [77]"#).await, &rows.slice(LARGE, 1), "rows");
+            // The two clusters differ only in how they run statements.
+            if sql_one_node > ByteSize::b(1) {
+                assert_rows(&plain(server, "").await, &rows, "scan");
+                assert_rows(&plain(server, r#", "rows": [77]"#).await, &rows.slice(LARGE, 1), "rows");
+            }
             let grouped = format!("SELECT id, max(value) FROM '{URL}' GROUP BY id ORDER BY id");
             assert_rows(&sql(&client(server).await, &grouped).await.unwrap(), &rows, name);
         }

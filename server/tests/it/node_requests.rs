@@ -69,8 +69,11 @@ fn since(turn: i64) -> i64 {
 }
 
 fn panel(turn: i64) -> Case {
-    let sums = (0..5).map(|shop| (since(turn)..ROWS).filter(|id| id % 5 == shop).map(cents).sum());
-    (format!("SELECT sum(cents) FROM '{ORDERS}' WHERE id >= {} GROUP BY shop ORDER BY shop", since(turn)), sums.collect())
+    let mut sums = vec![0; 5];
+    for id in since(turn)..ROWS {
+        sums[id as usize % 5] += cents(id);
+    }
+    (format!("SELECT sum(cents) FROM '{ORDERS}' WHERE id >= {} GROUP BY shop ORDER BY shop", since(turn)), sums)
 }
 
 fn top_rows(turn: i64) -> Case {
@@ -199,17 +202,11 @@ async fn a_large_scan_below_a_sort_first_gets_a_bound() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_spare_the_owners_that_have_no_new_rows() {
+async fn copies_spare_the_owners_until_an_eviction_or_an_overwrite() {
     let mut cluster = Cluster::start("copies", |settings| settings).await;
     cluster.copy_everything().await;
     assert_eq!(cluster.three.sum(|stats| stats.chunks_pulled), 0, "chunks stay at their owners");
-    cluster.stop().await;
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_eviction_drops_the_copies_and_an_overwritten_object_has_none() {
-    let mut cluster = Cluster::start("evicted-copies", |settings| settings).await;
-    cluster.copy_everything().await;
     client(&cluster.three.servers[1]).await.evict(ORDERS).await.unwrap();
     assert_eq!(cluster.total(|server| server.engine().stats().result_bytes), 0);
 

@@ -187,7 +187,7 @@ async fn templates_take_bounded_memory() {
     cache.store.put("t.parquet", file(0, 10, 10, 1)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let template = || {
-        let filter = Some(format!("c0 >= 0{}", " ".repeat(100_000)));
+        let filter = Some(format!("c0 >= 0 /*{}*/", " ".repeat(100_000)));
         exchange.template(ScanRequest { filter, ..ScanRequest::new(URL) }).unwrap()
     };
     let mut templates = Vec::new();
@@ -214,7 +214,7 @@ async fn many_reads_by_a_long_template_take_little() {
     let cache = Cache::with(bounds, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 1_000, 1_000, 1)).await;
     let exchange = cache.client.exchange().await.unwrap();
-    let filter = Some(format!("c0 >= 0{}", " ".repeat(30_000)));
+    let filter = Some(format!("c0 >= 0 /*{}*/", " ".repeat(30_000)));
     let template = exchange.template(ScanRequest { filter, ..ScanRequest::new(URL) }).unwrap();
     let reads = join_all((0..100).map(|row| exchange.rows(&template, vec![row]))).await;
     for (row, read) in reads.into_iter().enumerate() {

@@ -67,7 +67,8 @@ async fn a_stream_goes_over_any_number_of_files_that_differ_in_metadata() {
     let cache = Cache::start().await;
     let exchange = cache.client.exchange().await.unwrap();
     let reads = async {
-        for number in 0..1_500 {
+        // A stream has 1,024 numbers for schemas.
+        for number in 0..1_050 {
             let key = format!("{number}.parquet");
             cache.store.put(&key, tagged(number)).await;
             let scan = ScanRequest::new(format!("s3://lake/{key}"));
@@ -91,7 +92,7 @@ async fn a_stream_goes_on_when_it_has_had_all_numbers_of_schemas() {
     let cache = Cache::start().await;
     let exchange = cache.client.exchange().await.unwrap();
     let requests = async {
-        for number in 0..1_100 {
+        for number in 0..1_050 {
             let batch =
                 RecordBatch::try_from_iter([(format!("c{number}"), Arc::new(Int64Array::from(vec![number; 2])) as ArrayRef)]);
             let mut writer = ArrowWriter::try_new(Vec::new(), batch.as_ref().unwrap().schema(), None).unwrap();

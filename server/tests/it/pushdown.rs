@@ -158,12 +158,7 @@ fn filters() -> impl Strategy<Value = String> {
 }
 
 /// Returns the ids of the rows that `DataFusion` selects with `filter`, or its error.
-///
-/// `is_corrected` applies our corrections to `DataFusion`. A scan's SQL filter has them, but a user's own session does not.
-async fn oracle(table: &RecordBatch, filter: &str, is_corrected: bool) -> Result<Vec<i64>, String> {
-    let corrected = || flightcache_pipeline::session(Profile::Filter, SessionConfig::new(), Arc::default()).unwrap().into();
-    let context: SessionContext = if is_corrected { corrected() } else { SessionContext::new() };
-    context.register_batch("t", table.clone()).unwrap();
+async fn oracle(context: &SessionContext, filter: &str) -> Result<Vec<i64>, String> {
     let frame = context.sql(&format!("SELECT id FROM t WHERE {filter}")).await.map_err(|e| e.to_string())?;
     let batches = frame.collect().await.map_err(|e| e.to_string())?;
     let mut ids = crate::support::values(&batches);
@@ -190,10 +185,16 @@ async fn compare_filters(cases: usize) {
     let filters = filters();
     let ours = SessionContext::new();
     ours.register_table("t", cache.client.table(URL).await.unwrap()).unwrap();
+    // A scan's SQL filter has our corrections to `DataFusion`, but a user's own session does not.
+    let corrected = flightcache_pipeline::session(Profile::Filter, SessionConfig::new(), Arc::default()).unwrap().into();
+    let plain = SessionContext::new();
+    for context in [&plain, &corrected] {
+        context.register_batch("t", table.clone()).unwrap();
+    }
     let (mut selected, mut pushed) = (0, 0);
     for case in 0..cases as u64 {
         let filter = filters.new_tree(&mut runner).unwrap().current();
-        let expected = oracle(&table, &filter, true).await;
+        let expected = oracle(&corrected, &filter).await;
         let scan = || cache.client.scan(URL).filter(&filter).columns(["id"]);
         // Scan with an empty cache first, so that pruned chunks are not cached by chance. Then scan from the cache, with a limit.
         cache.client.evict(URL).await.unwrap();
@@ -219,7 +220,7 @@ async fn compare_filters(cases: usize) {
                 pushed += usize::from(!displayable(plan.as_ref()).indent(false).to_string().contains("FilterExec"));
                 let mut ids = crate::support::values(&datafusion::physical_plan::collect(plan, ours.task_ctx()).await.unwrap());
                 ids.sort_unstable();
-                assert_eq!(Ok(ids), oracle(&table, &filter, false).await, "case {case}, from a table: {filter}");
+                assert_eq!(Ok(ids), oracle(&plain, &filter).await, "case {case}, from a table: {filter}");
             }
             // The oracle failed, for example on an overflow or a division by zero.
             // The cache may skip the offending rows and succeed.

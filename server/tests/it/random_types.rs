@@ -331,6 +331,7 @@ async fn random_predicates_over_random_types_select_what_datafusion_selects() {
                 let (rows, plan) = ask(context, &filter).await;
                 let what = || format!("seed {seed}, filter {number}, {door}: {filter}\n{}\n{plan}", table.schema());
                 match (&expected, &rows) {
+                    (Ok(expected), Ok(rows)) if rows == expected => {}
                     (Ok(expected), Ok(rows)) => {
                         let differing = rows.iter().chain(expected).find(|id| rows.contains(id) != expected.contains(id));
                         let row = differing.map(|&id| pretty_format_batches(&[table.slice(id as usize, 1)]).unwrap().to_string());

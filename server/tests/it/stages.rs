@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{ArrayRef, Int64Array, LargeListArray, RecordBatch, StructArray};
+use arrow::compute::concat_batches;
 use arrow::datatypes::Int64Type;
 use arrow::util::pretty::pretty_format_batches;
 use arrow_flight::decode::FlightRecordBatchStream;
 use bytesize::ByteSize;
 use datafusion_distributed::GetWorkerInfoRequest;
 use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
-use flightcache::ErrorKind;
+use flightcache::{Client, ErrorKind};
 use flightcache_proto::{Node, NodeState};
 use flightcache_server::engine::Engine;
 use flightcache_server::{Server, Settings};
@@ -106,7 +107,6 @@ async fn spread(name: &str) -> ThreeServers {
 async fn spread_with(name: &str, change: impl Fn(Settings) -> Settings) -> ThreeServers {
     let three = ThreeServers::start(name, change).await;
     three.store.put("u.parquet", file(0, 3_000, 500, 2)).await;
-    three.store.put("s.parquet", sorted_file()).await;
     all_know(&three, 3).await;
     three
 }
@@ -119,6 +119,13 @@ async fn all_know(three: &ThreeServers, nodes: usize) {
 async fn answer(server: &Server, statement: &str) -> flightcache::Result<String> {
     let batches = client(server).await.sql(statement.to_owned()).await?.collect().await?;
     Ok(pretty_format_batches(&batches).unwrap().to_string())
+}
+
+/// Returns the name and the values of each column of a result. Comparing these costs less than printing many rows.
+async fn result_columns(client: &Client, statement: &str) -> Vec<(String, ArrayRef)> {
+    let batches = client.sql(statement).await.unwrap().collect().await.unwrap();
+    let rows = concat_batches(batches[0].schema_ref(), &batches).unwrap();
+    rows.schema().fields().iter().map(|field| field.name().clone()).zip(rows.columns().iter().cloned()).collect()
 }
 
 /// Starts a statement and reads one batch. The client then buffers no more than a small flow control window.
@@ -148,18 +155,22 @@ fn assert_all_worked(three: &ThreeServers, tasks_before: &[u64], statement: &str
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_answer_as_on_one_node() {
     let three = spread("stages").await;
+    three.store.put("s.parquet", sorted_file()).await;
     let alone = start(&tables(settings()), &three.store).await;
+    let reference = client(&alone).await;
+    let clients = futures::future::join_all(three.servers.iter().map(client)).await;
     for statement in STATEMENTS {
-        let expected = answer(&alone, statement).await.unwrap();
-        for server in &three.servers {
+        let expected = result_columns(&reference, statement).await;
+        for client in &clients {
             let before = tasks(&three);
-            assert_eq!(answer(server, statement).await.unwrap(), expected, "{statement}");
+            assert_eq!(result_columns(client, statement).await, expected, "{statement}");
             assert_all_worked(&three, &before, statement);
         }
     }
     for statement in UNSPREAD {
-        assert_eq!(answer(&three.servers[2], statement).await.unwrap(), answer(&alone, statement).await.unwrap(), "{statement}");
+        assert_eq!(result_columns(&clients[2], statement).await, result_columns(&reference, statement).await, "{statement}");
     }
+    drop((reference, clients));
     // No node pulled another node's chunks, for any of these statements.
     assert_eq!(three.sum(|stats| stats.chunks_pulled), 0);
     let plan = answer(&three.servers[0], &format!("EXPLAIN {}", STATEMENTS[0])).await.unwrap();
@@ -314,7 +325,8 @@ async fn filters_of_joins_reach_the_scans_of_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_that_pause_leave_memory_to_others() {
     let three = spread_with("paused", |settings| Settings { sql_memory: ByteSize::mib(64), ..spreading(settings) }).await;
-    three.store.put("long.parquet", file(0, 600_000, 1_000, 4)).await;
+    // Each node has about 4 MB of this file. If each reader buffered 2 MiB from both other nodes, no memory would be left.
+    three.store.put("long.parquet", file(0, 400_000, 4_000, 4)).await;
     let mut readers = Vec::new();
     for _ in 0..26 {
         readers.push(paused(&three.servers[0], "SELECT * FROM 's3://lake/long.parquet'").await);
