@@ -35,7 +35,7 @@ fn prefixed(message: &[u8]) -> Vec<u8> {
 }
 
 fn wire(data: &[FlightData]) -> Vec<u8> {
-    data.iter().flat_map(|data| prefixed(&data.encode_to_vec())).collect()
+    data.iter().map(|data| prefixed(&data.encode_to_vec())).collect::<Vec<_>>().concat()
 }
 
 /// Assembles all messages from the pieces. Fails if the last message is incomplete.

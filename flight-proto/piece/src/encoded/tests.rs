@@ -255,8 +255,14 @@ proptest! {
     }
 
     #[test]
-    fn any_texts_come_back(values in proptest::collection::vec(any::<Option<String>>(), 200..1_000)) {
-        let array: ArrayRef = Arc::new(values.into_iter().collect::<StringArray>());
+    fn any_texts_come_back(
+        characters in r"\PC{1032}",
+        spans in proptest::collection::vec(proptest::option::of((0..1_000_usize, 0..=32_usize)), 200..1_000),
+    ) {
+        // Each value is a span of one random text, because generating a character costs far more than encoding it.
+        let starts: Vec<usize> = characters.char_indices().map(|(at, _)| at).collect();
+        let values = spans.into_iter().map(|span| span.map(|(first, len)| &characters[starts[first]..starts[first + len]]));
+        let array: ArrayRef = Arc::new(values.collect::<StringArray>());
         if let Some(encoded) = EncodedArray::encode(&array) {
             prop_assert_eq!(&encoded.read(0..array.len(), None, array.data_type()).unwrap(), &array);
         }

@@ -129,8 +129,11 @@ fn columns_compare_as_arrays() {
     for (column, (comparison, kernel)) in columns.iter().flat_map(|column| [column; 2]).zip(ORDERS.into_iter().cycle().skip(1)) {
         let data_type = column.array.data_type();
         let alike: Vec<&Column> = columns.iter().filter(|other| other.array.data_type() == data_type).collect();
-        let rotated = Column::new(concat(&[&column.array.slice(3, ROWS - 3), &column.array.slice(0, 3)]).unwrap());
-        let other = if random.below(2) == 0 { &rotated } else { alike[random.below(alike.len())] };
+        let other = if random.below(2) == 0 {
+            &Column::new(concat(&[&column.array.slice(3, ROWS - 3), &column.array.slice(0, 3)]).unwrap())
+        } else {
+            alike[random.below(alike.len())]
+        };
         let expected = kernel(&column.array, &other.array).unwrap();
         let other = &other.lists()[random.below(2)];
         check(column, &mut random, &expected, &format!("{comparison:?}"), |list, within| {
