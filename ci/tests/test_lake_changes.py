@@ -11,6 +11,8 @@ from lakes.parts import Ask, at_keys, ids, refused, row, sql
 from writers import by_pyarrow
 
 NUMBERS = itertools.count()
+# For the cases whose plain scan is in server/engine/src/engine/restart_tests.rs. These doors restart in ways of their own.
+OTHER_DOORS = pytest.mark.parametrize("door", ["endpoints", "flight_sql", pytest.param("command_line", marks=pytest.mark.slow)], indirect=True)
 
 
 @pytest.fixture(
@@ -63,6 +65,7 @@ def test_a_compaction_is_not_noticed(site, door, directory, url):
     check([door], lake, [Ask([("x",)] * 3, ["load"], "id = 5", url=url)])
 
 
+@OTHER_DOORS
 def test_a_compaction_of_files_that_were_only_listed(site, door, directory):
     lake = site.replace(directory, at_keys("k=1/a.parquet", "k=2/a.parquet", "k=2/b.parquet"))
     check([site.do_get], lake, [ids(1, where="k = 1")])
@@ -77,6 +80,7 @@ def test_a_compaction_under_an_aggregate(site, directory):
     check([site.flight_sql], lake, [sql("SELECT version, count(DISTINCT id), sum(length(load)) FROM {t} GROUP BY version", (1, 8_000, 52 * 8_000))])
 
 
+@OTHER_DOORS
 def test_a_table_that_is_gone_is_not_found(site, door, directory):
     lake = site.replace(directory, {"a.parquet": version(1, 2)})
     check([door], lake, [ids(0, where="id = 0")])
@@ -95,6 +99,7 @@ def test_a_partly_cached_file_is_overwritten(site, door, directory, url, cached)
     assert table.num_rows == 24_000 and table["version"].unique().to_pylist() == [2]
 
 
+@OTHER_DOORS
 def test_the_last_file_is_overwritten_and_all_others_are_cached(site, door, directory):
     files = {f"{number}.parquet": version(1, 2) for number in range(4)}
     lake = site.replace(directory, files)

@@ -1,5 +1,7 @@
 """REFRESH TABLE, and the listings that nodes share. Expected rows follow from how the files are made."""
 
+# The cases that need no port are in server/engine/src/engine/refresh_tests.rs.
+
 import contextlib
 import itertools
 import json
@@ -18,18 +20,15 @@ import psycopg2
 import pyarrow as pa
 import pytest
 from aws.mock import Mock, Refusal, as_json
-from doors import ERRORS, Doors, Refused, cluster
+from doors import ERRORS, Refused, cluster
 from formats import store as recording
 from formats.catalogs import catalog_section
 from formats.clients import Clients
-from formats.delta import Delta
 from formats.iceberg import Iceberg
 from formats.reference import Reference
 from source_states import wait_until_checked
 from test_write_rights import User, audited, configure
 from writers import by_pyarrow
-
-from lab.mock_store import mock_store
 
 CONFIGURATION = """
 source = [{ url = "s3://lake/" }, { url = "s3://lake/fixed/", freshness = "immutable" }, { url = "s3://lake/short/", freshness = "1s" }]
@@ -142,24 +141,9 @@ def test_a_cluster_lists_once_and_a_refresh_costs_that_listing(nodes, store, key
     assert set(requests) == {f"LIST {key}/", f"GET {key}/1.parquet", f"GET {key}/4.parquet"}
 
 
-@pytest.mark.quick("fixed")
-def test_a_single_object_and_a_glob(nodes, store, key):
-    url = f"s3://lake/{key}/day=10/a.parquet"
-    for number, refreshed in enumerate([url, url, f"s3://lake/{key}/day=10", f"s3a://lake/{key}/*/*.parquet"]):
-        store.objects[f"{key}/day=10/a.parquet"] = file(number)
-        refresh(nodes, refreshed)
-        # The first node to read would tell the others of the new version, so each has its turn.
-        expect([nodes[number % 3], *nodes], url, [number])
-        expect(nodes, f"s3://lake/{key}/day=1*/*.parquet", [number])
-    del store.objects[f"{key}/day=10/a.parquet"]
-    refresh(nodes, url)
-    assert [node.refusal(Reference(url))[0] for node in nodes] == ["NOT_FOUND"] * 3
-
-
-@pytest.mark.parametrize("form", [Iceberg, Delta])
-@pytest.mark.quick("hourly-Iceberg", "fixed-Delta")
-def test_commits(nodes, store, key, form):
-    table = form(store, f"s3://lake/{key}", {"id": "long"})
+@pytest.mark.quick("hourly")
+def test_commits(nodes, store, key):
+    table = Iceberg(store, f"s3://lake/{key}", {"id": "long"})
     for number, below in enumerate(["", "", "/data/"]):
         table.append({"id": [number]})
         refresh(nodes, f"s3://lake/{key}{below}")
@@ -185,25 +169,18 @@ def test_a_catalogs_table_is_committed_moved_and_dropped(nodes, store, key):
     assert [node.refusal(Reference(f"prod.sales.{name}"))[0] for node in nodes] == ["NOT_FOUND"] * 3
 
 
-@pytest.mark.parametrize("what", ["listing", "footer", "log"])
+@pytest.mark.parametrize("what", ["listing", "footer"])
 @pytest.mark.quick("fixed-*")
 def test_a_response_in_flight_does_not_outlast_a_refresh(nodes, store, key, what):
     url = f"s3://lake/{key}/" + ("a.parquet" if what == "footer" else "")
-    if what == "log":
-        table = Delta(store, url[:-1], {"id": "long"})
-        table.append({"id": [1]})
-    else:
-        store.objects[f"{key}/a.parquet"] = file(1)
+    store.objects[f"{key}/a.parquet"] = file(1)
     store.held = held = types.SimpleNamespace(has_arrived=threading.Event(), may_leave=threading.Event())
-    held.path = f"{key}/_delta_log/0" if what == "log" else f"{key}/"
+    held.path = f"{key}/"
     with ThreadPoolExecutor() as pool:
         early = pool.submit(nodes[1].server.scan, url)
         try:
             assert held.has_arrived.wait(60)
-            if what == "log":
-                table.append({"id": [2]})
-            else:
-                store.objects[f"{key}/{'a' if what == 'footer' else 'b'}.parquet"] = file(2)
+            store.objects[f"{key}/{'a' if what == 'footer' else 'b'}.parquet"] = file(2)
             refresh(nodes, url)
         finally:
             held.may_leave.set()
@@ -272,18 +249,6 @@ def test_what_cannot_be_refreshed(nodes):
     ]:
         with pytest.raises(ERRORS, match=why):
             nodes[0].sql(f"REFRESH {rest}")
-
-
-def test_unknown_names_begin_few_searches():
-    with mock_store() as store, cluster(conftest, 1, "--source", "s3://lake/", "--discover", "--freshness", "1h", env=store.env) as (server,):
-        doors = Doors(server, None)
-        doors.execute("SHOW TABLES")
-        store.take_counts()
-        for number in range(20):
-            with pytest.raises(ERRORS, match="no such table"):
-                doors.execute(f"REFRESH TABLE missing{number}")
-        # A search of an empty bucket is one listing. Refreshes may begin three in a row, and so may any unknown name.
-        assert store.take_counts()["LIST"] <= 8
 
 
 def test_a_new_table_is_discovered(nodes, store):

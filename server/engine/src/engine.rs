@@ -15,8 +15,12 @@ mod invalidate;
 #[cfg(test)]
 mod outage_tests;
 mod refresh;
+#[cfg(test)]
+mod refresh_tests;
 mod removed_parts;
 mod residency;
+#[cfg(test)]
+mod restart_tests;
 mod sizing;
 mod statistics;
 #[cfg(test)]

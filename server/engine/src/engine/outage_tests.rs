@@ -1,7 +1,9 @@
 //! Tests what is served during an outage of the store, on a paused clock. `ci/tests/test_outages.py` covers all protocols and
 //! clusters.
 
+use std::collections::HashMap;
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
@@ -21,7 +23,7 @@ use object_store::{
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, advance, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -53,8 +55,13 @@ pub(super) struct Flaky {
     listings: Arc<AtomicUsize>,
     /// Number of requests that S3 would need for the listings, with and without a delimiter.
     pages: Arc<AtomicUsize>,
+    /// The keys whose next response is to be held.
+    holds: Arc<Mutex<HashMap<Path, oneshot::Sender<HeldResponse>>>>,
     pub(super) network: Network,
 }
+
+/// Keeps a response in flight until it is dropped.
+type HeldResponse = oneshot::Sender<()>;
 
 /// Delays each message by a seeded time, so that messages overtake each other. The default delays none.
 #[derive(Clone, Debug, Default)]
@@ -95,6 +102,7 @@ impl Flaky {
             mode: watch::Sender::new(Mode::Up),
             listings: Arc::default(),
             pages: Arc::default(),
+            holds: Arc::default(),
             network,
         }
     }
@@ -118,7 +126,14 @@ impl Flaky {
 impl ObjectStore for Flaky {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> object_store::Result<GetResult> {
         self.admit(false).await?;
-        self.network.carry(self.objects.get_opts(location, options)).await
+        let response = self.network.carry(self.objects.get_opts(location, options)).await;
+        let hold = self.holds.lock().unwrap().remove(location);
+        if let Some(hold) = hold {
+            let (held, released) = oneshot::channel();
+            hold.send(held).unwrap();
+            let _dropped = released.await;
+        }
+        response
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
@@ -242,6 +257,13 @@ impl Lake {
         for key in keys {
             self.store.objects.delete(&Path::from(key)).await.unwrap();
         }
+    }
+
+    /// Holds the response to the next read of `key`. It has what the store had when the request arrived.
+    pub(super) fn hold(&self, key: &str) -> oneshot::Receiver<HeldResponse> {
+        let (hold, held) = oneshot::channel();
+        self.store.holds.lock().unwrap().insert(key.into(), hold);
+        held
     }
 
     /// Returns the number of list requests since the last call.
