@@ -5,14 +5,17 @@ those libraries, which takes a minute instead of an hour. That package says so i
 `pip install --config-settings profile=release` or `profile=dev` makes the choice explicit.
 """
 
+import email
 import json
 import pathlib
 import shutil
 import subprocess
 import sys
 import tempfile
+import zipfile
 
 import maturin
+from wheel.wheelfile import WheelFile
 
 PROJECT = pathlib.Path(__file__).resolve().parent
 # What cargo builds for each profile. In `dev` it is the whole workspace: a single package has other features, and would compile DataFusion again.
@@ -55,6 +58,15 @@ def mark_unoptimised(dist_info: pathlib.Path) -> None:
     dist_info.rename(dist_info.with_stem(dist_info.stem + UNOPTIMISED))
 
 
+def pack_uncompressed(files: str, wheel_directory: str) -> str:
+    """Writes a wheel without compression, and returns its name. Compressing a dev build would take most of the time of its installation."""
+    [dist_info] = pathlib.Path(files).glob("*.dist-info")
+    name = f"{dist_info.stem}-{email.message_from_bytes((dist_info / 'WHEEL').read_bytes())['Tag']}.whl"
+    with WheelFile(pathlib.Path(wheel_directory, name), "w", zipfile.ZIP_STORED) as wheel:
+        wheel.write_files(files)
+    return name
+
+
 def build_wheel(wheel_directory, config_settings=None, metadata_directory=None):
     profile = choose_profile(config_settings)
     with tempfile.TemporaryDirectory() as files, tempfile.TemporaryDirectory() as packed:
@@ -64,6 +76,7 @@ def build_wheel(wheel_directory, config_settings=None, metadata_directory=None):
         dist_info = pathlib.Path(files, maturin.prepare_metadata_for_build_wheel(files))
         if profile == "dev":
             mark_unoptimised(dist_info)
+            return pack_uncompressed(files, wheel_directory)
         subprocess.run([sys.executable, "-m", "wheel", "pack", "--dest-dir", packed, files], check=True)
         [wheel] = pathlib.Path(packed).iterdir()
         shutil.copy(wheel, wheel_directory)
