@@ -265,3 +265,71 @@ def test_statistics_of_pairs_keep_the_digits_of_large_values(served, nodes):
 def test_the_mode_is_the_least_of_the_most_frequent_values(served):
     counted = "SELECT day, half, count(*) AS n FROM t WHERE half IS NOT NULL GROUP BY ALL"
     served(1).check("SELECT day, mode(half) FROM t GROUP BY day", f"SELECT day, first(half ORDER BY n DESC, half) FROM ({counted}) GROUP BY day")
+
+
+def without_nulls(chance):
+    value = f"CASE WHEN {chance.choice(['flag', 'narrow > 8000'])} THEN {chance.choice(['long', 'money', 'flag'])} END"
+    over = f"PARTITION BY {chance.choice(['few', 'day'])} ORDER BY id"
+    framed = [f"first_value({value} IGNORE NULLS)", f"last_value({value} IGNORE NULLS)", f"nth_value({value}, 2 IGNORE NULLS)"]
+    calls = [f"{call} OVER ({over} {chance.choice(FRAMES)})" for call in framed]
+    calls += [f"{name}({value}, {chance.choice([-2, 1, 3])} IGNORE NULLS) OVER ({over})" for name in ("lag", "lead")]
+    return f"SELECT id, {', '.join(calls)} FROM u"
+
+
+def distance_frames(chance):
+    key, distance = chance.choice([("id", "30"), ("money", "1.255"), ("huge", "5"), ("day", "INTERVAL '6 days'"), ("seen", "INTERVAL '40 days 1 second'")])
+    frame = chance.choice(["{0} PRECEDING AND {0} FOLLOWING", "{0} PRECEDING AND CURRENT ROW", "{0} FOLLOWING AND {0} FOLLOWING"]).format(distance)
+    return f"SELECT id, sum(narrow) OVER (PARTITION BY few ORDER BY {order(chance, [key])} RANGE BETWEEN {frame}) FROM u"
+
+
+def partition_totals(chance):
+    calls = chance.sample(["count(*)", "count(day)", "sum(narrow)", "sum(money)", "avg(half)", "min(long)", "max(x)", "median(half)", "count(DISTINCT few)"], 3)
+    keys = ", ".join(chance.sample(KEYS, chance.choice([1, 2])))
+    return f"SELECT id, {', '.join(f'{call} OVER (PARTITION BY {keys})' for call in calls)} FROM u ORDER BY id"
+
+
+def all_values(chance):
+    fraction = chance.choice([0, 0.25, 1])
+    keys = f"{order(chance, [chance.choice(KEYS)])}, id"
+    calls = ["median(half)", "mad(half)", f"quantile_cont(half, {fraction})", f"quantile_disc(x, {fraction})", "sum(DISTINCT few)", "histogram(short)"]
+    calls += [f"array_agg({chance.choice(KEYS)} ORDER BY {keys})", f"string_agg(short, '; ' ORDER BY {keys})"]
+    filtered = (call + chance.choice(["", " FILTER (WHERE narrow > 7000)"]) for call in calls)
+    return f"SELECT {chance.choice(['day', 'short', 'huge'])}, {', '.join(filtered)} FROM u GROUP BY 1"
+
+
+def top_of_dimension(chance):
+    measure = chance.choice(["count(*)", "sum(t.half)", "max(t.x)", "avg(t.few)"])
+    return f"SELECT u.long, t.flag, u.id, {measure} AS m FROM t JOIN u USING (narrow) GROUP BY 1, 2, 3 ORDER BY {order(chance, ['m'])}, 3, 2 LIMIT 9 OFFSET 2"
+
+
+@pytest.mark.parametrize(("kind", "shown"), [
+    (without_nulls, "algorithm=whole_batches"),
+    (distance_frames, "algorithm=whole_batches"),
+    (partition_totals, "algorithm=unsorted"),
+    (all_values, "algorithm=batched_hash"),
+    (top_of_dimension, "TopRowsExec"),
+])
+@pytest.mark.parametrize(("nodes", "seeds"), [(1, range(3)), (3, [3]), pytest.param(1, range(4, 30), marks=pytest.mark.slow)], ids=["one", "three", "many"])
+@pytest.mark.seconds(15)
+def test_random_calls_that_need_many_rows(served, kind, shown, nodes, seeds):
+    for seed in seeds:
+        sql = kind(random.Random(seed))
+        check_long(served(nodes), sql, ordered=kind in (partition_totals, top_of_dimension))
+    assert nodes > 1 or shown in analyzed(served(1), sql)
+
+
+@pytest.mark.parametrize("sql", [
+    "SELECT day, count(*) OVER (PARTITION BY day) FROM u ORDER BY day",
+    "SELECT day, id, count(*) OVER (PARTITION BY day) FROM u ORDER BY day, id LIMIT 50",
+    "SELECT day, sum(n) FROM (SELECT day, count(*) OVER (PARTITION BY day) AS n FROM u) GROUP BY day ORDER BY 2, 1",
+])
+def test_a_window_keeps_the_order_that_other_operators_rely_on(served, sql):
+    check_long(served(1), sql, ordered=True)
+
+
+def test_the_totals_of_partitions_spill(tmp_path):
+    totals = "SELECT wide, sum(few) OVER (PARTITION BY day) AS total FROM (SELECT *, repeat(long, 60) AS wide FROM t)"
+    sql = f"SELECT sum(total * octet_length(wide)) FROM ({totals})"
+    with serve(tmp_path, 1, "--sql-memory", "48MiB") as both:
+        both.check(sql, sql.replace("octet_length", "strlen"))
+        assert any("algorithm=unsorted" in line and "handed_over=" in line for line in analyzed(both, sql).splitlines())
