@@ -152,6 +152,11 @@ impl Peer {
         self.process.cpu()
     }
 
+    /// Returns the peak resident set size of the engine's process, or `None` if the system does not report it.
+    pub(crate) fn peak_memory_bytes(&self) -> Option<u64> {
+        self.process.peak_memory_bytes()
+    }
+
     fn request(&mut self, request: &serde_json::Value) -> Result<()> {
         block_in_place(|| {
             self.process.send(request)?;

@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::cpu::cpu_time_of;
+use crate::wire::memory::resident;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -45,6 +46,11 @@ impl Process {
     /// Returns the CPU time that the process has used so far.
     pub(crate) fn cpu(&self) -> Duration {
         cpu_time_of(self.pid())
+    }
+
+    /// Returns the peak resident set size of the process, or `None` if the system does not report it.
+    pub(crate) fn peak_memory_bytes(&self) -> Option<u64> {
+        resident(self.pid()).ok().map(|[_, peak]| peak)
     }
 
     /// Writes `what` to the process's standard input as one line of JSON.

@@ -41,7 +41,7 @@ use self::side::{Clients, Side};
 use self::whole_file::WholeFileSide;
 use crate::output::{self, Output};
 use crate::place::{self, Distance, Reuse, SOURCE};
-use crate::report::{Replay, Report, servers_text};
+use crate::report::{Replay, Report, gib_per_dollar, servers_text};
 use crate::s3_endpoint::S3Endpoint;
 use crate::server_program::{RunningProgram, ServerProgram};
 use crate::slow_store::SlowStore;
@@ -217,8 +217,10 @@ pub async fn measure(options: &Options, mut report: Report, tell: impl Fn(&str))
 
     let mut problems = Problems::default();
     for count in options.servers.counts() {
-        let (sides, _services) = options.start(&store, prefix.clone(), count).await?;
-        let played = play(&schedules, &sides, &objects, (options.rounds, count as u64), &mut problems, &tell).await;
+        let (sides, services) = options.start(&store, prefix.clone(), count).await?;
+        let played =
+            play(&schedules, &sides, services.programs.first(), &objects, (options.rounds, count as u64), &mut problems, &tell)
+                .await;
         for side in sides {
             side.stop().await;
         }
@@ -226,6 +228,10 @@ pub async fn measure(options: &Options, mut report: Report, tell: impl Fn(&str))
     }
     if let Some(table) = published::beside(&report.replays) {
         tell(&format!("\nmean response times in ms; published: on EC2 c5.xlarge with 2.5 Gbit/s, S3 124 ms away\n{table}"));
+    }
+    for note in gib_per_dollar(&report.replays) {
+        tell(&note);
+        report.notes.push(note);
     }
     options.output.write(&report)?;
     problems.into_result()?;
@@ -236,6 +242,7 @@ pub async fn measure(options: &Options, mut report: Report, tell: impl Fn(&str))
 async fn play(
     schedules: &[Schedule],
     sides: &[Arc<dyn Side>],
+    program: Option<&RunningProgram>,
     objects: &[String],
     (rounds, servers): (u16, u64),
     problems: &mut Problems,
@@ -243,7 +250,7 @@ async fn play(
 ) -> Result<Vec<Replay>, Box<dyn std::error::Error>> {
     let mut replays = Vec::new();
     for schedule in schedules {
-        let replay = Replay { servers, ..play::trace(schedule, sides, objects, rounds, problems).await? };
+        let replay = Replay { servers, ..play::trace(schedule, sides, program, objects, rounds, problems).await? };
         tell(&format!(
             "\n{}: {} requests, {:.1} s from first to last, {}, times in ms\n{}\n{}",
             replay.trace,

@@ -12,6 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 mod axis;
+mod cost;
 mod curves;
 mod dashboard;
 mod figure;
@@ -23,6 +24,8 @@ mod tests;
 mod units;
 mod wire;
 
+pub use cost::ResourceUsage;
+pub(crate) use cost::{gib_per_dollar, statements_per_dollar};
 pub use dashboard::{Dashboard, DashboardPanel, DashboardPhase, DashboardSide};
 pub(crate) use sql::{ANOTHER_RESULT, TIMED_OUT};
 pub use sql::{Sql, SqlQuery, SqlSide};
@@ -127,6 +130,9 @@ pub struct Side {
     pub errors: u64,
     /// The direct side's mean response time divided by this side's. A value above 1 means that this side is faster.
     pub speedup_over_direct: Option<f64>,
+    /// The CPU time and memory of all rounds, or `None` if they were not measured for this side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<ResourceUsage>,
     pub responses: Vec<Response>,
 }
 

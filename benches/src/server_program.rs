@@ -203,6 +203,11 @@ impl RunningProgram {
     pub(crate) fn cpu(&self) -> Duration {
         self.process.cpu()
     }
+
+    /// Returns the peak resident set size of the server process, or `None` if the system does not report it.
+    pub(crate) fn peak_memory_bytes(&self) -> Option<u64> {
+        self.process.peak_memory_bytes()
+    }
 }
 
 #[cfg(test)]

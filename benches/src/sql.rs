@@ -27,7 +27,7 @@ use flightcache_server::object::Freshness;
 use crate::output::{self, Output};
 use crate::peer::PeerOptions;
 use crate::place::{Distance, Reuse};
-use crate::report::{Sql, SqlSide};
+use crate::report::{Sql, SqlSide, statements_per_dollar};
 use crate::server_program::ProgramOptions;
 use crate::table_writer::TableFormat;
 
@@ -219,6 +219,13 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
         } else {
             println!("{}", show::ratios(&measured, ours, &others));
             report.headlines = others.iter().map(|other| show::headline(ours, other)).collect();
+        }
+    }
+    if options.rounds > 0 && sides.iter().any(Side::is_program) {
+        let priced = measured.sides.iter().zip(&sides).filter_map(|(results, side)| Some((results, side.priced_memory_bytes()?)));
+        for note in statements_per_dollar(&priced.collect::<Vec<_>>()) {
+            println!("{note}");
+            report.notes.push(note);
         }
     }
     if let Some(connections) = options.connections {

@@ -1,6 +1,7 @@
 //! Replays a trace against each side in turn, and collects failures and disagreements between the sides.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -9,7 +10,9 @@ use super::open_loop;
 use super::plan::Schedule;
 use super::side::{Side, StoreCounts};
 use super::statistics::{self, Kind, Sample};
-use crate::report::Replay;
+use crate::cpu::cpu_time;
+use crate::report::{Replay, ResourceUsage};
+use crate::server_program::RunningProgram;
 
 /// Maximum number of disagreements between sides that are reported.
 const MAX_SHOWN: usize = 5;
@@ -49,14 +52,20 @@ type Rows = Vec<Option<(&'static str, u64)>>;
 
 /// Replays a trace `rounds` times against each side. Fails if a side panics, or if emptying its cache or reading its
 /// counters fails.
-pub async fn trace(
+///
+/// If Flightcache runs as the separate process `program`, also measures its CPU time and memory, and those of direct reads.
+pub(super) async fn trace(
     schedule: &Schedule,
     sides: &[Arc<dyn Side>],
+    program: Option<&RunningProgram>,
     objects: &[String],
     rounds: u16,
     problems: &mut Problems,
 ) -> Result<Replay, Box<dyn std::error::Error>> {
     let mut measured: Vec<(Vec<Sample>, StoreCounts)> = vec![Default::default(); sides.len()];
+    // The memory of a cache in this process cannot be told apart from that of the other sides.
+    let is_priced = |name: &str| program.is_some() && matches!(name, "direct" | "flightcache");
+    let mut usages: Vec<_> = sides.iter().map(|side| is_priced(side.name()).then(ResourceUsage::default)).collect();
     for round in 0..usize::from(rounds) {
         let mut rows: Rows = vec![None; schedule.reads.len()];
         let mut of_round: Vec<Vec<Sample>> = vec![Vec::new(); sides.len()];
@@ -66,7 +75,16 @@ pub async fn trace(
             side.empty(objects).await?;
             // Discard the counts from before this trace.
             side.take_counts().await?;
+            let server = program.filter(|_| side.name() == "flightcache");
+            let cpu = || cpu_time() + server.map_or(Duration::ZERO, RunningProgram::cpu);
+            let cpu_before = cpu();
+            let started = Instant::now();
             of_round[at] = one_side(schedule, side, &mut rows, problems).await?;
+            usages[at] = usages[at].and_then(|mut usage| {
+                let memory_bytes = server.map_or(Some(0), RunningProgram::peak_memory_bytes)?;
+                usage.add_period(started.elapsed().as_secs_f64(), cpu().saturating_sub(cpu_before).as_secs_f64(), memory_bytes);
+                Some(usage)
+            });
             let now = side.take_counts().await?;
             counts.requests += now.requests;
             counts.bytes += now.bytes;
@@ -80,6 +98,9 @@ pub async fn trace(
     }
     let figures = sides.iter().zip(&measured).map(|(side, (samples, counts))| statistics::side(side.name(), samples, *counts));
     let mut sides: Vec<_> = figures.collect();
+    for (side, usage) in sides.iter_mut().zip(usages) {
+        side.usage = usage;
+    }
     statistics::compare(&mut sides);
     let requests = schedule.reads.len() as u64 * u64::from(rounds);
     Ok(Replay { trace: schedule.trace.clone(), requests, span_s: schedule.span().as_secs_f64(), servers: 1, sides })

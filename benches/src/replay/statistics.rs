@@ -76,6 +76,7 @@ pub fn side(name: &str, samples: &[Sample], counts: StoreCounts) -> report::Side
         store_requests: counts.requests,
         errors: samples.iter().filter(|sample| sample.answer.is_none()).count() as u64,
         speedup_over_direct: None,
+        usage: None,
         responses,
     }
 }

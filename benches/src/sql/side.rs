@@ -467,6 +467,18 @@ impl Side {
         cpu_time() + elsewhere
     }
 
+    /// Returns the memory that counts towards this side's cost, which is the peak of its own process if it has one.
+    ///
+    /// Returns `None` if the side cannot be priced: it reads no object store, or its cache shares this process's memory.
+    pub(super) fn priced_memory_bytes(&self) -> Option<u64> {
+        match &self.engine {
+            Engine::Program { program, .. } => program.peak_memory_bytes(),
+            Engine::Peer(peer) if self.store.is_some() => peer.peak_memory_bytes(),
+            Engine::Here(_) if self.store.is_some() && self.cache.is_none() => Some(0),
+            _ => None,
+        }
+    }
+
     /// Returns the bytes transferred to the engine, and the number of store requests, since the last call.
     pub(super) async fn take_counts(&mut self) -> Result<(u64, u64)> {
         let (requests, mut bytes) = self.store.as_ref().map_or((0, 0), |store| store.take_counts());
