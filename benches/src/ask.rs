@@ -175,7 +175,7 @@ impl Requester {
                 let expected = read(path).map_err(|error| format!("{}: {error}", path.display()))?;
                 Some(of_types(&expected, &scan.clone().limit(0).send().await?.schema())?)
             }
-            (Some(_), _) => return Err("rows can be expected of one URL only".into()),
+            (Some(_), _) => return Err("--expect works with one URL only".into()),
         };
         let epoch = (SystemTime::now().duration_since(UNIX_EPOCH)?, Instant::now());
         Ok(Self { client, scans, asked: AtomicUsize::new(0), expected, epoch })

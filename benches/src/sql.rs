@@ -272,7 +272,7 @@ fn check(options: &Options) -> Result<(), String> {
         return Err("--seed and --kinds need --suite sweep, without a --query-file".to_owned());
     }
     if options.kill && options.servers == 1 {
-        return Err("--kill needs several --servers: one has to go on".to_owned());
+        return Err("--kill needs several --servers: one must survive".to_owned());
     }
     if !matches!(options.reference, QueryPath::Plain | QueryPath::Duckdb | QueryPath::DuckdbFiles | QueryPath::DuckdbTables) {
         return Err("--reference is plain, duckdb, duckdb-files or duckdb-tables".to_owned());

@@ -103,7 +103,7 @@ impl ConnectArgs {
         options = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => options.certificate(certificate, key),
             (None, None) => options,
-            _ => return Err(Error::invalid("--certificate and --key need each other")),
+            _ => return Err(Error::invalid("--certificate and --key must be set together")),
         };
         options.plaintext(self.plaintext).connect(&self.server).await
     }
@@ -409,7 +409,7 @@ fn advise(error: Error, server: &str) -> Error {
     let advice = if error.is_unreached() {
         format!("is there a server at {server}? `flightcache serve --source URL` starts one here, --server names another")
     } else if error.kind == ErrorKind::Unauthenticated {
-        "say who you are with --token-file FILE or FLIGHTCACHE_TOKEN".to_owned()
+        "authenticate with --token-file FILE or FLIGHTCACHE_TOKEN".to_owned()
     } else {
         return error;
     };

@@ -31,7 +31,7 @@ pub(crate) async fn replay(client: &Client, steps: &[Step], target: &mut Target)
     for ((step, text), dependencies) in order {
         // A statement that a user added to the dump has unknown dependencies, so it runs only if all earlier ones succeeded.
         if stop.is_none() && dependencies.is_none() && !left_out.is_empty() {
-            stop = Some(Error::invalid("the replay stopped at a statement that is no definition"));
+            stop = Some(Error::invalid("the replay stopped at a statement that is not a definition"));
         }
         let problem = if stop.is_some() {
             Some(format!("not run: {}", excerpt(text)))

@@ -68,7 +68,7 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
         Step::Command(text) => matches!(ShellCommand::parse(text), Ok(ShellCommand::Ask(_))),
     };
     if target.is_file() && steps.iter().filter(has_answer).count() > 1 {
-        return Err(Error::invalid("--output takes the answer of one statement, and here are several"));
+        return Err(Error::invalid("--output takes the result of one statement, but several were given"));
     }
     if dump.is_some() {
         // Use a new session, because a dump assumes the default dialect. A view in another dialect states its own.

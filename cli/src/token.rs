@@ -11,7 +11,7 @@ use crate::terminal::print_line;
 /// Prints a new token, and the line to add to `tokens` in an `[[access.role]]` section of the server's configuration.
 pub(crate) fn make(name: &str) -> Result<()> {
     let mut random = [0; 32];
-    SystemRandom::new().fill(&mut random).map_err(|_| Error::internal("this system has no random numbers"))?;
+    SystemRandom::new().fill(&mut random).map_err(|_| Error::internal("the system's random number generator failed"))?;
     let secret = format!("fct_{}", URL_SAFE_NO_PAD.encode(random));
     let is_bare = name.chars().all(|character| character.is_ascii_alphanumeric() || "_-".contains(character));
     let key = if is_bare { name.to_owned() } else { format!("{name:?}") };

@@ -105,7 +105,7 @@ async fn load_once(client: &Client, request: ScanRequest) -> Result<()> {
         last = Some(step);
     }
     bar.finish_and_clear();
-    let done = last.ok_or_else(|| Error::internal("the server said nothing in response to the warm request"))?;
+    let done = last.ok_or_else(|| Error::internal("the server sent no response to the warm request"))?;
     print_line(&format!(
         "{} row groups: {} chunks were resident, {} loaded ({} read)",
         done.row_groups_done,

@@ -198,7 +198,7 @@ impl Client {
                     let connection = connection?;
                     let asked = async { bodies(self.channel(&connection), action::STATS, Vec::new()).await?.try_collect().await };
                     let bodies: Vec<Bytes> = self.routes.unless_lost(&connection, asked).await?;
-                    let body = bodies.first().ok_or_else(|| Error::internal("the server answered nothing"))?;
+                    let body = bodies.first().ok_or_else(|| Error::internal("the server sent an empty response"))?;
                     parse(action::STATS, body)
                 };
                 (node, asked.await)
@@ -373,7 +373,7 @@ impl Client {
 
     pub(crate) async fn act_once<T: DeserializeOwned>(&self, name: &str, body: &impl Serialize) -> Result<T> {
         let mut answers = self.act(name, body).await?;
-        answers.pop().ok_or_else(|| Error::internal(format!("{name}: the server answered nothing")))
+        answers.pop().ok_or_else(|| Error::internal(format!("{name}: the server sent an empty response")))
     }
 
     async fn act<T: DeserializeOwned>(&self, name: &str, body: &impl Serialize) -> Result<Vec<T>> {
@@ -385,7 +385,7 @@ impl Client {
     pub(crate) async fn table_info(&self, request: &impl Serialize) -> Result<TableInfo> {
         let answers = self.answers(action::TABLE, request).await?;
         let Some((first, more)) = answers.split_first() else {
-            return Err(Error::internal(format!("{}: the server answered nothing", action::TABLE)));
+            return Err(Error::internal(format!("{}: the server sent an empty response", action::TABLE)));
         };
         let mut table: TableInfo = parse(action::TABLE, first)?;
         for more in more {
@@ -394,7 +394,7 @@ impl Client {
         // A server that does not report `objects_total` sends all objects in one message.
         if table.objects_total != 0 && table.objects_total != table.objects.len() as u64 {
             let (came, total) = (table.objects.len(), table.objects_total);
-            return Err(Error::internal(format!("{}: {came} objects came of {total}", action::TABLE)));
+            return Err(Error::internal(format!("{}: received {came} of {total} objects", action::TABLE)));
         }
         Ok(table)
     }

@@ -128,7 +128,7 @@ impl ConnectOptions {
         options = match (variable("FLIGHTCACHE_CERTIFICATE"), variable("FLIGHTCACHE_KEY")) {
             (Some(certificate), Some(key)) => options.certificate(certificate, key),
             (None, None) => options,
-            _ => return Err(Error::invalid("FLIGHTCACHE_CERTIFICATE and FLIGHTCACHE_KEY need each other")),
+            _ => return Err(Error::invalid("FLIGHTCACHE_CERTIFICATE and FLIGHTCACHE_KEY must be set together")),
         };
         match variable("FLIGHTCACHE_PLAINTEXT").as_ref().map(|value| value.to_str()) {
             None | Some(Some("false" | "0")) => Ok(options),
@@ -245,7 +245,7 @@ impl ConnectOptions {
         }
         let why = if self.is_private { "this cache was reached by TLS" } else { "credentials would be sent in clear text" };
         Err(Error::invalid(format!(
-            "{location} is not asked, for {why}: use grpc+tls://, or say `plaintext` if something else encrypts on the way"
+            "{location} is not contacted, because {why}: use grpc+tls://, or set `plaintext` if the network is encrypted in another way"
         )))
     }
 

@@ -169,7 +169,9 @@ fn read(
 /// A share of rows is split wherever the owners change, which keeps the row order. An aggregation has no order, so it becomes one
 /// share for each set of owners.
 fn by_owner(share: Share, map: &SlotMap) -> Result<Vec<(Share, Slot)>> {
-    let [object] = &share.objects[..] else { return Err(Error::internal("a share is of one object's row groups")) };
+    let [object] = &share.objects[..] else {
+        return Err(Error::internal("a part of a scan must name the row groups of exactly one object"));
+    };
     let Some(groups) = object.row_groups.as_deref().filter(|groups| !groups.is_empty()) else {
         let slot = Slot::of(&object.url, Part::Footer);
         return Ok(vec![(share, slot)]);

@@ -69,7 +69,7 @@ pub(crate) fn read(
                             continue;
                         }
                         Payload::Schema(now) if now.fields() != schema.fields() => {
-                            Error::new(ErrorKind::Changed, "the answer has another schema than it began with")
+                            Error::new(ErrorKind::Changed, "the response changed to another schema midway")
                         }
                         Payload::Schema(_) | Payload::Nothing => continue,
                     }

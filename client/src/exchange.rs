@@ -185,7 +185,7 @@ impl Exchange {
     /// row numbers.
     pub fn template(&self, scan: ScanRequest) -> Result<RowTemplate> {
         if scan.rows.is_some() {
-            return Err(Error::invalid("a template has no rows; they belong to its reads"));
+            return Err(Error::invalid("a template must not have row numbers; pass them with each read"));
         }
         let number = TEMPLATES.fetch_add(1, Ordering::Relaxed);
         let encoded_bytes = WireTemplate::encoded_bytes(&scan);

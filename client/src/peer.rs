@@ -82,9 +82,9 @@ impl Peer {
             flight(self.flight_channel()).do_action(Action::new(action::FOOTER, body)).await.map_err(|e| from_status(&e))?;
         let mut results = results.into_inner();
         let head = results.message().await.map_err(|e| from_status(&e))?;
-        let head = head.ok_or_else(|| Error::internal("the server told nothing of a footer"))?;
+        let head = head.ok_or_else(|| Error::internal("the server's response has no footer"))?;
         let head: FooterAnswerHead = serde_json::from_slice(&head.body)
-            .map_err(|e| Error::internal(format!("what is told of a footer cannot be read: {e}")))?;
+            .map_err(|e| Error::internal(format!("the description of a footer cannot be read: {e}")))?;
         let (total, mut bytes) = (head.total_bytes()?, BytesMut::new());
         while let Some(result) = results.message().await.map_err(|e| from_status(&e))? {
             if (bytes.len() + result.body.len()) as u64 > total {

@@ -58,7 +58,7 @@ pub(crate) async fn plan(client: &Client, request: &ScanRequest) -> Result<Fligh
         asked.push(server);
         failed = Some(error);
     }
-    Err(failed.unwrap_or_else(|| Error::internal("there is nobody to plan a scan")))
+    Err(failed.unwrap_or_else(|| Error::internal("no server is available to plan the scan")))
 }
 
 /// Returns the error for a scan whose object was overwritten with another schema.

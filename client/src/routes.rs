@@ -220,7 +220,8 @@ impl Routes {
         if lock(&self.map).as_ref().is_some_and(is_newer) {
             return Ok(());
         }
-        let silent = || Error::new(ErrorKind::Unavailable, "the server says that a slot has moved, and not where to");
+        let silent =
+            || Error::new(ErrorKind::Unavailable, "the server says that a slot has moved, but does not name its new owner");
         if failed.as_ref().is_some_and(|(at, since)| at.is(server) && *since >= asked_at) {
             return Err(silent());
         }
@@ -252,7 +253,9 @@ impl Routes {
                     self.contact.store(at, Ordering::Relaxed);
                     return refreshed;
                 }
-                Ok(None) => return Err(failed.unwrap_or_else(|| Error::internal("there is nobody to be asked for the slot map"))),
+                Ok(None) => {
+                    return Err(failed.unwrap_or_else(|| Error::internal("no server is available to provide the slot map")));
+                }
             }
         }
     }
@@ -276,7 +279,7 @@ impl Routes {
             .map_err(|e| from_status(&e))?
             .into_inner();
         let result = results.message().await.map_err(|e| from_status(&e))?;
-        let body = result.ok_or_else(|| Error::internal("the server answered no slot map"))?.body;
+        let body = result.ok_or_else(|| Error::internal("the server sent no slot map"))?.body;
         let told = self.read_map(&body).map_err(|e| Error::internal(format!("the server's slot map cannot be read: {e}")))?;
         let mut cached = lock(&self.map);
         let newest = match cached.take() {
@@ -445,7 +448,7 @@ impl Routes {
             tokio::time::sleep(TICK).await;
             if is_awaited() && self.health.is_silent_at(&server.location) {
                 if Box::pin(self.has_lost(server)).await {
-                    return Error::new(ErrorKind::Unavailable, "the server says nothing, and its cluster has lost it");
+                    return Error::new(ErrorKind::Unavailable, "the server does not respond, and its cluster has lost it");
                 }
                 tokio::time::sleep(LOSS_RECHECK).await;
             }

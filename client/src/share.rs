@@ -355,5 +355,5 @@ fn overwritten() -> Error {
 }
 
 fn shorter() -> Error {
-    Error::new(ErrorKind::Changed, "a share that was asked for again has fewer rows than came of it before")
+    Error::new(ErrorKind::Changed, "a retried part of the scan has fewer rows than were already received from it")
 }

@@ -167,7 +167,7 @@ pub const ALL: [(&str, &str); 23] = [
     ),
     (
         SOURCES,
-        "What may be read, and which versions of predicates and aggregations are. In: nothing, or {\"catalog_wait_ms\"}. Out: JSON.",
+        "What the caller may read, and the supported versions of predicates and aggregations. In: nothing, or {\"catalog_wait_ms\"}. Out: JSON.",
     ),
     (
         LIST,
@@ -180,11 +180,11 @@ pub const ALL: [(&str, &str); 23] = [
         "The rules that keep tables warm. In: nothing, {\"follow\": {\"table\", \"columns\", \"filter\", \"every\", \"pin\", \"name\"}} or {\"unfollow\": name}. Out: JSON.",
     ),
     (WARMING, "Between servers: the files that a warm rule keeps, and how much of them is cached."),
-    (EVICT, "Forget an object, prefix or glob, on all nodes. In: {\"url\"}. Out: JSON."),
+    (EVICT, "Evict an object, prefix or glob, on all nodes. In: {\"url\"}. Out: JSON."),
     (SET_CAPACITY, "Change the cache's capacity. In: {\"capacity_bytes\"}. Out: the new figures as JSON."),
     (
         DRAIN,
-        "Have a node of the cluster own nothing any more. In: {\"node\"}, its id or the beginning of it. Out: the node as JSON.",
+        "Move all of a node's hash slots to the other nodes. In: {\"node\"}, its id or the beginning of it. Out: the node as JSON.",
     ),
     (
         STATEMENTS,
@@ -195,19 +195,13 @@ pub const ALL: [(&str, &str); 23] = [
         USAGE,
         "Totals by user and by table, of all nodes: your own, or all if you may manage. In: nothing. Out: JSON, in several results.",
     ),
-    (
-        RENEWED,
-        "Told by a server to the others: objects that were overwritten. In: {\"objects\": [{\"url\", \"version\"}]}. Out: null.",
-    ),
-    (FOOTER, "Asked by a server of another: a footer that is cached. In: {\"url\"}. Out: JSON, and then the footer's bytes."),
+    (RENEWED, "Between servers: objects that were overwritten. In: {\"objects\": [{\"url\", \"version\"}]}. Out: null."),
+    (FOOTER, "Between servers: a footer that is cached. In: {\"url\"}. Out: JSON, and then the footer's bytes."),
     (
         TABLES,
-        "Told by a server to the others: names of tables that were made or dropped. In: {\"tables\": [{\"name\", \"url\", \"at\"}]}. Out: null.",
+        "Between servers: names of tables that were made or dropped. In: {\"tables\": [{\"name\", \"url\", \"at\"}]}. Out: null.",
     ),
-    (
-        CACHED,
-        "Asked by a server of another: whether column chunks are in its memory or on its disks. In: {\"objects\"}. Out: true or false.",
-    ),
+    (CACHED, "Between servers: whether column chunks are in its memory or on its disks. In: {\"objects\"}. Out: true or false."),
     (DELETE, "Delete an object or a scratch dataset. In: {\"url\"}, and \"recursive\": true for a prefix. Out: JSON."),
     (WRITTEN, "Between servers: objects that were written to a store or deleted there."),
     (SCRATCH, "Between servers: the shards and names of scratch datasets."),

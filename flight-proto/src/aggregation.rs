@@ -90,7 +90,10 @@ impl Aggregation {
         }
         let aggregation = Self::decode(bytes).map_err(|e| Error::invalid(format!("the aggregation cannot be read: {e}")))?;
         if aggregation.version == 0 || aggregation.version > VERSION {
-            return Err(Error::invalid(format!("aggregation of version {}; known are 1 to {VERSION}", aggregation.version)));
+            return Err(Error::invalid(format!(
+                "aggregation of version {}; the supported versions are 1 to {VERSION}",
+                aggregation.version
+            )));
         }
         let of_aggregates = |aggregate: &Aggregate| aggregate.arguments.len() + usize::from(aggregate.filter.is_some()) + 1;
         let expressions =

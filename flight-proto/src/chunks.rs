@@ -96,7 +96,7 @@ impl ChunkSetPart {
     pub fn parse(header: &[u8]) -> Result<Option<Self>> {
         let Some(announced) = header.strip_prefix(MARKER) else { return Ok(None) };
         let part = pb::ChunkSetPart::decode_length_delimited(announced)
-            .map_err(|e| Error::internal(format!("what announces a chunk set cannot be read: {e}")))?;
+            .map_err(|e| Error::internal(format!("the announcement of a chunk set cannot be read: {e}")))?;
         let pb::ChunkSetPart { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned } = part;
         Ok(Some(Self { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned }))
     }

@@ -131,7 +131,10 @@ impl Predicate {
         }
         let predicate = Self::decode(bytes).map_err(|e| Error::invalid(format!("the predicate cannot be read: {e}")))?;
         if predicate.version == 0 || predicate.version > VERSION {
-            return Err(Error::invalid(format!("predicate of version {}; known are 1 to {VERSION}", predicate.version)));
+            return Err(Error::invalid(format!(
+                "predicate of version {}; the supported versions are 1 to {VERSION}",
+                predicate.version
+            )));
         }
         Ok(predicate)
     }

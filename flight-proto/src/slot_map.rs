@@ -103,7 +103,7 @@ impl SlotMap {
     /// there are eligible nodes.
     pub fn new(epoch: u64, nodes: Vec<Node>, replicas: u32, extra_owners: BTreeMap<Slot, u32>) -> Result<Self> {
         if nodes.is_empty() || replicas == 0 {
-            return Err(Error::invalid("slot map: no node owns anything"));
+            return Err(Error::invalid("slot map: no node owns any slot"));
         }
         Ok(Self::unchecked(epoch, nodes, replicas, extra_owners))
     }

@@ -515,7 +515,7 @@ async fn own_ip(host: &str, bound: IpAddr) -> Result<IpAddr> {
             Ok(Some(ip)) => return Ok(ip),
             Ok(None) => return Err(Error::invalid(format!("advertise: {host} has no address that gossip can be reached at"))),
             Err(error) if attempt == LOOKUPS => return Err(Error::invalid(format!("advertise: {host}: {error}"))),
-            Err(error) => tracing::info!(host, %error, "this host's name is not known yet"),
+            Err(error) => tracing::info!(host, %error, "the advertised host name does not resolve yet; retrying"),
         }
         attempt += 1;
         tokio::time::sleep(Duration::from_secs(1)).await;

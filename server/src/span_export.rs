@@ -165,7 +165,7 @@ impl Export {
         if !std::mem::replace(&mut self.is_failing, true) {
             tracing::warn!(target: LOG_TARGET,
                 cause = excerpt(cause),
-                "the collector does not take spans: those that it does not take soon are dropped"
+                "the collector does not take spans: spans that cannot be exported soon are dropped"
             );
         }
     }

@@ -123,7 +123,7 @@ async fn serve(options: &Options, servers: usize) -> Result<(Vec<LocalServer>, S
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
     let parquet = data::parquet(options.file_rows.get())?;
     let place = format!(
-        "{} in this process, on the cores of what asks, over {} file(s) of {} rows of 20 columns, {} of Parquet each; {}",
+        "{} in this process, on the same cores as the clients, over {} file(s) of {} rows of 20 columns, {} of Parquet each; {}",
         servers_text(servers as u64),
         options.files,
         options.file_rows,

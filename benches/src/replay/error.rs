@@ -14,7 +14,9 @@ pub enum ReplayError {
          of the original traces and of the generated ones)"
     )]
     Missing { trace: String, object: String, data: String, source: Box<object_store::Error> },
-    #[error("running servers have their own way to the store, so no distance can be put in front of it: pass --latency 0s{and}")]
+    #[error(
+        "running servers connect to the store themselves, so its latency and bandwidth cannot be simulated: pass --latency 0s{and}"
+    )]
     Distance { and: &'static str },
     #[error(
         "running servers need to be told where the data is: give --data as a URL that they know, or --url-prefix (it must end in /)"

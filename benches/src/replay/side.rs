@@ -74,7 +74,7 @@ impl<T> RoundRobin<T> {
     /// # Panics
     /// If `all` is empty.
     pub fn new(all: Vec<T>) -> Self {
-        assert!(!all.is_empty(), "nobody's turn");
+        assert!(!all.is_empty(), "a rotation needs at least one item");
         Self { all, next: AtomicUsize::new(0) }
     }
 

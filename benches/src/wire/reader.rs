@@ -159,7 +159,7 @@ impl Connection {
                 let mut client = FlightClient::new(channel.clone());
                 client.do_get(Ticket::new(ticket.to_owned())).await?.map_err(Into::into).boxed()
             }
-            Self::Exchange(..) | Self::Raw(_) => return Err("it is read otherwise".into()),
+            Self::Exchange(..) | Self::Raw(_) => return Err("this kind of reader does not return a stream of batches".into()),
         })
     }
 }

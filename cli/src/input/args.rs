@@ -180,7 +180,7 @@ fn column_type(text: &str) -> Result<(String, DataType), String> {
         "timestamptz" => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
         lower => {
             let arrow = lower.strip_prefix("decimal(").map_or_else(|| name.to_owned(), |rest| format!("Decimal128({rest}"));
-            arrow.parse().map_err(|_| format!("{name:?} is no type, such as text, int, float, decimal(12,2) or date"))?
+            arrow.parse().map_err(|_| format!("{name:?} is not a type such as text, int, float, decimal(12,2) or date"))?
         }
     };
     if let DataType::Decimal128(precision, scale) = data_type {

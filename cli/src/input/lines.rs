@@ -37,7 +37,7 @@ pub(super) fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
     let is_read = |encoding: &&'static Encoding| encoding.is_ascii_compatible() || [UTF_16LE, UTF_16BE].contains(encoding);
     let known = Encoding::for_label(label.as_bytes()).filter(is_read);
     known.ok_or(
-        "it is no encoding such as utf-8, utf-16, windows-1250 to 1258, iso-8859-2, macintosh, shift_jis, gbk, big5 or euc-kr",
+        "it is not an encoding such as utf-8, utf-16, windows-1250 to 1258, iso-8859-2, macintosh, shift_jis, gbk, big5 or euc-kr",
     )
 }
 

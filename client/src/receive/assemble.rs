@@ -98,7 +98,7 @@ impl Assembler {
 
     /// Adds a received piece. The previous piece must be used up, which it is once `next` has returned `None`.
     pub(super) fn push(&mut self, piece: Bytes) {
-        debug_assert!(self.piece.is_empty(), "messages of the piece before are left");
+        debug_assert!(self.piece.is_empty(), "the previous piece still has unread messages");
         self.piece = piece;
     }
 

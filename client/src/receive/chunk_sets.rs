@@ -91,7 +91,7 @@ impl ChunkSetQueue {
     pub(super) fn push(&mut self, part: &ChunkSetPart, body: &Buffer, schema: &SchemaRef) -> Result<()> {
         let PartialChunkSet { announced, mut bytes, account } = match self.partial.take() {
             Some(partial) => partial,
-            None if self.awaits_rows() => return Err(malformed(part, "rows are missing of an abandoned set before it")),
+            None if self.awaits_rows() => return Err(malformed(part, "rows are missing from an earlier, abandoned chunk set")),
             None if part.total_bytes > MAX_SET_BYTES => {
                 return Err(malformed(part, &format!("{} bytes, more than {MAX_SET_BYTES}", part.total_bytes)));
             }

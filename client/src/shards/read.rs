@@ -72,7 +72,7 @@ impl Client {
     pub fn read_shard(&self, shard: &Shard) -> Result<ShardStream> {
         shard.check()?;
         let Ticket::Share(template) = Ticket::parse(&shard.header.ticket)? else {
-            return Err(Error::invalid("the shard's ticket is no share"));
+            return Err(Error::invalid("the shard's ticket does not describe a part of a scan"));
         };
         let schema = shard.schema()?;
         let (sender, mut receiver) = mpsc::channel(shard.start.buffer_batches.min(MAX_BATCHES_AHEAD) as usize);

@@ -60,7 +60,7 @@ impl FooterAnswerHead {
         let is_inside = |&(start, len): &(u64, u64)| len > 0 && start.checked_add(len).is_some_and(|end| end <= self.size);
         let total = self.pieces.iter().fold(0, |sum: u64, (_, len)| sum.saturating_add(*len));
         if !self.pieces.iter().all(is_inside) || total == 0 || total > MAX_FOOTER_ANSWER_BYTES {
-            return Err(Error::internal("a footer was told that cannot be one"));
+            return Err(Error::internal("a peer sent a footer with invalid byte ranges"));
         }
         Ok(total)
     }
@@ -68,7 +68,7 @@ impl FooterAnswerHead {
     /// Verifies that `bytes` have the length and the checksum that this header states.
     pub fn check(&self, url: &str, bytes: &[u8]) -> Result<()> {
         if bytes.len() as u64 != self.total_bytes()? || self.hash_of(url, std::iter::once(bytes)) != self.hash {
-            return Err(Error::internal(format!("{url}: a footer came garbled")));
+            return Err(Error::internal(format!("{url}: a footer was garbled in transit")));
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ impl Cluster {
     /// Finds the node that `request` names. If that is this node, starts draining it, so that it gives up its slots.
     pub fn drain_node(&self, request: &DrainRequest) -> Result<DrainedNode> {
         if self.gossip.is_none() {
-            return Err(Error::invalid("this server is in no cluster: there is nobody to take over"));
+            return Err(Error::invalid("this server is in no cluster: there is no other node to take over"));
         }
         let node = named(&self.all_zones_map(), &request.node)?;
         if node.id == self.id {
@@ -27,7 +27,10 @@ impl Cluster {
             return Ok(DrainedNode::Own(Node { state: NodeState::Draining, ..node }));
         }
         if request.passed_on {
-            return Err(Error::new(ErrorKind::NotFound, format!("node {} is another one than {}", node.id, self.id)));
+            return Err(Error::new(
+                ErrorKind::NotFound,
+                format!("the request to drain node {} was forwarded to the wrong node, {}", node.id, self.id),
+            ));
         }
         Ok(DrainedNode::Other(node))
     }

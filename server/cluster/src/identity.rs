@@ -110,7 +110,7 @@ fn read(path: &Path) -> Result<Option<(Uuid, u64, u64)>> {
         return Err(Error::invalid(format!("{}: {size} bytes are more than a node's identity takes", path.display())));
     }
     let bytes = std::fs::read(path).map_err(|e| failed(path, &e))?;
-    let strange = |e: String| Error::invalid(format!("{}: this is no node's identity: {e}", path.display()));
+    let strange = |e: String| Error::invalid(format!("{}: this is not a valid node identity file: {e}", path.display()));
     let kept: NodeFile = serde_json::from_slice(&bytes).map_err(|e| strange(e.to_string()))?;
     let uuid = Uuid::try_parse(&kept.uuid).map_err(|e| strange(e.to_string()))?;
     Ok(Some((uuid, kept.incarnation, kept.epoch)))

@@ -99,7 +99,7 @@ impl Membership {
         };
         let handle = chitchat::spawn_chitchat(config, Vec::new(), transport)
             .await
-            .map_err(|e| Error::internal(format!("gossip does not start: {e:#}")))?;
+            .map_err(|e| Error::internal(format!("gossip could not be started: {e:#}")))?;
         let live = handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
         Ok(Self { handle, live })
     }

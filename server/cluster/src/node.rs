@@ -201,7 +201,7 @@ impl ThisNode {
                         self.status.has_heard.store(true, Ordering::Relaxed);
                     }
                     if self.membership.is_flooded().await {
-                        self.restart("somebody tells of more than a cluster has").await;
+                        self.restart("the gossip received exceeds the size limits of a cluster").await;
                         ended = Box::pin(self.membership.ended());
                     }
                 }
@@ -402,7 +402,7 @@ impl ThisNode {
                     self.membership = membership;
                     return;
                 }
-                Err(error) => flightcache_base::log!(warn, %error, "gossip does not begin"),
+                Err(error) => flightcache_base::log!(warn, %error, "gossip could not be restarted"),
             }
         }
     }

@@ -183,9 +183,9 @@ struct SealingKey {
 impl SealingKey {
     fn new(secrets: &[Secret]) -> Result<Self> {
         let mut salt = [0; SALT_BYTES];
-        SystemRandom::new().fill(&mut salt).map_err(|_| Error::internal("the system has no random numbers"))?;
+        SystemRandom::new().fill(&mut salt).map_err(|_| Error::internal("the system's random number generator failed"))?;
         let key = secrets.first().and_then(|secret| secret.key(&salt));
-        Ok(Self { salt, key: key.ok_or_else(|| Error::internal("the cluster's secret gives no key"))?, counter: 0 })
+        Ok(Self { salt, key: key.ok_or_else(|| Error::internal("no key can be derived from the cluster's secret"))?, counter: 0 })
     }
 
     fn seal(&mut self, part: u8, text: &[u8], now_ms: u64) -> Result<Vec<u8>> {

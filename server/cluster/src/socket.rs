@@ -173,6 +173,6 @@ impl OpenTransport {
 impl Transport for OpenTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let socket = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        socket.ok_or_else(|| anyhow::anyhow!("the socket is taken"))
+        socket.ok_or_else(|| anyhow::anyhow!("the gossip socket is already in use"))
     }
 }

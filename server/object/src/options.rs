@@ -153,7 +153,8 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
                 Some(ClientConfigKey::AllowHttp) => settings.allows_http = is_true(value),
                 Some(ClientConfigKey::Timeout) if self.own.contains_key(&key) => {
                     let timeout = humantime::parse_duration(value);
-                    settings.timeout = Some(timeout.map_err(|_| format!("timeout is {value:?}, and no duration such as 30s"))?);
+                    settings.timeout =
+                        Some(timeout.map_err(|_| format!("timeout is {value:?}, which is not a duration such as 30s"))?);
                 }
                 // The proxy URL may contain a password, so the error does not quote it.
                 Some(ClientConfigKey::ProxyUrl) if reqwest::Proxy::all(value).is_err() => {

@@ -87,7 +87,8 @@ impl SourceRegistry {
         };
         let failed = |cause: String| Error::invalid(format!("source {}: {cause}", source.url));
         let window = source.options.get(STALE_IF_ERROR_OPTION).map(|text| {
-            humantime::parse_duration(text).map_err(|_| failed(format!("stale_if_error is {text:?}, and no duration such as 1h")))
+            humantime::parse_duration(text)
+                .map_err(|_| failed(format!("stale_if_error is {text:?}, which is not a duration such as 1h")))
         });
         let window = window.transpose()?;
         let tables = TableOptions::read(source.options).map_err(failed)?;

@@ -68,7 +68,9 @@ impl ClusterSecrets {
         };
         Some(match identify() {
             None => Err(unauthenticated("another cluster secret was used, or it was used for another server")),
-            Some((expiry, _)) if expiry < now => Err(unauthenticated("a server's bearer has expired: do the clocks agree?")),
+            Some((expiry, _)) if expiry < now => {
+                Err(unauthenticated("a server's bearer has expired: check that the nodes' clocks agree"))
+            }
             Some((_, server)) => Ok(server),
         })
     }

@@ -187,7 +187,7 @@ impl Issuer {
             self.verified.lock().unwrap_or_else(PoisonError::into_inner).clear();
         });
         if let Err(error) = &outcome {
-            tracing::warn!(%error, "keys of JSON Web Tokens were not fetched: those from before stay");
+            tracing::warn!(%error, "keys of JSON Web Tokens were not fetched: the previous keys remain in use");
         }
         *last_fetch = Some((Instant::now(), outcome.clone()));
         outcome

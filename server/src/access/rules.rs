@@ -70,7 +70,7 @@ impl Rules {
         if is_other(settings.certificate.as_ref(), before.certificate.as_ref())
             || is_other(settings.cluster_secret.as_ref(), before.cluster_secret.as_ref())
         {
-            return Err(Error::invalid("access: to have or not to have a certificate or a cluster_secret needs a restart"));
+            return Err(Error::invalid("access: adding or removing a certificate or a cluster_secret needs a restart"));
         }
         let files = AccessFiles::read(settings)?;
         if files == self.files { Ok(None) } else { Self::new(files, self.issuer.as_ref()).map(Some) }

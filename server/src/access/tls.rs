@@ -40,10 +40,10 @@ impl TlsAcceptors {
     /// Builds the acceptors from PEM data. If `ca` is given, clients may present certificates signed by it.
     pub(super) fn new(certificate: &[u8], key: &[u8], ca: Option<&[u8]>) -> Result<Self> {
         let invalid = |what: &str| Error::invalid(format!("access: {what}"));
-        let certificates = certificates(certificate).ok_or_else(|| invalid("the certificate is no PEM"))?;
+        let certificates = certificates(certificate).ok_or_else(|| invalid("the certificate is not in PEM format"))?;
         let expires_at = certificates.first().and_then(|certificate| expires_at(certificate));
         // The parser's error is discarded, because it may quote the private key.
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| invalid("the key is no PEM"))?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| invalid("the key is not in PEM format"))?;
         let provider = Arc::new(ring::default_provider());
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let config = config.map_err(|e| Error::internal(e.to_string()))?;
@@ -51,7 +51,7 @@ impl TlsAcceptors {
             None => None,
             Some(ca) => {
                 let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(self::certificates(ca).ok_or_else(|| invalid("the ca is no PEM"))?);
+                roots.add_parsable_certificates(self::certificates(ca).ok_or_else(|| invalid("the ca is not in PEM format"))?);
                 let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).allow_unauthenticated();
                 Some(verifier.build().map_err(|e| invalid(&format!("the ca: {e}")))?)
             }

@@ -197,7 +197,7 @@ async fn metrics(State(admin): State<Admin>, headers: HeaderMap) -> impl IntoRes
         return (
             StatusCode::FORBIDDEN,
             [(header::CONTENT_TYPE, "text/plain")],
-            "ask by an address, or as localhost\n".to_owned(),
+            "use an IP address or localhost as the host name\n".to_owned(),
         );
     }
     admin.engine.warmer().publish_gauges(admin.page.access.is_open()).await;

@@ -335,7 +335,7 @@ async fn sql(
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    serde_json::from_slice(body).map_err(|e| Error::invalid(format!("not the JSON that is taken here: {e}")))
+    serde_json::from_slice(body).map_err(|e| Error::invalid(format!("the body is not the expected JSON: {e}")))
 }
 
 fn json(answer: &impl Serialize) -> Response {

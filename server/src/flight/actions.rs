@@ -218,7 +218,7 @@ pub(super) async fn probe(engine: &Engine, body: &[u8], caller: &Caller) -> Resu
     let source = engine.catalog().sources().iter().find(|source| source.root() == root);
     match source {
         Some(source) if source.is_well().await => Ok(Vec::new()),
-        _ => Err(Error::new(ErrorKind::Unavailable, "this node cannot vouch for the source's store")),
+        _ => Err(Error::new(ErrorKind::Unavailable, "this node cannot confirm that the source's store is healthy")),
     }
 }
 
@@ -256,7 +256,8 @@ pub(super) fn audited<T>(caller: &Caller, what: &str, url: &str, answer: Result<
 }
 
 pub(super) fn parse<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T> {
-    serde_json::from_slice(body).map_err(|e| Error::invalid(format!("{name}: its body is not the JSON it takes: {e}")))
+    serde_json::from_slice(body)
+        .map_err(|e| Error::invalid(format!("{name}: its body is not the JSON that this action expects: {e}")))
 }
 
 fn raw_results(bodies: Vec<Bytes>) -> Vec<Result<ActionResult>> {

@@ -35,7 +35,7 @@ fn timeout(value: &str) -> Option<Duration> {
 }
 
 fn exceeded() -> Status {
-    Status::deadline_exceeded("the caller's time is over")
+    Status::deadline_exceeded("the caller's deadline was exceeded")
 }
 
 /// Applies `deadline` both to waiting for a response and to streaming its body.

@@ -78,7 +78,7 @@ pub(super) async fn respond(
             Some(peer_request) if max_set_bytes > 0 || peer_request == PeerRequestKind::Warm => {
                 open_for_peer(engine, &ticket, peer_request, caller, &meter).await
             }
-            Some(_) => Err(Error::new(ErrorKind::Unsupported, "chunks travel in another version here")),
+            Some(_) => Err(Error::new(ErrorKind::Unsupported, "this server uses another version of the chunk transfer format")),
             None => {
                 let read_at = if epoch.is_some() { ReadAt::Here } else { ReadAt::Owners };
                 open(engine, (&ticket, options?), max_set_bytes, read_at, caller, &meter).await

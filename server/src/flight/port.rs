@@ -400,7 +400,7 @@ where
     let ended = tokio::select! {
         ended = poll_fn(|cx| turn(serving.as_mut(), &stream, cx)) => ended,
         () = not_admitted(&stream, &is_admitted, handshake_timeout) => {
-            tracing::debug!(received = stream.received(), "a connection asked for nothing in time");
+            tracing::debug!(received = stream.received(), "closing a connection that sent no accepted request within the handshake timeout");
             return;
         }
         () = stop_requested(stopped) => {

@@ -262,7 +262,7 @@ impl FlightService for FlightcacheService {
 
     /// Always fails. Flightcache's port never calls this, because it handles `DoGet` itself to avoid copies.
     async fn do_get(&self, _: Request<FlightTicket>) -> TonicResult<TonicStream<FlightData>> {
-        unsupported("DoGet behind another port than Flightcache's")
+        unsupported("DoGet is served only on Flightcache's own Flight port")
     }
 
     async fn do_action(&self, request: Request<Action>) -> TonicResult<TonicStream<ActionResult>> {
@@ -334,6 +334,6 @@ impl FlightService for FlightcacheService {
 
     /// Always fails. Flightcache's port never calls this, because it handles `DoExchange` itself.
     async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> TonicResult<TonicStream<FlightData>> {
-        unsupported("DoExchange behind another port than Flightcache's")
+        unsupported("DoExchange is served only on Flightcache's own Flight port")
     }
 }

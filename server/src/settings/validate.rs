@@ -37,8 +37,8 @@ impl Settings {
         let is_exposed = |url: &String| !is_trusted_url(url) && !self.access.as_ref().is_some_and(|access| access.plaintext);
         if self.otlp_headers.is_some() && self.otlp.as_ref().is_some_and(is_exposed) {
             return Err(Error::invalid(
-                "otlp_headers, or OTEL_EXPORTER_OTLP_HEADERS, would be sent in clear text: use https://, or say `plaintext` in [access] \
-                 if something else encrypts on the way",
+                "otlp_headers, or OTEL_EXPORTER_OTLP_HEADERS, would be sent in clear text: use https://, or set `plaintext` in [access] \
+                 if the network is encrypted in another way",
             ));
         }
         tables::check(&self.tables)?;
@@ -72,7 +72,7 @@ impl Settings {
     fn check_access(&self) -> Result<()> {
         if let Some(access) = &self.access {
             if self.cluster.is_some() && access.cluster_secret.is_none() {
-                return Err(Error::invalid("access: in a cluster, servers know each other by a cluster_secret"));
+                return Err(Error::invalid("access: in a cluster, servers need a cluster_secret to authenticate each other"));
             }
             let is_tls = |uri: &String| uri.starts_with("grpc+tls://");
             if access.certificate.is_some() && !self.advertise.as_ref().is_none_or(is_tls) {
@@ -100,7 +100,7 @@ impl Settings {
             if self.seeds.is_empty() {
                 return Ok(());
             }
-            return Err(Error::invalid("seeds lead to a cluster: --cluster has to name it"));
+            return Err(Error::invalid("seeds are set without a cluster: name it with --cluster"));
         };
         if name.is_empty() || name.len() > MAX_CLUSTER_NAME_BYTES {
             return Err(Error::invalid(format!("cluster: a name has 1 to {MAX_CLUSTER_NAME_BYTES} bytes")));

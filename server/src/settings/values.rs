@@ -63,7 +63,7 @@ pub(super) fn memory_size(text: &str) -> Result<ByteSize, String> {
         return size(text);
     }
     let share = share(text).ok().filter(|share| (0.0..=1.0).contains(share)).ok_or("expected a percentage from 0% to 100%")?;
-    let limit = memory_limit_bytes().ok_or("this system does not tell its memory: write a size such as 4GiB")?;
+    let limit = memory_limit_bytes().ok_or("this system does not report its memory size: write a size such as 4GiB")?;
     Ok(ByteSize((limit as f64 * share) as u64))
 }
 

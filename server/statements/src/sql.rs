@@ -109,7 +109,7 @@ impl Sql {
         B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
-        let none = || Error::new(ErrorKind::Unsupported, "this server is of no cluster");
+        let none = || Error::new(ErrorKind::Unsupported, "this server is not part of a cluster");
         self.runner.stages.as_ref().ok_or_else(none)?.answer(request, caller).await
     }
 }

@@ -315,7 +315,7 @@ impl Tables {
         footers: &dyn FooterReader,
     ) -> Result<Snapshot> {
         if share.objects.is_empty() {
-            return Err(Error::invalid("ticket: a share of no objects"));
+            return Err(Error::invalid("ticket: it names no objects"));
         }
         let given = share.schema.as_deref().map(schema::read_with_header).transpose();
         let given = given.map_err(|e| Error::invalid(format!("ticket: its schema: {e}")))?;

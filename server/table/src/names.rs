@@ -300,7 +300,7 @@ impl TableRegistry {
         match self.spellings(name, caller).first() {
             Some(other) if self.is_configured(other) => not_droppable(other),
             Some(other) if self.is_discovered(other, caller) => Error::invalid(format!(
-                "table {:?} was discovered in a source, and goes when its files do",
+                "table {:?} was discovered in a source, and disappears only when its files are deleted",
                 other.replace('/', ".")
             )),
             Some(other) => {

@@ -219,7 +219,7 @@ impl Tables {
                 }
             // The catalog may vend credentials for the files. If the catalog fails, the source's own credentials may still work.
             } else if !self.catalogs.was_loaded(&name) && self.catalogs.load(&name, caller).await.is_err() {
-                flightcache_base::log!(debug, table = %name, "the catalog does not answer for a ticket's table");
+                flightcache_base::log!(debug, table = %name, "cannot load a ticket's table from its catalog");
             }
         }
         let context = self.context(definition, scope, footers)?;

@@ -119,8 +119,11 @@ pub(super) fn absent_value(field: &Field, rules: &MappingRules) -> Result<Scalar
 
 pub(super) fn null_of(field: &Field) -> Result<ScalarValue> {
     if fixed_bytes(field.data_type()) > MAX_CONSTANT_BYTES {
-        let message =
-            format!("it has no column {:?}; NULLs of type {} in its place would take too much", field.name(), field.data_type());
+        let message = format!(
+            "it has no column {:?}; NULLs of type {} in its place would take too much memory",
+            field.name(),
+            field.data_type()
+        );
         return Err(Error::new(ErrorKind::Unsupported, message));
     }
     ScalarValue::try_from(field.data_type()).map_err(|e| Error::internal(e.to_string()))

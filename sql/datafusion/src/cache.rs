@@ -85,7 +85,7 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     /// Returns the minimum and maximum of a column in each row group of one object. The default implementation fails as
     /// unsupported.
     fn bounds(&self, url: &str, _column: &str) -> BoxFuture<'static, Result<Bounds>> {
-        let error = Error::new(ErrorKind::Unsupported, format!("{url}: bounds of row groups are not told"));
+        let error = Error::new(ErrorKind::Unsupported, format!("{url}: this cache does not report the bounds of row groups"));
         Box::pin(std::future::ready(Err(error)))
     }
 

@@ -255,7 +255,7 @@ impl Caller {
         if roots.all(|root| self.may_read(root)) {
             return Ok(());
         }
-        Err(self.denied("", "only who may read all sources makes and drops names of tables and views"))
+        Err(self.denied("", "only who may read all sources can create or drop tables and views"))
     }
 
     /// Returns whether the caller is a server of the cluster. This is never true when authentication is disabled.

@@ -56,7 +56,7 @@ metrics! {
         hit_bytes: "flightcache_chunk_hit_bytes_total", "Bytes of chunks found in memory, in their cached encoding";
         miss_bytes: "flightcache_chunk_miss_bytes_total", "Parquet bytes of chunks that had to be read from the store";
         saved_bytes: "flightcache_store_bytes_saved_total", "Bytes that the store would have served without the cache: memory, disks, other servers or reused results had them";
-        saved_requests: "flightcache_store_requests_saved_total", "Needed requests less the reads and listings that were sent. It stands still while that difference falls";
+        saved_requests: "flightcache_store_requests_saved_total", "Store requests saved: those needed without the cache, minus the reads and listings sent. It never decreases";
         #[doc(hidden)] needed_requests: "flightcache_store_requests_needed_total", "Reads that the requested column chunks would have taken without the cache";
         #[doc(hidden)] needed_bytes: "flightcache_store_bytes_needed_total", "Bytes of those reads";
         store_requests: "flightcache_store_requests_total", "Reads sent to object stores, retries not counted";
@@ -68,10 +68,10 @@ metrics! {
         statement_retries: "flightcache_statement_retries_total", "Runs of SQL statements that ran out of memory, and were repeated with operators that spill";
         stage_bytes: "flightcache_stage_bytes_total", "Bytes that this node took from other nodes' parts of SQL statements";
         peer_chunks: "flightcache_peer_chunks_total", "Chunks that came from other servers of the cluster instead of the store";
-        #[doc(hidden)] moved_chunks: "flightcache_moved_chunks_total", "Of those chunks: the ones that moved here in the background, as this node became their owner";
+        #[doc(hidden)] moved_chunks: "flightcache_moved_chunks_total", "Chunks that moved here from other servers in the background, because this node became their owner";
         peer_bytes: "flightcache_peer_bytes_total", "Bytes that came from other servers of the cluster: arrays, Parquet, footers";
         #[doc(hidden)] cross_zone_bytes: "flightcache_cross_zone_bytes_total", "Bytes of requests from nodes and clients that name another zone, and of their responses";
-        peer_refusals: "flightcache_peer_refusals_total", "Row groups and footers that were not asked of other servers, since the bandwidth that is set for that would have had them wait too long";
+        peer_refusals: "flightcache_peer_refusals_total", "Row groups and footers that were not requested from other servers, because the wait for --peer-bandwidth was too long";
         chunk_hits: "flightcache_chunk_hits_total", "Chunk look-ups that hit";
         chunk_misses: "flightcache_chunk_misses_total", "Chunk look-ups that missed, joined loads included";
         chunk_joins: "flightcache_chunk_joins_total", "Chunk look-ups that joined a load under way";
@@ -92,9 +92,9 @@ metrics! {
         scratch_decoded_stripes: "flightcache_scratch_decoded_stripes_total", "Stripes of which this node had to compute a block, for a read or a repair";
         cluster_view_changes: "flightcache_cluster_view_changes_total", "Times the slot map changed as this node sees it";
         gossip_refused: "flightcache_gossip_refused_total", "Gossip messages of other clusters, without the cluster's secret or sent again, and answers that were not asked for";
-        log_lines_dropped: "flightcache_log_lines_dropped_total", "Log lines that nobody took from standard error in time";
+        log_lines_dropped: "flightcache_log_lines_dropped_total", "Log lines that were dropped because standard error was not read fast enough";
         record_dropped: "flightcache_record_dropped_total", "Requests missing from the access trace, in whole or from some point on";
-        spans_dropped: "flightcache_spans_dropped_total", "Spans that the OpenTelemetry collector did not take, or not as fast as they came";
+        spans_dropped: "flightcache_spans_dropped_total", "Spans that the OpenTelemetry collector rejected, or did not accept in time";
     }
     labelled {
         #[doc(hidden)] store_verbs["verb"]: "flightcache_store_billed_requests_total", "Requests to stores with their retries, by what they cost: read, list, write or delete";
@@ -119,7 +119,7 @@ metrics! {
         resident_chunks: "flightcache_cache_resident_chunks", "Resident chunks";
         result_capacity_bytes: "flightcache_result_capacity_bytes", "The share of the capacity that reusable results may take; 0 if reuse is off";
         result_bytes: "flightcache_result_resident_bytes", "Bytes of resident reusable results";
-        #[doc(hidden)] index_bytes: "flightcache_index_resident_bytes", "Of those bytes: the indexes that look-ups have caused";
+        #[doc(hidden)] index_bytes: "flightcache_index_resident_bytes", "Bytes of resident reusable results that are indexes built for look-ups";
         pin_capacity_bytes: "flightcache_pin_capacity_bytes", "The share of the capacity that warm rules may pin";
         pinned_bytes: "flightcache_pinned_bytes", "Bytes of chunks and footers that warm rules have pinned in memory";
         #[doc(hidden)] left_to_move_bytes: "flightcache_left_to_move_bytes", "Bytes in memory and on disk that this node has yet to move to their owners";
@@ -140,7 +140,7 @@ metrics! {
         scratch_data_bytes: "flightcache_scratch_data_bytes", "Bytes of this node's data shards and first copies";
         scratch_stored_bytes: "flightcache_scratch_stored_bytes", "Bytes of all of this node's scratch shards, with parity and further copies";
         statement_jobs: "flightcache_statement_jobs", "Statements, their parts for other nodes and filters of scans that have threads or memory, stopped ones included";
-        statement_memory_bytes: "flightcache_statement_memory_bytes", "Bytes that they have allocated and not freed, estimated from a sample";
+        statement_memory_bytes: "flightcache_statement_memory_bytes", "Bytes that statements and filters have allocated and not freed, estimated from a sample";
         sources_failing: "flightcache_sources_failing", "Sources whose store is down, or that failed their check at the start and have not been read since";
         config_reload_failed: "flightcache_config_reload_failed", "1 while the configuration cannot be reloaded, so that the previous tokens and roles stay valid";
         certificate_expiry: "flightcache_certificate_expiry_timestamp_seconds", "When the server's TLS certificate expires, in seconds since 1970; 0 without TLS";
@@ -161,7 +161,7 @@ metrics! {
     histograms {
         plan_seconds: "flightcache_plan_seconds", "Time to plan a scan: listings, footers, pruning";
         fetch_seconds: "flightcache_fetch_seconds", "Time of one read from an object store, retries included";
-        peer_wait_seconds: "flightcache_peer_wait_seconds", "Time that asking another server for a row group waited for the bandwidth that is set for that";
+        peer_wait_seconds: "flightcache_peer_wait_seconds", "Time that a request to another server for a row group waited for --peer-bandwidth";
         decode_seconds: "flightcache_decode_seconds", "Time to decode one column chunk";
         filter_seconds: "flightcache_filter_seconds", "Time to evaluate a filter over one row group";
         encode_seconds: "flightcache_encode_seconds", "Time to encode one batch";

@@ -137,7 +137,7 @@ impl Engine {
         };
         let urls: Vec<&str> = current.keys().copied().collect();
         if let (_, Err(error)) = self.drop_versions(Some(&urls), is_old, |url| current.contains_key(url)).await {
-            tracing::warn!(target: LOG_TARGET, %error, "overwritten versions are forgotten in memory only");
+            tracing::warn!(target: LOG_TARGET, %error, "overwritten versions are invalidated in memory only");
         }
     }
 
@@ -160,7 +160,7 @@ impl Engine {
             let Ok(body) = serde_json::to_vec(&seen) else { continue };
             for (node, answer) in engine.peers.act_on_all(action::RENEWED, &body, STALL).await {
                 if let Err(error) = answer {
-                    tracing::debug!(target: LOG_TARGET, node = node.id, cause = %error, "a peer was not told of overwritten \
+                    tracing::debug!(target: LOG_TARGET, node = node.id, cause = %error, "a peer was not notified of overwritten \
                         objects");
                 }
             }

@@ -241,7 +241,7 @@ impl Catalog {
         let plan = self.plan(&Ticket::Scan(request), caller, &Arc::default()).await?;
         let ([object], [column]) = (&plan.objects[..], &plan.output[..]) else {
             return Err(Error::invalid(format!(
-                "{url}: bounds are of one object's row groups, there are {}",
+                "{url}: row group bounds need exactly one object, but there are {}",
                 plan.objects.len()
             )));
         };

@@ -313,7 +313,8 @@ impl Footer {
             retyped(&announced_schema(&arrow_schema(file)), file, &leaves, object.source().int96(object.url()));
         check(&metadata, size, object.url())?;
         check_widths(&schema).map_err(|e| Error::new(e.kind, format!("{}: {}", object.url(), e.message)))?;
-        let own = footer_bytes(size, pieces).ok_or_else(|| Error::internal("a footer was parsed of bytes that are not there"))?;
+        let own =
+            footer_bytes(size, pieces).ok_or_else(|| Error::internal("a parsed footer refers to bytes that were not fetched"))?;
         let id = version.map(|version| Arc::new(ObjectId { url: object.shared_url(), version, footer: xxh3_64(&own) }));
         let (schema, starts) = (Arc::new(schema), row_group_starts(&metadata));
         let file_schema = Arc::new(FileSchema {

@@ -482,7 +482,10 @@ impl FooterCache {
             }
             (FooterRead::NotModified, Some(known)) => (Arc::clone(known), None),
             (FooterRead::NotModified, None) => {
-                return Err(Error::internal(format!("{}: not modified, though nothing was known", object.url())));
+                return Err(Error::internal(format!(
+                    "{}: the store responded \"not modified\", but no version was cached",
+                    object.url()
+                )));
             }
         };
         let dropped = self.lock().dropped_versions.pop(object.url());

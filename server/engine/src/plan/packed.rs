@@ -196,7 +196,7 @@ impl PackedFooter {
         let (origin, packed) = rest.split_first_chunk().ok_or_else(|| unreadable("it is cut off"))?;
         let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
         if length as u64 > MAX_METADATA_BYTES {
-            return Err(unreadable("it is longer than footers are"));
+            return Err(unreadable("it exceeds the maximum size of a footer"));
         }
         let own = zstd::bulk::decompress(packed, length).map_err(|e| unreadable(&e.to_string()))?;
         let size = u64::from_le_bytes(*size);

@@ -397,7 +397,7 @@ impl Scanner {
         let all = if picked.len() == 1 { Ok(picked.swap_remove(0)) } else { concat_batches(&schema, &picked) };
         let all = all.map_err(|e| Error::internal(format!("{}: row read: {e}", plan.request.url)))?;
         if all.num_rows() != distinct.len() {
-            return Err(Error::internal(format!("{}: {} rows came of {}", plan.request.url, all.num_rows(), distinct.len())));
+            return Err(Error::internal(format!("{}: received {} of {} rows", plan.request.url, all.num_rows(), distinct.len())));
         }
         let places = (distinct != rows).then(|| {
             let mut known: Vec<(u64, u64)> = distinct.iter().copied().zip(0..).collect();
@@ -441,7 +441,7 @@ impl Scanner {
             return Ok(());
         }
         let message = format!(
-            "{url}: the rows asked for hold more than {MAX_ANSWER_BYTES} bytes, or than memory may; ask for fewer at a time"
+            "{url}: the rows asked for hold more than {MAX_ANSWER_BYTES} bytes, or more than fits in memory; ask for fewer at a time"
         );
         Err(Error::new(ErrorKind::ResourceExhausted, message))
     }

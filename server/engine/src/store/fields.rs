@@ -150,7 +150,7 @@ impl Store {
 /// Returns a field's chunk as a view that shares memory with `chunk`, the chunk of the enclosing column `holder`.
 pub(super) fn view(group: &RowGroupRef, column: usize, holder: usize, chunk: &Chunk) -> Result<Chunk> {
     let footer = &group.footer;
-    let missing = || Error::internal("the column around it lacks it");
+    let missing = || Error::internal("the field is missing from its enclosing column");
     match chunk {
         Chunk::Parquet(chunk) => {
             let leaf = |range: std::ops::Range<u64>| Some(ByteSegments::at(range.start, chunk.pages().get(range)?));

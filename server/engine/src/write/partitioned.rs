@@ -282,7 +282,7 @@ async fn split(mut batches: Batches, keys: &[Key], mut partitions: mpsc::Sender<
 fn until_end(received: mpsc::Receiver<Option<RecordBatch>>) -> Batches {
     let next = |mut received: mpsc::Receiver<_>| async move {
         let item: Option<RecordBatch> =
-            received.next().await.ok_or_else(|| Error::internal("the rows of a partition broke off"))?;
+            received.next().await.ok_or_else(|| Error::internal("the stream of a partition's rows ended unexpectedly"))?;
         Ok(item.map(|batch| (batch, received)))
     };
     futures::stream::try_unfold(received, next).boxed()

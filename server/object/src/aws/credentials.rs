@@ -37,7 +37,7 @@ const MAX_SEARCH_TIME: Duration = Duration::from_mins(5);
 /// The text that identifies a `credential_process` in the SDK's error messages.
 const PROCESS: &str = "external process";
 const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
-const MALFORMED: &str = "the AWS access key id or session token has a character that none has, such as a space or a line break";
+const MALFORMED: &str = "the AWS access key id or session token has an invalid character, such as a space or a line break";
 
 /// The options that are passed to the provider chain, each with the environment variable that the chain reads it from.
 const CHAIN_VARIABLES: [(Key, &str); 11] = [

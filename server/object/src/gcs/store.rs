@@ -52,7 +52,11 @@ impl Vend for GcsStore {
         let keys = RenewedKeys::new(Some(credentials.clone()), renewer);
         match (*self.template).clone().with_skip_signature(false).with_credentials(Arc::new(Token(keys.clone()))).build() {
             Ok(client) => self.vended.put(prefix, keys, client),
-            Err(error) => flightcache_base::log!(warn, cause = super::credentials_error(&error), "a vended token is not used"),
+            Err(error) => flightcache_base::log!(
+                warn,
+                cause = super::credentials_error(&error),
+                "cannot use the token that the catalog vended"
+            ),
         }
     }
 }

@@ -89,7 +89,7 @@ impl Scratch {
                 Ok(true) => Inspection::default(),
                 Err(error) => {
                     if inspection.failures == 1 {
-                        tracing::warn!(target: LOG_TARGET, %error, "cannot repair a scratch dataset; trying on");
+                        tracing::warn!(target: LOG_TARGET, %error, "cannot repair a scratch dataset; retrying");
                     }
                     let pause = Duration::from_secs(1 << inspection.failures.min(MAX_BACKOFF_EXPONENT));
                     Inspection { not_before: Some(Instant::now() + pause), failures: inspection.failures + 1 }

@@ -40,7 +40,7 @@ impl AnnouncedSchemas {
             return Ok(at as u32);
         }
         if form == ExchangeFormat::Json && !self.is_empty() {
-            let message = "the answer has another schema than this stream's, which has one only where requests are JSON: open another stream";
+            let message = "the answer has another schema than this stream's, and a stream of JSON requests can have only one schema: open another stream";
             return Err(Error::invalid(message));
         }
         let encoder = Encoder::new(schema, None)?;

@@ -22,9 +22,9 @@ use crate::telemetry::meter::ScanMeter;
 /// The name and description of each supported action.
 pub(in super::super) const ACTIONS: [(&str, &str); 9] = [
     ("CreatePreparedStatement", "Flight SQL: plans a statement; the handle holds it"),
-    ("ClosePreparedStatement", "Flight SQL: nothing to do, for nothing is kept"),
-    ("BeginTransaction", "Flight SQL: taken for the sake of drivers; there are no transactions"),
-    ("EndTransaction", "Flight SQL: a rollback fails if names or rows were changed, for that stays"),
+    ("ClosePreparedStatement", "Flight SQL: has no effect, because the server keeps no state for it"),
+    ("BeginTransaction", "Flight SQL: accepted for compatibility with drivers; there are no transactions"),
+    ("EndTransaction", "Flight SQL: a rollback fails if names or rows were changed, because changes cannot be undone"),
     ("CancelQuery", "Flight SQL: the older name of CancelFlightInfo"),
     ("CancelFlightInfo", "Flight: stops the results of a SQL statement that are being read, on all nodes"),
     ("SetSessionOptions", "Flight: sets the session's time zone and dialect; other options take only the values that they have"),

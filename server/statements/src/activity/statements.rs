@@ -24,7 +24,7 @@ impl Activity {
         let (all, _) = self.statements_everywhere(None, self.whose()).await?;
         let Some(begin) = request.cancel else { return Ok(all) };
         if begin.is_empty() {
-            return Err(Error::invalid("name the statement that is to end"));
+            return Err(Error::invalid("name the statement to cancel"));
         }
         // The partitions of a flight are listed by each node that runs one.
         let mut meant: BTreeSet<_> = all.into_iter().map(|statement| statement.id).filter(|id| id.starts_with(&begin)).collect();

@@ -65,12 +65,12 @@ impl Replication {
             for (node, result) in results {
                 match result {
                     Err(error) if !is_refusal(&error) => {
-                        flightcache_base::log!(debug, node = node.0, cause = %error, "not told of tables");
+                        flightcache_base::log!(debug, node = node.0, cause = %error, "cannot replicate table definitions to a node");
                         is_replicated = false;
                     }
                     // The node runs another version, and rejects the records. It keeps its own tables, so do not retry.
                     Err(error) => {
-                        flightcache_base::log!(warn, node = node.0, cause = %error, "a server refuses the tables made on others");
+                        flightcache_base::log!(warn, node = node.0, cause = %error, "a server refuses the table definitions of other nodes");
                         known.insert(node, now);
                     }
                     Ok(()) => _ = known.insert(node, now),

@@ -102,7 +102,7 @@ impl Parameters {
         let has_unions = schema.fields().iter().any(|field| matches!(field.data_type(), DataType::Union(..)));
         check_widths(&schema).map_err(|e| e.message)?;
         let message = root_as_message(&self.batch).map_err(|e| e.to_string())?;
-        let batch = message.header_as_record_batch().ok_or("their batch is none")?;
+        let batch = message.header_as_record_batch().ok_or("their message is not a record batch")?;
         if has_unions || batch.compression().is_some() {
             return Err("they are unions, or compressed".to_owned());
         }

@@ -82,5 +82,5 @@ impl AnswerChannel {
 }
 
 pub(super) fn reader_left() -> Error {
-    Error::new(ErrorKind::Cancelled, "the caller went away")
+    Error::new(ErrorKind::Cancelled, "the caller disconnected")
 }

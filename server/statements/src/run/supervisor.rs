@@ -133,7 +133,7 @@ impl Supervisor {
 }
 
 fn timed_out(timeout: Duration) -> CausedError {
-    Error::new(ErrorKind::ResourceExhausted, format!("the statement took longer than {timeout:?}, which is as long as one may"))
+    Error::new(ErrorKind::ResourceExhausted, format!("the statement took longer than {timeout:?}, which is its time limit"))
         .because(Cause::Timeout)
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn analyze(
         let figures = timeout(FIGURES_TIMEOUT, explain_analyze(Arc::clone(&plan), DistributedMetricsFormat::Aggregated)).await;
         let text = match figures {
             Ok(text) => text?,
-            Err(_) => format!("{}Some tasks have told no figures.\n", display_plan_ascii(&*plan, false)),
+            Err(_) => format!("{}Some tasks reported no metrics.\n", display_plan_ascii(&*plan, false)),
         };
         let column = |value: &str| Arc::new(StringArray::from(vec![value])) as _;
         Ok(RecordBatch::try_new(schema, vec![column("Plan with Metrics"), column(&(text + &nodes))])?)

@@ -201,7 +201,7 @@ impl Stages {
             flightcache_base::log!(
                 info,
                 cause = excerpt(&cause),
-                "a statement runs on one node: the others cannot be told of it, as its plan is too large or cannot be encoded"
+                "a statement runs on one node: it cannot be sent to the others, as its plan is too large or cannot be encoded"
             );
             return here();
         }

@@ -243,7 +243,7 @@ impl CatalogSettings {
             ),
             (self.has_token() && self.has_client_secret(), "set a token or client credentials, not both"),
             (self.client_id.is_some() && !self.has_client_secret(), "client_id needs a client_secret"),
-            (self.access_key_id.is_some() != has_secret_key, "access_key_id and secret_access_key need each other"),
+            (self.access_key_id.is_some() != has_secret_key, "access_key_id and secret_access_key must be set together"),
             (self.session_token.is_some() && !has_secret_key, "session_token needs access_key_id and secret_access_key"),
             (!self.store.is_empty() && !self.has_any_location(), "the options of store need any_location = true"),
             (has_secret_key && !self.is_signed(), "AWS keys need sigv4 = true"),

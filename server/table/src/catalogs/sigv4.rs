@@ -66,7 +66,7 @@ impl Sign for Signer {
             Keys::Environment(provider) => provider.get_credential().await.map_err(|error| credentials_error(&error))?,
         };
         if !are_well_formed(&keys) {
-            return Err(Error::new(ErrorKind::Denied, "the AWS access key id or session token has a character that none has"));
+            return Err(Error::new(ErrorKind::Denied, "the AWS access key id or session token has an invalid character"));
         }
         if let Some(bearer) = request.headers_mut().remove(AUTHORIZATION) {
             request.headers_mut().insert(RELOCATED_AUTHORIZATION, bearer);

@@ -77,8 +77,9 @@ impl ColumnSource {
     }
 
     fn converted_constant(&self, conversion: &Conversion) -> Self {
-        let values =
-            self.values(1, |_| Err(Error::internal("a constant is not read"))).and_then(|values| conversion.apply(&values));
+        let values = self
+            .values(1, |_| Err(Error::internal("a constant column must not be read from a file")))
+            .and_then(|values| conversion.apply(&values));
         let value = values.and_then(|values| {
             datafusion::common::ScalarValue::try_from_array(&values, 0).map_err(|e| Error::internal(e.to_string()))
         });

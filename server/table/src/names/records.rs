@@ -158,7 +158,7 @@ impl Records {
                 flightcache_base::log!(
                     warn,
                     name,
-                    "a table that was made on another server finds no room here: the limit of names is reached"
+                    "a table that was created on another server cannot be added here: the limit of names is reached"
                 );
             } else if is_later {
                 self.set(name, url.as_deref(), *at);
@@ -271,7 +271,11 @@ fn check(tables: &[NamedTable]) -> Result<()> {
 }
 
 fn check_time(at: u64) -> Result<()> {
-    if at < MAX_AT { Ok(()) } else { Err(Error::invalid(format!("a table was made or dropped at {at}, which is no time"))) }
+    if at < MAX_AT {
+        Ok(())
+    } else {
+        Err(Error::invalid(format!("a table was made or dropped at {at}, which is not a valid time")))
+    }
 }
 
 pub(super) fn check_lengths(name: &str, url: Option<&str>) -> Result<()> {

@@ -79,7 +79,7 @@ pub(super) fn read(
         let blocks = read(numbers.start * BLOCK_BYTES..length.min(numbers.end * BLOCK_BYTES))?;
         let found = blocks.chunks(BLOCK_BYTES as usize).zip(numbers).flat_map(|(block, at)| checksum(block, record.checksum, at));
         if !found.eq(table.iter().copied()) {
-            return Err(ReadFailure::Damaged("a block has another checksum".to_owned()));
+            return Err(ReadFailure::Damaged("a block's checksum does not match".to_owned()));
         }
         buffers.push(blocks.slice_with_length((range.start % BLOCK_BYTES) as usize, (range.end - range.start) as usize));
     }

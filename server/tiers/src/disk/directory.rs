@@ -438,7 +438,7 @@ impl Directory {
     /// Waits until the indexes of existing segments have been loaded. Fails after `FORGET_TIMEOUT`.
     pub(super) async fn restored_in_time(&self) -> Result<()> {
         let restored = timeout(FORGET_TIMEOUT, self.restored()).await;
-        restored.map_err(|_| self.may_return(&format!("what it holds is not known within {FORGET_TIMEOUT:?}")))
+        restored.map_err(|_| self.may_return(&format!("its index was not loaded within {FORGET_TIMEOUT:?}")))
     }
 
     /// Writes all pending tombstones to the device, so that invalidated records do not reappear after a restart.
@@ -481,7 +481,7 @@ impl Directory {
 
     fn may_return(&self, cause: &dyn Display) -> Error {
         let directory = self.path().display();
-        Error::new(ErrorKind::Unavailable, format!("disk: {directory}: what was forgotten may be found after a restart: {cause}"))
+        Error::new(ErrorKind::Unavailable, format!("disk: {directory}: invalidated data may be found after a restart: {cause}"))
     }
 
     pub(super) fn unwritten(&self) -> MutexGuard<'_, Vec<Tombstone>> {

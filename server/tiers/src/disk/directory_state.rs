@@ -109,7 +109,7 @@ impl DirectoryState {
         let mut bytes = MutableBuffer::from_len_zeroed(location.bytes as usize);
         self.files.read(&file, &mut bytes, location.position).map_err(ReadFailure::Io)?;
         if segment::checksum(key, [&*bytes]) != location.checksum {
-            return Err(ReadFailure::Damaged("its checksum is another".to_owned()));
+            return Err(ReadFailure::Damaged("its checksum does not match".to_owned()));
         }
         Ok(bytes.into())
     }

@@ -245,7 +245,7 @@ pub(super) fn read_index_and_start(files: &Files, number: u32) -> io::Result<(Ve
     }
     let (length, checksum) = (word(0), word(1));
     let start = records_and_index.checked_sub(length).filter(|_| length <= MAX_INDEX_BYTES);
-    let start = start.ok_or_else(|| invalid("its index is longer than can be"))?;
+    let start = start.ok_or_else(|| invalid("its index has an impossible length"))?;
     let mut index = vec![0; length as usize];
     files.read(&file, &mut index, start)?;
     if xxh3_64(&index) != checksum {

@@ -59,8 +59,8 @@ pub fn read(aggregation: &Aggregation, rows: Arc<dyn ExecutionPlan>, bound: Expr
         // Report only the first difference. All columns of a wide aggregation would be too long for a header.
         let differing = said.iter().zip(&ours).position(|(said, ours)| said != ours);
         let message = match differing {
-            Some(at) => format!("column {at} of its states would be another here: {}", ours[at]),
-            None => format!("its states would be of {} columns here, not of {}", ours.len(), said.len()),
+            Some(at) => format!("column {at} of its states differs on this server: {}", ours[at]),
+            None => format!("its states have {} columns on this server, not {}", ours.len(), said.len()),
         };
         return Err(Error::new(ErrorKind::Unsupported, format!("aggregation: {message}")));
     }

@@ -59,7 +59,7 @@ fn try_read(values: &Values) -> Result<Vec<ArrayRef>, String> {
         return Err("they are not lists of plain values".to_owned());
     }
     let message = root_as_message(&values.batch).map_err(|e| e.to_string())?;
-    let batch = message.header_as_record_batch().ok_or("their batch is none")?;
+    let batch = message.header_as_record_batch().ok_or("their message is not a record batch")?;
     if batch.compression().is_some() {
         return Err("they are compressed".to_owned());
     }

@@ -34,7 +34,7 @@ pub(super) fn all() -> Vec<AggregateUDF> {
     let quantile = Description::new(
         &["quantile_disc", "percentile_disc", "quantile"],
         "value, fraction",
-        "The least value that so many of the values do not exceed.",
+        "The least value that the given fraction of the values do not exceed.",
     );
     let histogram = Description::new(&["histogram"], "value", "A map from each value, in order, to the number of its rows.");
     let mad = Description::new(&["mad"], "number or time", "The median of the distances from the median.");

@@ -112,7 +112,9 @@ fn ordinal(unit: Unit, time: Expr, data_type: &DataType) -> Result<Expr> {
     let part = |name: &str, time: Expr| cast(date_part(lit(name), time), DataType::Int64);
     let is_time_of_day = matches!(data_type, DataType::Time32(_) | DataType::Time64(_));
     Ok(match unit {
-        Unit::Months(_) | Unit::Days(_) if is_time_of_day => return plan_err!("times of day differ by hours at most"),
+        Unit::Months(_) | Unit::Days(_) if is_time_of_day => {
+            return plan_err!("the difference between times of day needs a unit of hours or smaller");
+        }
         Unit::Months(1) => part("year", time.clone()) * lit(12_i64) + part("month", time),
         Unit::Months(3) => part("year", time.clone()) * lit(4_i64) + part("quarter", time),
         Unit::Months(months) => part("year", time) / lit(months / 12),

@@ -85,7 +85,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     Function::new(
         &["epoch_ms"],
         "time or milliseconds",
-        "Milliseconds since 1970, or the timestamp of so many.",
+        "Milliseconds since 1970, or the timestamp for such a number.",
         &[Of(&[Moment], BigInt), Of(&[Time], BigInt), Of(&[Integer], Timestamp)],
     )
     .rewrite(|mut call| {

@@ -39,7 +39,7 @@ impl DataFileReader for CachedDataFiles {
             columns.sort_unstable();
             columns.dedup();
             let footer = catalog.open(&planned, &meter).await?;
-            let decode = catalog.decoder.get().ok_or_else(|| Error::internal("no store decodes columns"))?;
+            let decode = catalog.decoder.get().ok_or_else(|| Error::internal("no column decoder is registered"))?;
             for row_group in (0..footer.metadata.num_row_groups() as u32).filter(|&group| footer.row_group_rows(group) > 0) {
                 let mut parts = decode(Arc::clone(&footer), row_group, columns.clone(), Arc::clone(&meter));
                 while let Some((rows, arrays)) = parts.try_next().await.map_err(|error| catalog.invalidate_after(error, &planned))? {

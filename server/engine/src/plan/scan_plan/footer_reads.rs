@@ -101,7 +101,7 @@ impl FooterReads {
         let named = share.and_then(|share| share.version.as_deref());
         let footer = match (named, file.origin) {
             (Some(version), _) if self.is_for_peer => catalog.footers.of_version(object, version, of_peers, meter).await,
-            (None, _) if self.is_for_peer => Err(Error::invalid("servers ask each other for versions, which they name")),
+            (None, _) if self.is_for_peer => Err(Error::invalid("a request from a peer must name the object's version")),
             (_, FileOrigin::Metadata { table, .. }) => {
                 catalog.footers.of_table_file(object, file.size, table, named, of_peers, meter).await
             }

@@ -325,11 +325,14 @@ impl Catalog {
         let predicate = filter.predicate(typed.as_deref(), &mut columns)?.map(Arc::new);
         let aggregate = request.aggregation.as_ref().map(|bytes| self.aggregates.read(bytes, &schema)).transpose()?;
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
-            return Err(Error::invalid(format!("{}: neither limits nor row numbers go with aggregates", request.url)));
+            return Err(Error::invalid(format!(
+                "{}: neither limits nor row numbers can be combined with aggregates",
+                request.url
+            )));
         }
         // Lookups by row number run without a guard, which computed columns need.
         if request.rows.is_some() && columns.paths().any(|path| !path.calls.is_empty()) {
-            return Err(Error::invalid(format!("{}: row numbers do not go with computed columns", request.url)));
+            return Err(Error::invalid(format!("{}: row numbers cannot be combined with computed columns", request.url)));
         }
         let with_calls =
             |path: &FieldPath| Ok((path.clone(), BoundCalls::of(path, snapshot.schema.fields(), self.planner.functions())?));

@@ -248,7 +248,9 @@ impl TopScan {
                     None => self.search_here(&visit.0[0], &contest.leaders, ahead, &mut current_run),
                 });
             }
-            let task = running.pop_front().ok_or_else(|| Error::internal("a unit that may win was not begun"))?;
+            let task = running
+                .pop_front()
+                .ok_or_else(|| Error::internal("the search of a candidate for the top rows was not started"))?;
             let Candidate { bound: (_, at, _), unit, .. } = candidates[0];
             match self.outcome(unit, task.await)? {
                 Found::Here((rows, demand), _held) => contest.enter(scanner, at, unit, &rows, || Values::Here(demand)),

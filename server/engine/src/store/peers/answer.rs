@@ -34,13 +34,13 @@ impl Store {
     /// Validates a peer's request, and refuses a load if this node does not own the slot in its serving map.
     fn check_request(&self, share: &Share, kind: PeerRequestKind) -> Result<()> {
         let [object] = &share.objects[..] else {
-            return Err(Error::invalid("servers ask each other for one object's row groups"));
+            return Err(Error::invalid("a request from a peer must be for one object's row groups"));
         };
         let slot: Option<Slot> = slot_of(object).filter(|_| object.row_groups.as_ref().is_some_and(|groups| groups.len() == 1));
-        let slot = slot.ok_or_else(|| Error::invalid("servers ask each other for one row group, which they name"))?;
+        let slot = slot.ok_or_else(|| Error::invalid("a request from a peer must name exactly one row group"))?;
         let ScanRequest { url, columns, populate, .. } = share.scan.clone();
         if columns.is_none() || share.scan != (ScanRequest { columns, populate, ..ScanRequest::new(url) }) {
-            return Err(Error::invalid("servers ask each other for whole columns, which they name"));
+            return Err(Error::invalid("a request from a peer must name whole columns"));
         }
         let map = self.peers.serving_map();
         if kind != PeerRequestKind::Resident && map.owner(slot).id != self.cluster.node_id() {
@@ -62,7 +62,7 @@ impl Store {
     ) -> Result<PeerAnswer> {
         caller.check_server()?;
         let Ticket::Share(share) = ticket else {
-            return Err(Error::invalid("servers ask each other for shares of one row group"));
+            return Err(Error::invalid("a request from a peer must be for one row group"));
         };
         self.check_request(share, kind)?;
         let plan = self.catalog.plan_for_peer(ticket, share, caller, meter).await?;
@@ -71,7 +71,7 @@ impl Store {
         let row_group = object.row_groups.first().ok_or_else(nothing)?.number;
         let columns = plan.output.iter().map(|&column| object.columns[column].file_column());
         let columns: Option<Vec<usize>> = columns.collect();
-        let columns = columns.ok_or_else(|| Error::invalid("servers ask each other for columns of the file"))?;
+        let columns = columns.ok_or_else(|| Error::invalid("a request from a peer must name columns of the file"))?;
         let footer = self.catalog.open(&object.footer, meter).await?;
         let group = RowGroupRef {
             populate: plan.request.populate,

@@ -113,7 +113,9 @@ impl PeerPool {
             self.metrics.peer_pulls.with_label_values(&["footer", outcome]).inc();
             match footer {
                 Ok(footer) => return Some(footer),
-                Err(error) => flightcache_base::log!(debug, url, node = node.id, cause = %error, "no footer from a peer"),
+                Err(error) => {
+                    flightcache_base::log!(debug, url, node = node.id, cause = %error, "cannot fetch a footer from a peer")
+                }
             }
         }
         None

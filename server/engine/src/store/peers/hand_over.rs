@@ -119,7 +119,7 @@ impl Store {
             return Err(moved(slot, &map));
         }
         let ticket = ticket(group, columns, PeerRequestKind::Warm, map.epoch());
-        let ticket = ticket.ok_or_else(|| Error::new(ErrorKind::Unsupported, "its columns cannot be asked for"))?;
+        let ticket = ticket.ok_or_else(|| Error::new(ErrorKind::Unsupported, "its columns cannot be requested from a peer"))?;
         let warm = async {
             let peer = self
                 .peers

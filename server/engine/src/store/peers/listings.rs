@@ -35,7 +35,7 @@ impl ListingPeers for PeerPool {
             let outcome = listing.as_ref().err().map_or("ok", |error| error.kind.as_str());
             self.metrics.peer_pulls.with_label_values(&["listing", outcome]).inc();
             if let Err(error) = &listing {
-                flightcache_base::log!(debug, url, node = owner.id, cause = %error, "no listing from its owner");
+                flightcache_base::log!(debug, url, node = owner.id, cause = %error, "cannot fetch a listing from its owner");
             }
             listing.ok()
         }

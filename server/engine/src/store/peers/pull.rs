@@ -99,7 +99,7 @@ impl PeerPool {
                 }
                 Err(error) => {
                     let (url, row_group) = (group.footer.object.url(), group.row_group);
-                    flightcache_base::log!(debug, url, row_group, node = node.id, cause = %error, "not from a peer");
+                    flightcache_base::log!(debug, url, row_group, node = node.id, cause = %error, "cannot fetch chunks from a peer");
                     failed = Some(error);
                 }
             }
@@ -120,7 +120,8 @@ impl PeerPool {
         let PeerConnection { peer, pulls, .. } = self.connection(node, map)?;
         let peer = peer.within(group.meter.span()).on_behalf_of(group.meter.user_header().as_deref());
         let stalled = |what: &str| Error::new(ErrorKind::Unavailable, format!("node {}: {what}", node.id));
-        let permit = timeout(STALL, pulls.acquire()).await.map_err(|_| stalled("too much is asked of it already"))?;
+        let permit =
+            timeout(STALL, pulls.acquire()).await.map_err(|_| stalled("too many requests to it are already in flight"))?;
         let _permit = permit.map_err(|e| Error::internal(e.to_string()))?;
         let expected = columns.iter().map(|&column| group.footer.compressed_bytes(group.row_group, column));
         let withdrawal = self.rate.withdraw(expected.fold(0, u64::saturating_add), RATE_PATIENCE).await;
@@ -133,7 +134,7 @@ impl PeerPool {
         let mut stats = ScanStats::default();
         loop {
             let deadline = if received.has_begun() { Instant::now() + STALL } else { first };
-            let frame = timeout_at(deadline, answer.next()).await.map_err(|_| stalled("its answer does not go on"))??;
+            let frame = timeout_at(deadline, answer.next()).await.map_err(|_| stalled("its response has stalled"))??;
             let Some(frame) = frame else { break };
             stats = frame.stats.unwrap_or(stats);
             withdrawal.received(frame.bytes);
@@ -227,7 +228,10 @@ impl<'a> ReceivedChunks<'a> {
     /// announced.
     fn push(&mut self, part: &ChunkSetPart, body: &Buffer) -> Result<()> {
         if part.is_abandoned {
-            return Err(Error::new(ErrorKind::ResourceExhausted, "its memory was needed for others"));
+            return Err(Error::new(
+                ErrorKind::ResourceExhausted,
+                "the peer abandoned the transfer to free memory for other requests",
+            ));
         }
         let rows = self.group.rows();
         let (announced, mut bytes) = match self.partial.take() {
@@ -237,7 +241,7 @@ impl<'a> ReceivedChunks<'a> {
             }
             None => {
                 if !self.transit.try_grow(part.total_bytes) {
-                    let message = format!("chunks of {} bytes and more find no room", self.transit.bytes());
+                    let message = format!("there is no room in memory for chunks of {} bytes or more", self.transit.bytes());
                     return Err(Error::new(ErrorKind::ResourceExhausted, message));
                 }
                 (part.clone(), MutableBuffer::with_capacity(part.total_bytes as usize))
@@ -267,7 +271,7 @@ impl<'a> ReceivedChunks<'a> {
     /// other chunks alive.
     fn finish(mut self) -> Result<PulledChunks> {
         if self.rows != self.group.rows() && !self.sent.is_empty() || self.partial.is_some() {
-            return Err(Error::internal(format!("{} rows came of {}", self.rows, self.group.rows())));
+            return Err(Error::internal(format!("received {} of {} rows", self.rows, self.group.rows())));
         }
         let mut chunks = HashMap::new();
         for ((column, parquet), pieces) in self.sent.into_iter().zip(self.parquet).zip(self.pieces) {

@@ -41,7 +41,10 @@ impl Store {
         caller.check_server()?;
         let offer: Offer = serde_json::from_slice(body).map_err(|e| Error::invalid(format!("an offer cannot be read: {e}")))?;
         if offer.format != OFFER_FORMAT {
-            return Err(Error::new(ErrorKind::Unsupported, format!("an offer of format {}", offer.format)));
+            return Err(Error::new(
+                ErrorKind::Unsupported,
+                format!("an offer of cached chunks has the unsupported format {}", offer.format),
+            ));
         }
         let slot = Slot::of(&offer.url, offer.row_group.map_or(Part::Footer, Part::RowGroup));
         let check_owner = || {
