@@ -33,31 +33,33 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// What is asked, and how often.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// A running server, such as `grpc://127.0.0.1:50051`. The slot map names the others of its cluster.
+    /// A running server, such as `grpc://127.0.0.1:50051`. The other nodes of its cluster are found through the slot map.
     #[arg(long)]
     pub server: String,
-    /// Object, prefix ending in `/`, or glob that a request reads; of several, one after the other.
+    /// Object, prefix ending in `/`, or glob that a request reads. Several are used in turn.
     #[arg(long = "url", value_name = "URL", required = true)]
     pub urls: Vec<String>,
-    /// Columns of each request; without it all.
+    /// Columns that each request reads. The default is all columns.
     #[arg(long, value_delimiter = ',')]
     pub columns: Option<Vec<String>>,
     /// Filter of each request, as SQL.
     #[arg(long)]
     pub filter: Option<String>,
-    /// Have rows come as Arrow, and not as chunks, which are several times smaller.
+    /// Receive rows as Arrow instead of as encoded chunks, which are several times smaller.
     #[arg(long)]
     pub arrow: bool,
-    /// Arrow IPC file with the rows that each answer must have, in their order; of one URL. Without it rows are counted only.
+    /// Arrow IPC file with the rows that each response must have, in order. Needs a single URL. By default, rows are only
+    /// counted.
     #[arg(long)]
     pub expect: Option<PathBuf>,
-    /// Requests at a time; each waits for its answer before the next.
+    /// Number of concurrent workers. Each waits for its response before it sends the next request.
     #[arg(long, default_value = "1", conflicts_with = "rate")]
     pub at_a_time: NonZeroUsize,
-    /// Requests a second instead, at equal intervals, whether or not earlier ones were answered.
+    /// Send this many requests per second at equal intervals, without waiting for earlier responses.
     #[arg(long, value_parser = load::rate)]
     pub rate: Option<f64>,
-    /// How long; without it until Ctrl-C or SIGTERM. Requests in flight then still finish. Without `--rate`, at least one is sent.
+    /// How long to send requests; by default until Ctrl-C or SIGTERM. Requests in flight then still finish. Without `--rate`,
+    /// at least one is sent.
     #[arg(long, value_parser = load::duration)]
     pub duration: Option<Duration>,
 }

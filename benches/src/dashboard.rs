@@ -47,13 +47,13 @@ pub struct Options {
     /// Rows of the table at the start. Each new file has a 400th of them.
     #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(400..=10_000_000_000))]
     pub rows: u64,
-    /// Who refreshes the panels. Results are compared with those of the first.
+    /// The engines to compare. Results are checked against those of the first.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "reuse-on,reuse-off,duckdb,duckdb-tables")]
     pub sides: Vec<SideKind>,
     /// The phases to run. Their order is fixed.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "one-viewer,compaction,viewers,unrepeated,clicks")]
     pub phases: Vec<Phase>,
-    /// Refreshes for one viewer. One more follows a compaction.
+    /// Number of refreshes with a single viewer. One more refresh follows a compaction.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub refreshes: u16,
     /// Viewers who then refresh at the same time; 0 leaves that phase out.
@@ -62,7 +62,7 @@ pub struct Options {
     /// Panels that each of those viewers refreshes. With all 12, the sides that compute everything take minutes.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=12))]
     pub viewer_panels: u16,
-    /// Rounds of all panels in which no statement repeats anything, for the cost of reuse; 0 leaves that phase out.
+    /// Rounds of all panels in which no result can be reused, to measure the overhead of reuse; 0 leaves that phase out.
     #[arg(long, default_value_t = 3)]
     pub unrepeated_rounds: u16,
     /// Numbers of nodes. Each side that is a server runs once for each number, and its nodes get the statements in turn.

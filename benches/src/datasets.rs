@@ -45,16 +45,17 @@ pub struct Options {
     /// Python with pyarrow; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
     #[arg(long, value_name = "PATH")]
     pub python: Option<PathBuf>,
-    /// Rows of the dataset of the parts storage, put, degraded and repair. Each takes about 70 bytes as Arrow.
+    /// Number of rows in the dataset that the parts `storage`, `put`, `degraded` and `repair` write. A row takes about 70 bytes
+    /// as Arrow.
     #[arg(long, default_value_t = 4_000_000, value_parser = clap::value_parser!(u32).range(1..=50_000_000))]
     pub rows: u32,
-    /// The size of the put of the part memory. The temporary directory and the store need as much space.
+    /// Size of the dataset that the part `memory` writes. The temporary directory and the store need as much space.
     #[arg(long, default_value = "5GB")]
     pub large_size: ByteSize,
-    /// Datasets of each round of the part small.
+    /// Number of datasets that the part `small` writes in each round.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub small_datasets: u32,
-    /// The codes to measure.
+    /// The redundancy schemes to measure, such as 4+2.
     #[arg(long, value_delimiter = ',', default_value = "2+1,4+2")]
     pub redundancy: Vec<Redundancy>,
     /// Rounds of the parts put, degraded, small and codes; medians are shown.

@@ -35,10 +35,10 @@ pub struct Options {
     /// Chunks on disk, rounded up to whole objects of 320; several numbers are measured one after the other.
     #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
     pub records: Vec<u32>,
-    /// Starts over the same chunks; medians are shown.
+    /// Number of times that the disk cache is reopened over the same chunks; medians are shown.
     #[arg(long, default_value = "3")]
     pub rounds: NonZeroUsize,
-    /// A directory on the disk to use; without it the system's for temporary files.
+    /// A directory on the disk to measure. The default is the system's temporary directory.
     #[arg(long, value_name = "DIR")]
     pub disk: Option<PathBuf>,
 }

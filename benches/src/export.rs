@@ -10,8 +10,8 @@ use crate::workloads::{Scale, WorkloadError, workload};
 /// What is written, and where to.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// As `simulate` takes a generated trace, with thousands of objects that need not exist; without it as `replay` plays it, on
-    /// the files that `generate` makes.
+    /// Export the variant of a generated trace that `simulate` uses, with thousands of objects that need not exist. The default
+    /// is the variant that `replay` uses, which reads the files of `generate`.
     #[arg(long)]
     simulated: bool,
     /// An original trace (1m, 100m, parallel, serial, repeat) or a generated one (zipf, scan-mix, hot-scan, shift, rounds,

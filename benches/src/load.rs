@@ -53,29 +53,29 @@ pub struct Options {
     /// A running server, such as `grpc://127.0.0.1:50051`. Without it one is started in this process, over a generated file.
     #[arg(long, requires = "url", conflicts_with_all = ["latency", "bandwidth", "file_rows"])]
     pub server: Option<String>,
-    /// Servers to start in this process, as one cluster; several numbers one after the other, as 1,3, to see what more of them give.
+    /// Number of servers to start in this process, as one cluster. A list such as 1,3 measures each cluster size in turn.
     #[arg(long, value_delimiter = ',', default_value = "1", conflicts_with = "server")]
     pub servers: Vec<NonZeroUsize>,
     /// Object, prefix ending in `/`, or glob that each request reads.
     #[arg(long, requires = "server")]
     pub url: Option<String>,
-    /// Columns of each request; without it all.
+    /// Columns that each request reads. The default is all columns.
     #[arg(long, value_delimiter = ',')]
     pub columns: Option<Vec<String>>,
     /// Filter of each request, as SQL.
     #[arg(long)]
     pub filter: Option<String>,
-    /// Rows of each answer at most.
+    /// Maximum number of rows in each response.
     #[arg(long)]
     pub limit: Option<u64>,
-    /// Requests a second, one step each; `auto` for 0.25, 0.5, 0.8 and 1.3 of what two workers a connection reach in two
-    /// seconds when each waits for its answer.
+    /// Request rates to measure, per second. `auto` first measures the throughput of two closed-loop workers per connection for
+    /// two seconds, and then uses 0.25, 0.5, 0.8 and 1.3 times that rate.
     #[arg(long, value_name = "RATES|auto", default_value = "auto", value_parser = rates)]
     pub rates: Rates,
     /// How long each rate is offered.
     #[arg(long, default_value = "10s", value_parser = duration)]
     pub duration: Duration,
-    /// When requests are due.
+    /// How requests are spaced in time.
     #[arg(long, value_enum, default_value_t)]
     pub arrivals: Arrivals,
     /// Makes Poisson arrivals repeatable.
@@ -84,19 +84,19 @@ pub struct Options {
     /// Connections, used in turn.
     #[arg(long, default_value = "4")]
     pub connections: NonZeroUsize,
-    /// Requests without an answer yet; what is due beyond them is not sent and counts as refused.
+    /// Maximum number of requests in flight. Further requests are not sent, and count as refused.
     #[arg(long, default_value = "4096")]
     pub max_outstanding: NonZeroUsize,
     /// Rows of the generated file: 20 columns, 8 bytes a value and a little more.
     #[arg(long, default_value = "50000")]
     pub file_rows: NonZeroUsize,
-    /// Files like it, read in turn: a cluster spreads their row groups over its servers.
+    /// Number of generated files, which are read in turn. A cluster spreads their row groups over its servers.
     #[arg(long, default_value = "1", conflicts_with = "server")]
     pub files: NonZeroUsize,
-    /// How far away the store behind the server in this process is made.
+    /// The simulated latency and bandwidth of the in-process server's store.
     #[command(flatten)]
     pub distance: Distance,
-    /// Where the figures go.
+    /// The report files to write.
     #[command(flatten)]
     pub output: Output,
 }

@@ -19,21 +19,23 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// See in about a minute what a cache gains, and have a server to ask: no arguments needed.
+    /// Measure the cache's speedup in about a minute, and leave a server running to query. Needs no arguments.
     Quickstart(quickstart::Options),
     /// Make the files of the original traces, or the tables of a suite of queries.
     Generate(generate::Options),
     /// Replay access traces against Flightcache, a cache of whole files, and no cache.
     Replay(replay::Options),
-    /// Ask a server at constant rates, and tell how long answers take.
+    /// Send requests to a server at constant rates, and report their latencies.
     Load(load::Options),
-    /// Ask running servers over and over, as one client that stays; compare rows, and tell each answer as a JSON line.
+    /// Send repeated requests to running servers from one long-lived client, check the rows, and print a JSON line for each
+    /// response.
     Ask(ask::Options),
     /// Compute hit rates of eviction policies on traces, without a server.
     Simulate(simulate::Options),
-    /// Kill caches, and tell how long they take to find what they found before: a server with a disk, one without, whole files.
+    /// Kill and restart caches, and measure how soon their hit rates recover: a server with a disk, one without, and whole-file
+    /// caches.
     Restart(restart::Options),
-    /// Tell how long after a start all that is on disk is known, and what that takes in memory.
+    /// Measure the time and the memory that loading the disk cache's index takes at startup.
     DiskIndex(disk_index::Options),
     /// The server that `restart` kills.
     #[command(hide = true)]
@@ -44,8 +46,8 @@ enum Command {
     Export(export::Options),
     /// Read whole, projected and filtered, cold and warm through a server in this process, and directly with `DataFusion`.
     Scans(scans::Options),
-    /// Ask the queries of a suite or of a file through each door, and compare answers and times with plain
-    /// `DataFusion`, `DuckDB` and `ClickHouse`.
+    /// Run the queries of a suite or a file through each of the cache's SQL interfaces, and compare results and times with
+    /// plain `DataFusion`, `DuckDB` and `ClickHouse`.
     Sql(sql::Options),
     /// Refresh a dashboard over a growing table, with results reused and without, and compare answers and times with `DuckDB`.
     Dashboard(dashboard::Options),
@@ -55,7 +57,7 @@ enum Command {
     Datasets(datasets::Options),
     /// Measure what serving and receiving cost, against other servers and clients, each in a process of its own.
     Wire(wire::Options),
-    /// One end of what `wire` measures.
+    /// Run one of the server or reader processes that `wire` measures.
     #[command(hide = true)]
     WireEnd(wire::EndOptions),
 }

@@ -29,7 +29,7 @@ pub struct Distance {
     /// Latency added to each request to the store.
     #[arg(long, default_value = "30ms", value_parser = humantime::parse_duration)]
     pub latency: Duration,
-    /// Bandwidth of the store's link, a second, all readers together; 0B for no bound.
+    /// Bandwidth of the store's link in bytes per second, shared by all readers; 0B for no limit.
     #[arg(long, default_value = "0B")]
     pub bandwidth: ByteSize,
 }

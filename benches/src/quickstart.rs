@@ -46,10 +46,10 @@ const POSTGRES: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 50
 /// Arguments of `quickstart`.
 #[derive(Args, Debug)]
 pub struct Options {
-    /// End when the figures are there, instead of leaving a server running.
+    /// Exit after reporting the results, instead of leaving a server running.
     #[arg(long)]
     exit: bool,
-    /// Make the large files as large as they were, 101 MB instead of 12 MB each.
+    /// Generate the large files at their original size of 101 MB, instead of 12 MB each.
     #[arg(long)]
     full: bool,
     /// How many times faster than recorded the requests come.

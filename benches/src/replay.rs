@@ -57,29 +57,30 @@ pub struct Options {
     /// bursts, loop, hot-loops; on the files that `generate` makes), or files of JSON Lines; all original ones if none is given.
     #[arg(long = "trace", value_name = "NAME|FILE", num_args = 1..)]
     pub traces: Vec<String>,
-    /// Servers to start in this process, several numbers one after the other, as 1,3; or the locations of running ones, such as
-    /// <grpc://a:50051,grpc://b:50051>.
+    /// Number of servers to start in this process, or a list such as 1,3 to measure each number in turn. Alternatively, the
+    /// locations of running servers, such as <grpc://a:50051,grpc://b:50051>.
     #[arg(long, default_value = "1")]
     pub servers: Servers,
     /// Measure this `flightcache` or `flightcache-server` program, in a process of its own. All sides then read the data through an S3
     /// endpoint in this process.
     #[arg(long, value_name = "PATH", conflicts_with = "servers")]
     pub server_program: Option<ServerProgram>,
-    /// URL prefix under which running servers know the data, and which stands for --data in traces that name URLs; without it
-    /// the data's own URL.
+    /// URL prefix under which running servers read the data. In traces that name URLs, this prefix is mapped to --data. The
+    /// default is the URL of --data.
     #[arg(long, value_name = "URL")]
     pub url_prefix: Option<String>,
-    /// What to compare; without it all, but for the cache of whole files where servers are running: it is always in this process.
+    /// The systems to compare. The default is all. With running servers, the default omits the whole-file cache, which always
+    /// runs in this process.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub sides: Vec<SideKind>,
-    /// Who opens the connections to the caches, Flightcache's and the one of whole files: per-request, so many clients in turn, or
-    /// shared, which is one.
+    /// How requests connect to the caches: `per-request` for a new client each time, `shared` for a single client, or a number
+    /// of clients to use in turn.
     #[arg(long, value_name = "per-request|shared|NUMBER", default_value = "per-request")]
     pub clients: Clients,
     /// Capacity of each server's cache; running servers have their own.
     #[arg(long, default_value = "1GB")]
     pub capacity: ByteSize,
-    /// Times each trace is played against each side; the figures are of all of them together.
+    /// Number of times that each trace is replayed against each side. The results cover all rounds.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
     /// How many times faster than recorded the requests come.

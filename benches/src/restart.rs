@@ -47,25 +47,25 @@ const RECOVERED: f64 = 0.95;
 /// What is killed, over which data.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Who is killed and started again.
+    /// The caches to kill and restart.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "disk,no-disk,whole-files")]
     pub sides: Vec<RestartSide>,
-    /// Rounds in which each side has its turn, of each measurement; medians are shown.
+    /// Number of times that each measurement is repeated for each cache; medians are shown.
     #[arg(long, default_value = "3")]
     pub rounds: NonZeroUsize,
-    /// Files that are read, by Zipf's law.
+    /// Number of files. Requests choose among them with a Zipf distribution.
     #[arg(long, default_value = "64")]
     pub files: NonZeroUsize,
-    /// Rows of each: 20 columns, 8 bytes a value and a little more.
+    /// Number of rows in each file. A row has 20 columns of a little over 8 bytes each.
     #[arg(long, default_value = "50000")]
     pub file_rows: NonZeroUsize,
-    /// Requests of a pass, each for a whole file.
+    /// Number of requests in one pass of the workload. Each reads a whole file.
     #[arg(long, default_value = "400")]
     pub requests: NonZeroUsize,
     /// Capacity of a server's memory.
     #[arg(long, default_value = "128MiB")]
     pub capacity: ByteSize,
-    /// A directory on the disk to use; without it the system's for temporary files.
+    /// A directory on the disk to measure. The default is the system's temporary directory.
     #[arg(long, value_name = "DIR")]
     pub disk: Option<PathBuf>,
     /// Capacity of the server's disk tier. Whole files are never evicted.
@@ -77,7 +77,7 @@ pub struct Options {
     /// Time that warm reads are measured for, without and with writes, in each round; 0s leaves them out.
     #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     pub warm_reads: Duration,
-    /// How far away the store is.
+    /// The simulated latency and bandwidth of the store.
     #[command(flatten)]
     pub distance: Distance,
 }

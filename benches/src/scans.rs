@@ -30,7 +30,7 @@ pub struct Options {
     /// Latency added to each request to the store.
     #[arg(long, default_value = "30ms", value_parser = humantime::parse_duration)]
     latency: Duration,
-    /// Bandwidth of the store's link, a second; 0 for no bound.
+    /// Bandwidth of the store's link in bytes per second; 0 for no limit.
     #[arg(long, default_value = "300MB")]
     bandwidth: ByteSize,
     /// Rounds; the median is shown.

@@ -35,21 +35,21 @@ pub struct Options {
     /// original traces), zipf, scan-mix, hot-scan, shift, rounds, bursts, loop, hot-loops (synthetic).
     #[arg(long = "trace", value_name = "NAME|FILE")]
     pub traces: Vec<String>,
-    /// Capacities, in percent of all that a trace touches.
+    /// Capacities to simulate, as percentages of the distinct bytes that a trace reads.
     #[arg(long, value_name = "PERCENT", value_delimiter = ',', default_value = "5,10,20,40,60,80,100", value_parser = percent)]
     pub shares: Vec<f64>,
-    /// Share of the capacity that is kept from scans for entries used more than once, 0 to 1, as in the server's setting;
-    /// several are compared.
+    /// Share of the capacity, from 0 to 1, that is reserved for entries used more than once, as in the server's setting. Give
+    /// several values to compare them.
     #[arg(long, value_name = "SHARE", value_delimiter = ',', default_values_t = [Settings::default().protected_share], value_parser = protected_share)]
     pub protected_share: Vec<f64>,
-    /// Compare what may be written to a disk below the memory, instead of policies of the memory: capacities of the disk, in bytes or in
-    /// percent of all that a trace touches, such as 500GiB or 60%.
+    /// Compare rules for writing to a disk tier, instead of eviction policies. Takes the disk's capacities, in bytes or as
+    /// percentages of the distinct bytes that a trace reads, such as 500GiB or 60%.
     #[arg(long, value_name = "BYTES|PERCENT%", value_delimiter = ',')]
     pub disk_capacity: Vec<DiskCapacity>,
-    /// Bytes a second up to which the rule "reused, spare writes" writes others.
+    /// Write rate in bytes per second up to which the rule "reused, spare writes" also writes chunks that were not reused.
     #[arg(long, value_name = "BYTES", default_value = "200MiB", requires = "disk_capacity")]
     pub disk_write_limit: ByteSize,
-    /// Where the figures go.
+    /// The report files to write.
     #[command(flatten)]
     pub output: Output,
 }

@@ -52,14 +52,14 @@ pub struct Options {
     /// from AWS_* variables).
     #[arg(long, value_name = "PLACE")]
     pub data: String,
-    /// Which queries.
+    /// The suite of queries to run.
     #[arg(long, value_enum, default_value = "tpch")]
     pub suite: Suite,
     /// Ask the statements of this file over the suite's tables, such as your own copy of the suite's published queries. A semicolon
     /// ends each statement. They run as written, on the column types of the Parquet files.
     #[arg(long, value_name = "PATH")]
     pub query_file: Option<PathBuf>,
-    /// Only these of them, counted from 1.
+    /// Run only the queries with these numbers, counted from 1.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub queries: Vec<usize>,
     /// Only the sweep's statements of these kinds.
@@ -75,7 +75,8 @@ pub struct Options {
     /// The fraction of each file's rows that is deleted in Iceberg or Delta tables.
     #[arg(long, value_name = "FRACTION", default_value = "0.01", value_parser = fraction)]
     pub deleted: f64,
-    /// Who answers them; the reference always does. With --server-program, the default is all sides of `DuckDB` and `ClickHouse`.
+    /// The engines and interfaces that run the queries, in addition to --reference. With --server-program, the default is all
+    /// sides of `DuckDB` and `ClickHouse`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "plain,provider")]
     #[arg(default_value_ifs = [("format", "iceberg", TABLE_DOORS), ("format", "delta", TABLE_DOORS)])]
     #[arg(default_value_if("server_program", ArgPredicate::IsPresent, PEER_DOORS))]
@@ -100,10 +101,10 @@ pub struct Options {
     /// Capacity of each server's cache.
     #[arg(long, default_value = "6GiB")]
     pub capacity: ByteSize,
-    /// A directory for a disk below each server's memory.
+    /// A directory for each server's disk cache.
     #[arg(long, value_name = "DIRECTORY", requires = "disk_capacity")]
     pub disk: Option<PathBuf>,
-    /// What it holds.
+    /// Capacity of each server's disk cache.
     #[arg(long)]
     pub disk_capacity: Option<ByteSize>,
     /// Memory of each server for SQL [default: 1GiB, and a server program's own default].
@@ -112,7 +113,7 @@ pub struct Options {
     /// Statements that read more of a table than this run on all servers.
     #[arg(long, default_value = "128MiB")]
     pub sql_one_node: ByteSize,
-    /// Ask everything once more in the end, and kill one of several servers in the middle of it.
+    /// At the end, run all queries once more, and kill one of the servers meanwhile.
     #[arg(long)]
     pub kill: bool,
     /// Staleness bound of what servers read.
@@ -121,14 +122,14 @@ pub struct Options {
     /// Rounds of all queries, after a first one on empty caches, which is shown as cold, and a warm-up.
     #[arg(long, default_value_t = 3)]
     pub rounds: u16,
-    /// After the rounds, measure statements a second with so many connections that ask at once, and with one. Servers and `DuckDB`
-    /// take part.
+    /// After the rounds, measure statements per second with this many concurrent connections, and with one. Applies to servers
+    /// and `DuckDB`.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(2..=1_000))]
     pub connections: Option<u16>,
-    /// How far away the store is.
+    /// The simulated latency and bandwidth of the store.
     #[command(flatten)]
     pub distance: Distance,
-    /// Where the figures go.
+    /// The report files to write.
     #[command(flatten)]
     pub output: Output,
 }

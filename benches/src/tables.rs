@@ -52,7 +52,7 @@ pub struct Options {
     /// Warm rounds; medians are shown.
     #[arg(long, default_value_t = 21, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
-    /// How far away the store is.
+    /// The simulated latency and bandwidth of the store.
     #[command(flatten)]
     pub distance: Distance,
 }

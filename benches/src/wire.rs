@@ -40,19 +40,19 @@ pub struct Options {
     /// Generated tables.
     #[arg(long, value_name = "KIND", value_delimiter = ',', default_value = "numeric,string,mixed")]
     data: Vec<Kind>,
-    /// Rows of each generated table; without it as many as take 256 MiB of Arrow.
+    /// Number of rows in each generated table. The default fills 256 MiB as Arrow.
     #[arg(long)]
     rows: Option<usize>,
     /// lineitem of TPC-H as a Parquet file, measured as well.
     #[arg(long, value_name = "FILE")]
     lineitem: Option<PathBuf>,
-    /// Rows of the batches of servers that are not ours.
+    /// Number of rows per batch for the servers other than Flightcache.
     #[arg(long, value_delimiter = ',', default_value = "8192,65536")]
     batch_rows: Vec<usize>,
     /// Rounds in which each side has its turn; medians are shown.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Bytes that a side reads in its turn, by reading the table as often as they take.
+    /// Bytes that each side reads in a round. The table is read repeatedly to reach this amount.
     #[arg(long, default_value = "1GiB")]
     bytes: ByteSize,
     /// Python with pyarrow; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
@@ -62,19 +62,19 @@ pub struct Options {
     /// measured, since the others would measure this program.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["small", "rss", "link"])]
     server_program: Option<ServerProgram>,
-    /// Measure whole tables, also when something else is named.
+    /// Measure reads of whole tables, even if another measurement is selected.
     #[arg(long)]
     tables: bool,
-    /// Measure answers of 1 KiB: requests a second with 1, 16 and 128 under way, of one client.
+    /// Measure requests per second for responses of 1 KiB, from one client with 1, 16 and 128 requests in flight.
     #[arg(long)]
     small: bool,
-    /// Measure what a server accounts for, against its resident set, once each column was read twice.
+    /// Compare the memory that a server accounts for with its resident set, after each column was read twice.
     #[arg(long)]
     rss: bool,
     /// Measure whole tables over a link of this rate, such as 2.5gbit, between two network namespaces (Linux, as root).
     #[arg(long, value_name = "RATE")]
     link: Option<String>,
-    /// Where the figures go.
+    /// The report files to write.
     #[command(flatten)]
     output: Output,
 }

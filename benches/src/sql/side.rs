@@ -33,18 +33,18 @@ use crate::slow_store::SlowStore;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// A way to ask.
+/// An engine, and the way in which it reads the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum QueryPath {
     /// `DataFusion` that reads Parquet from the store.
     Plain,
     /// `DataFusion` over tables of the client library, with its rules.
     Provider,
-    /// `DataFusion` over Parquet of the store, which a rule has it read through the cache.
+    /// `DataFusion` over Parquet in the store, with an optimizer rule that reroutes its scans through the cache.
     Rule,
     /// The server, over Flight SQL.
     FlightSql,
-    /// The same with memory for all and no disk: what a small --capacity is compared with.
+    /// The server over Flight SQL, with enough memory for all data and no disk. This is the baseline for a small --capacity.
     InMemory,
     /// The engine of the Python package, in a process of its own.
     Python,

@@ -31,9 +31,9 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 pub(super) enum Kind {
     /// Our client.
     Flightcache,
-    /// Our client, all rows of a small object at a time by one `DoExchange`.
+    /// Flightcache's client, which requests all rows of a small object at a time over one `DoExchange` stream.
     Exchange,
-    /// What receives in our client, with tickets of any server.
+    /// Only the receiving and decoding code of Flightcache's client, which accepts the tickets of any server.
     Receiver,
     /// arrow-flight's client.
     ArrowRs,
