@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 /// A clock that runs while at least one of its [`ReadingGuard`]s is alive. Clones share the same clock.
 #[derive(Clone, Debug, Default)]
-pub struct ReadClock(Arc<Mutex<State>>);
+pub struct ReadClock(Arc<Mutex<ReadClockState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ReadClockState {
     under_way: usize,
     /// When the clock last started to run, or `None` while no read is in flight.
     since: Option<Instant>,
@@ -34,7 +34,7 @@ impl ReadClock {
         state.before + state.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ReadClockState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -24,10 +24,10 @@ const BURST: f64 = 10.0;
 ///
 /// The lock guards the latency samples and the budget, and is never held across an await.
 #[derive(Debug)]
-pub(crate) struct Hedger(Mutex<State>);
+pub(crate) struct Hedger(Mutex<HedgeState>);
 
 #[derive(Debug)]
-struct State {
+struct HedgeState {
     took: VecDeque<Duration>,
     tokens: f64,
     sent: u64,
@@ -35,7 +35,7 @@ struct State {
 
 impl Default for Hedger {
     fn default() -> Self {
-        Self(Mutex::new(State { took: VecDeque::new(), tokens: BURST, sent: 0 }))
+        Self(Mutex::new(HedgeState { took: VecDeque::new(), tokens: BURST, sent: 0 }))
     }
 }
 
@@ -101,7 +101,7 @@ impl Hedger {
         state.took.push_back(took);
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, HedgeState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

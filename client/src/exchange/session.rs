@@ -52,12 +52,12 @@ pub(super) struct Reply {
 /// The state of one stream, shared by all tasks that submit requests.
 #[derive(Debug, Default)]
 pub(super) struct Session {
-    state: Mutex<State>,
+    state: Mutex<ExchangeState>,
     is_over: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
+struct ExchangeState {
     next_tag: u64,
     queued: VecDeque<QueuedRequest>,
     cancelled: Vec<u64>,
@@ -95,7 +95,7 @@ pub(super) struct RequestBody {
     has_yielded: bool,
 }
 
-impl std::fmt::Debug for State {
+impl std::fmt::Debug for ExchangeState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} asked, {} waiting", self.queued.len(), self.waiting.len())
     }
@@ -117,7 +117,7 @@ impl SessionRequest {
     }
 }
 
-impl State {
+impl ExchangeState {
     fn wake_sender(&mut self) {
         if let Some(sender) = self.sender.take() {
             sender.wake();
@@ -202,7 +202,7 @@ impl State {
 }
 
 impl Session {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ExchangeState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -52,32 +52,32 @@ pub(super) async fn within(deadline: Option<Instant>, response: impl Future<Outp
 /// A body that ends at a deadline. Each frame holds whole gRPC messages, so trailers may follow any of them.
 struct DeadlineBody {
     /// Locked by the request's task while it polls the body, and once by the timer.
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DeadlineState>>,
     /// The task that enforces the deadline. It is separate because the body is not polled while the client is not reading.
     _timer: AbortOnDropHandle<()>,
 }
 
-enum State {
+enum DeadlineState {
     Streaming(AnyBody, Waker),
     Expired,
     Ended,
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<DeadlineState>) -> MutexGuard<'_, DeadlineState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl DeadlineBody {
     fn new(body: AnyBody, deadline: Instant) -> Self {
-        let state = Arc::new(Mutex::new(State::Streaming(body, Waker::noop().clone())));
+        let state = Arc::new(Mutex::new(DeadlineState::Streaming(body, Waker::noop().clone())));
         let weak = Arc::downgrade(&state);
         let timer = tokio::spawn(async move {
             tokio::time::sleep_until(deadline).await;
             let Some(state) = weak.upgrade() else { return };
             let mut state = lock(&state);
-            if let State::Streaming(_, waker) = &*state {
+            if let DeadlineState::Streaming(_, waker) = &*state {
                 waker.wake_by_ref();
-                *state = State::Expired;
+                *state = DeadlineState::Expired;
             }
         });
         Self { state, _timer: AbortOnDropHandle::new(timer) }
@@ -91,19 +91,19 @@ impl Body for DeadlineBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Message>, Self::Error>>> {
         let mut state = lock(&self.state);
         let polled = match &mut *state {
-            State::Streaming(body, waker) => {
+            DeadlineState::Streaming(body, waker) => {
                 waker.clone_from(cx.waker());
                 Pin::new(body).poll_frame(cx)
             }
-            State::Expired => {
+            DeadlineState::Expired => {
                 let mut trailers = HeaderMap::new();
                 let added = exceeded().add_header(&mut trailers);
                 Poll::Ready(Some(added.map(|()| Frame::trailers(trailers)).map_err(Into::into)))
             }
-            State::Ended => Poll::Ready(None),
+            DeadlineState::Ended => Poll::Ready(None),
         };
         if matches!(&polled, Poll::Ready(next) if !matches!(next, Some(Ok(frame)) if frame.is_data())) {
-            *state = State::Ended;
+            *state = DeadlineState::Ended;
         }
         polled
     }

@@ -11,11 +11,11 @@ use tokio::sync::OnceCell;
 #[derive(Debug)]
 pub(super) struct Cache {
     capacity_bytes: u64,
-    state: Mutex<State>,
+    state: Mutex<FileCacheState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct FileCacheState {
     objects: LruCache<String, Bytes>,
     bytes: u64,
     loading: HashMap<String, Arc<OnceCell<Bytes>>>,
@@ -23,7 +23,7 @@ struct State {
 
 impl Cache {
     pub(super) fn new(capacity_bytes: u64) -> Self {
-        let state = State { objects: LruCache::unbounded(), bytes: 0, loading: HashMap::new() };
+        let state = FileCacheState { objects: LruCache::unbounded(), bytes: 0, loading: HashMap::new() };
         Self { capacity_bytes, state: Mutex::new(state) }
     }
 
@@ -74,7 +74,7 @@ impl Cache {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, FileCacheState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

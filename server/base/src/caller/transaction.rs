@@ -14,10 +14,10 @@ use flightcache_proto::{Error, ErrorKind, Result};
 ///
 /// The lock is held only for map operations.
 #[derive(Debug, Default)]
-pub struct Transactions(Mutex<HashMap<String, State>>);
+pub struct Transactions(Mutex<HashMap<String, TransactionState>>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct State {
+struct TransactionState {
     has_begun: bool,
     /// The value of the setting `default_transaction_read_only`.
     is_read_only: bool,
@@ -84,14 +84,14 @@ impl Transaction<'_> {
         })
     }
 
-    fn update<T>(self, update: impl FnOnce(&mut State) -> T) -> T {
-        let Some(connection) = self.connection else { return update(&mut State::default()) };
+    fn update<T>(self, update: impl FnOnce(&mut TransactionState) -> T) -> T {
+        let Some(connection) = self.connection else { return update(&mut TransactionState::default()) };
         // A statement that is stopped midway must not lose the state.
         flightcache_guard::exempt(|| {
             let mut states = connection.0.lock().unwrap_or_else(PoisonError::into_inner);
             let mut state = states.remove(self.user).unwrap_or_default();
             let result = update(&mut state);
-            if state != State::default() {
+            if state != TransactionState::default() {
                 states.insert(self.user.to_owned(), state);
             }
             result

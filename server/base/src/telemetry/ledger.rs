@@ -25,13 +25,13 @@ const OTHER_USERS: &str = "(others)";
 
 /// This node's usage totals by user and table. The lock guards only the maps, and is held outside any job's guard.
 #[derive(Debug, Default)]
-pub struct Ledger(Mutex<State>, TableProblems);
+pub struct Ledger(Mutex<LedgerState>, TableProblems);
 
 /// The key of a user's row: the table's URL, and whether the requests read a granted view.
 type RowKey = (Option<Arc<str>>, bool);
 
 #[derive(Debug, Default)]
-struct State {
+struct LedgerState {
     users: HashMap<Arc<str>, HashMap<RowKey, (Totals, StoreUse)>>,
     rows: usize,
     /// Number of reads that the requests for local tables would have needed without a cache.
@@ -79,7 +79,7 @@ impl Ledger {
     }
 
     fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals, mut used: StoreUse) {
-        let State { users, rows, free_needed, .. } = &mut *self.lock();
+        let LedgerState { users, rows, free_needed, .. } = &mut *self.lock();
         if key.0.as_ref().is_some_and(|url| url.starts_with("file://")) {
             used.free_needed = used.needed.requests;
             *free_needed += used.free_needed;
@@ -114,7 +114,7 @@ impl Ledger {
         .collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LedgerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

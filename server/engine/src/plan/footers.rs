@@ -71,7 +71,7 @@ pub struct FooterCache {
     invalidations: AtomicU64,
     read_along: OnceLock<ReadAlongSink>,
     owners: OnceLock<AskOwner>,
-    state: Mutex<State>,
+    state: Mutex<FooterCacheState>,
     schemas: Arc<SchemaInterner>,
     disk: Arc<DiskCache>,
     limits: FetchLimits,
@@ -79,7 +79,7 @@ pub struct FooterCache {
     renewed: mpsc::Sender<OverwrittenObject>,
 }
 
-struct State {
+struct FooterCacheState {
     /// Recent footer and object sizes, by directory.
     hints: LruCache<String, SizeHint>,
     /// The last versions of invalidated objects. If the next read finds another version, the other nodes are notified.
@@ -167,7 +167,7 @@ impl FooterCache {
         let hints = LruCache::new(NonZeroUsize::new(4_096).unwrap_or(NonZeroUsize::MIN));
         let confirmed = LruCache::sparse(MAX_CONFIRMED);
         let paused = LruCache::sparse(MAX_REMEMBERED);
-        let state = State { hints, dropped_versions: LruCache::sparse(MAX_REMEMBERED), confirmed, paused };
+        let state = FooterCacheState { hints, dropped_versions: LruCache::sparse(MAX_REMEMBERED), confirmed, paused };
         let footers = Self {
             resident: Cache::of_metadata(memory, memory.partitions(SHARE_DIVISOR, PARTITIONS)),
             changes,
@@ -636,7 +636,7 @@ impl FooterCache {
         Observed::Version.dropped_at(&self.changes, url)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, FooterCacheState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

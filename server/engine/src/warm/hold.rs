@@ -35,13 +35,13 @@ const GRACE: Duration = Duration::from_secs(10);
 
 /// The state of a rule on this node, shared by its holder task, its leader task and its status.
 pub(super) struct Holding {
-    state: Mutex<State>,
+    state: Mutex<HolderState>,
     /// Wakes the holder to run a pass.
     wake: Notify,
     created_at: Instant,
 }
 
-struct State {
+struct HolderState {
     turn: Turn,
     received_at: Instant,
     /// The items of the last pass.
@@ -56,11 +56,11 @@ struct State {
 impl Holding {
     pub(super) fn new(turn: Turn) -> Arc<Self> {
         let now = Instant::now();
-        let state = State { turn, received_at: now, items: Arc::default(), need_bytes: 0, loaded: None, error: None };
+        let state = HolderState { turn, received_at: now, items: Arc::default(), need_bytes: 0, loaded: None, error: None };
         Arc::new(Self { state: Mutex::new(state), wake: Notify::new(), created_at: now })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, HolderState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

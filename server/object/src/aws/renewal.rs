@@ -55,13 +55,13 @@ struct Shared {
     /// Returns whether the files that the last renewal read have changed since. It is called without the lock of `state`.
     have_files_changed: Box<dyn Fn() -> bool + Send + Sync>,
     /// The current credentials and their renewal times. The lock is never held across an await.
-    state: Mutex<State>,
+    state: Mutex<RenewalState>,
     /// The lock that the renewing task holds. That task is spawned, so a paused or cancelled reader cannot block other readers.
     renewal: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone)]
-struct State {
+struct RenewalState {
     /// The latest credentials. `None` before the first renewal, and after a catalog has withdrawn them.
     keys: Option<Arc<AwsCredential>>,
     renew_at: Instant,
@@ -72,7 +72,7 @@ struct State {
     refused_at: Option<Instant>,
 }
 
-impl State {
+impl RenewalState {
     /// Makes the next request wait for a renewal.
     fn expire(&mut self) {
         self.renew_at = Instant::now();
@@ -103,7 +103,7 @@ impl RenewedKeys {
         have_files_changed: Box<dyn Fn() -> bool + Send + Sync>,
     ) -> Self {
         let now = Instant::now();
-        let mut state = State { keys: None, renew_at: now, usable_until: now, failure: None, refused_at: None };
+        let mut state = RenewalState { keys: None, renew_at: now, usable_until: now, failure: None, refused_at: None };
         if let Some(first) = first {
             state.replace(first);
         }
@@ -115,7 +115,7 @@ impl RenewedKeys {
         Self::new(Some(keys.clone()), Arc::new(move || std::future::ready(Ok(Some(keys.clone()))).boxed()))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, RenewalState> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

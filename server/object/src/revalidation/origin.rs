@@ -49,10 +49,10 @@ pub enum Outcome<T> {
 /// The outage tracker of an object store or a catalog. Its lock is never held across an await, and no other lock is taken while
 /// it is held.
 #[derive(Debug, Default)]
-pub struct Origin(Mutex<State>);
+pub struct Origin(Mutex<OriginState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct OriginState {
     /// The number of revalidations that had a response.
     responses: u64,
     /// When a revalidation last failed. A response clears it.
@@ -66,7 +66,7 @@ struct State {
 #[derive(Debug)]
 struct Background {
     began_at: Instant,
-    /// The value of [`State::responses`] when this revalidation began.
+    /// The value of [`OriginState::responses`] when this revalidation began.
     responses: u64,
     is_probe: bool,
 }
@@ -132,12 +132,12 @@ impl Origin {
         (Attempt { origin: Arc::clone(self), responses, subject }, is_down)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, OriginState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl OriginState {
     /// Returns whether the origin counts as down for `subject`. Once the origin has responded to something else, an overdue
     /// revalidation affects only its own subject, because a large listing may simply be slow.
     fn is_down(&self, subject: &Subject, now: Instant) -> bool {

@@ -35,7 +35,7 @@ const THROTTLING_MEMORY: Duration = Duration::from_mins(1);
 #[derive(Debug)]
 pub(crate) struct Admission {
     /// The throttling and outage state. The lock is never held across an await.
-    state: Mutex<State>,
+    state: Mutex<AdmissionState>,
     changed: Notify,
     contact: watch::Sender<Contact>,
     /// How long a request may go without progress.
@@ -51,7 +51,7 @@ pub(crate) struct Contact {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct AdmissionState {
     /// Number of attempts that await a response, excluding probes and attempts that have been silent for too long.
     in_flight: usize,
     /// The time of the last response, or of the last attempt that started while none was in flight, whichever is later.
@@ -131,7 +131,7 @@ impl Admission {
         self.state().failed_at.is_some_and(|at| at.elapsed() < time)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, AdmissionState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -205,7 +205,7 @@ impl Admission {
         }
     }
 
-    fn ticket(self: &Arc<Self>, state: &mut State, path: u64, is_probe: bool) -> Ticket {
+    fn ticket(self: &Arc<Self>, state: &mut AdmissionState, path: u64, is_probe: bool) -> Ticket {
         if state.in_flight == 0 {
             state.silent_since = Some(Instant::now());
         }
@@ -221,7 +221,7 @@ impl Admission {
     }
 }
 
-impl State {
+impl AdmissionState {
     fn note_outage(&mut self, since: Instant, failure: Failure) {
         if let Some(outage) = &mut self.outage {
             outage.failure = failure;

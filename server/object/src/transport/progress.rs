@@ -9,10 +9,10 @@ use tokio::time::Instant;
 /// The shared progress of one read. Its lock is held only to access fields. The lock may be taken while holding the lock of
 /// `Admission`, but never the other way round.
 #[derive(Clone, Debug)]
-pub(crate) struct Progress(Arc<Mutex<State>>);
+pub(crate) struct Progress(Arc<Mutex<ProgressState>>);
 
 #[derive(Debug)]
-struct State {
+struct ProgressState {
     /// When the read began, or last received a byte.
     advanced_at: Instant,
     attempts: u64,
@@ -33,12 +33,12 @@ impl Drop for PermitGuard {
 
 impl Default for Progress {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(State { advanced_at: Instant::now(), attempts: 0, permit: None, bounds: None })))
+        Self(Arc::new(Mutex::new(ProgressState { advanced_at: Instant::now(), attempts: 0, permit: None, bounds: None })))
     }
 }
 
 impl Progress {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ProgressState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -91,11 +91,11 @@ pub(crate) struct OpenDirectory {
 pub(crate) struct OpenFiles {
     pub(crate) choice: FileChoice,
     /// The lock guards map operations only.
-    state: Mutex<State>,
+    state: Mutex<FileChoiceState>,
 }
 
 #[derive(Default)]
-struct State {
+struct FileChoiceState {
     directories: BTreeMap<DirectoryId, OpenDirectory>,
     needs_all: bool,
     expects_folder_time: bool,

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 /// Any number of callers that arrive during one request therefore cause at most one more request.
 pub(super) struct Latest<T> {
     /// The last result and the request counter. The lock is never held across an await.
-    state: Mutex<State<T>>,
+    state: Mutex<LatestResultState<T>>,
     /// The lock that is held while a request is in flight. Callers of [`Latest::get`] must therefore run in tasks that no reader
     /// can pause.
     turn: tokio::sync::Mutex<()>,
 }
 
-struct State<T> {
+struct LatestResultState<T> {
     /// The number of the last request that began.
     begun: u64,
     last: Option<Fetched<T>>,
@@ -28,7 +28,7 @@ struct State<T> {
     before_outage: Option<Fetched<T>>,
 }
 
-impl<T> State<T> {
+impl<T> LatestResultState<T> {
     /// Returns the last result that the catalog actually sent, ignoring a current outage.
     fn responded(&self) -> Option<&Fetched<T>> {
         self.before_outage.as_ref().or(self.last.as_ref())
@@ -43,13 +43,13 @@ struct Fetched<T> {
 
 impl<T> Default for Latest<T> {
     fn default() -> Self {
-        let state = State { begun: 0, last: None, before_outage: None };
+        let state = LatestResultState { begun: 0, last: None, before_outage: None };
         Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
     }
 }
 
 impl<T: Clone> Latest<T> {
-    fn state(&self) -> MutexGuard<'_, State<T>> {
+    fn state(&self) -> MutexGuard<'_, LatestResultState<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

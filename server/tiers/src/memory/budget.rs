@@ -34,7 +34,7 @@ impl Usage {
 /// reservation can still exceed the limit, and resident entries are then evicted immediately.
 #[derive(Debug)]
 pub(super) struct Budget {
-    state: Mutex<State>,
+    state: Mutex<BudgetState>,
     /// A copy of the capacity in bytes, so that each use of an entry can read the capacity without taking the lock.
     capacity: AtomicU64,
     /// Notified whenever a waiting reservation may have come to fit.
@@ -42,7 +42,7 @@ pub(super) struct Budget {
 }
 
 #[derive(Debug)]
-struct State {
+struct BudgetState {
     usage: Usage,
     /// Resident bytes that belong to no entry and cannot be evicted.
     fixed: u64,
@@ -54,7 +54,7 @@ struct State {
     reserve: u64,
 }
 
-impl State {
+impl BudgetState {
     fn limit(&self) -> u64 {
         self.capacity.saturating_add(self.reserve)
     }
@@ -66,11 +66,11 @@ impl State {
 
 impl Budget {
     pub(super) fn new(capacity: u64, reserve: u64) -> Arc<Self> {
-        let state = State { usage: Usage::default(), fixed: 0, pinned: 0, pin_share: 0.0, capacity, reserve };
+        let state = BudgetState { usage: Usage::default(), fixed: 0, pinned: 0, pin_share: 0.0, capacity, reserve };
         Arc::new(Self { state: Mutex::new(state), capacity: AtomicU64::new(capacity), released: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, BudgetState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -94,10 +94,10 @@ type MemoryModel = Arc<Cache<Hashed, bool, Infallible>>;
 
 /// Simulates one node's cache at several capacities, to estimate the effect of resizing it.
 pub struct Sizing {
-    state: Mutex<State>,
+    state: Mutex<SizingState>,
 }
 
-struct State {
+struct SizingState {
     capacity_bytes: u64,
     disk_bytes: u64,
     memories: [MemoryModel; 6],
@@ -115,13 +115,13 @@ impl Sizing {
     /// Creates empty models for multiples of the capacity of `memory` and of `disk_bytes`, which is 0 if there is no
     /// disk.
     pub fn new(memory: &Memory, disk_bytes: u64) -> Self {
-        Self { state: Mutex::new(State::new(memory, disk_bytes)) }
+        Self { state: Mutex::new(SizingState::new(memory, disk_bytes)) }
     }
 
     /// Resets the models. Call this after the memory's capacity has changed.
     pub fn restart(&self, memory: &Memory) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        *state = State::new(memory, state.disk_bytes);
+        *state = SizingState::new(memory, state.disk_bytes);
     }
 
     /// Runs the models on a request's chunk uses. `other_bytes` is the real memory taken by entries that the models do
@@ -159,7 +159,7 @@ impl Sizing {
     }
 }
 
-impl State {
+impl SizingState {
     fn new(real: &Memory, disk_bytes: u64) -> Self {
         let memory = |scale: f64| {
             let policy = Box::new(SegmentedLru { protected_share: real.guarded_share().unwrap_or(0.0) });
