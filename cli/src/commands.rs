@@ -3,7 +3,7 @@
 use clap::ValueEnum as _;
 use flightcache::{Client, Error, Result};
 
-use crate::output::{self, Format, Layout, Target};
+use crate::output::{self, Format, Presentation, Target};
 use crate::terminal::{print_line, print_note};
 
 const HELP: &str = "\
@@ -62,7 +62,7 @@ impl ShellCommand {
     /// Executes the command. [`ShellCommand::Quit`] does nothing, because the caller handles it.
     pub(crate) async fn run(&self, client: &Client, target: &mut Target) -> Result<()> {
         match self {
-            Self::Ask(statement) => output::sql(client, statement, target, Layout::AllRows).await,
+            Self::Ask(statement) => output::sql(client, statement, target, Presentation::AllRows).await,
             Self::Format(Some(format)) => {
                 target.format = *format;
                 Ok(())

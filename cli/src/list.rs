@@ -12,7 +12,7 @@ use flightcache::{Client, Result};
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::formats::failed;
-use crate::output::{self, Layout, Target};
+use crate::output::{self, Presentation, Target};
 use crate::rows::Rows;
 use crate::terminal::{print_json, print_line};
 
@@ -23,7 +23,7 @@ pub(crate) async fn run(client: &Client, url: Option<&str>, target: &Target) -> 
         let has_datasets =
             url.is_some_and(|url| url.starts_with(SCRATCH_ROOT) || first.iter().any(|entry| entry.dataset.is_some()));
         let batches = futures::stream::iter([Ok(first)]).chain(pages).map(move |page| batch(&page?, has_datasets)).boxed();
-        return output::put(Rows::Listed(batch(&[], has_datasets)?.schema(), batches), target, Layout::AllRows).await;
+        return output::put(Rows::Listed(batch(&[], has_datasets)?.schema(), batches), target, Presentation::AllRows).await;
     }
     // Print plain lines. A table would have to wait for the last page, and would wrap URLs that users want to copy.
     while let Some(page) = pages.try_next().await? {

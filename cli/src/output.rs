@@ -35,7 +35,7 @@ pub(crate) enum Format {
 
 /// How the human-readable formats (table and vertical) present a result.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Layout {
+pub(crate) enum Presentation {
     /// Shows only the first rows if the output is a terminal.
     FirstRows,
     AllRows,
@@ -112,8 +112,8 @@ impl Target {
 }
 
 pub(crate) async fn get(client: &Client, mut request: ScanRequest, transfer: Transfer, target: &Target) -> Result<()> {
-    let layout = if target.is_fitted() && request.limit.is_none() { Layout::FirstRows } else { Layout::AllRows };
-    if layout == Layout::FirstRows {
+    let layout = if target.is_fitted() && request.limit.is_none() { Presentation::FirstRows } else { Presentation::AllRows };
+    if layout == Presentation::FirstRows {
         // Request one extra row, to find out whether the result is truncated.
         request.limit = Some(TABLE_ROWS + 1);
     }
@@ -127,7 +127,7 @@ pub(crate) async fn get(client: &Client, mut request: ScanRequest, transfer: Tra
 }
 
 /// Runs a statement and prints its result.
-pub(crate) async fn sql(client: &Client, statement: &str, target: &Target, layout: Layout) -> Result<()> {
+pub(crate) async fn sql(client: &Client, statement: &str, target: &Target, layout: Presentation) -> Result<()> {
     let mut rows = Rows::served(client.sql(statement), target.progress()).await?;
     let schema = rows.schema();
     if schema.fields().is_empty() {
@@ -144,14 +144,14 @@ pub(crate) async fn sql(client: &Client, statement: &str, target: &Target, layou
         return print_line(&said);
     }
     let has_lines = is_plan(&rows) || shows_definition(statement);
-    put(rows, target, if has_lines { Layout::Lines } else { layout }).await
+    put(rows, target, if has_lines { Presentation::Lines } else { layout }).await
 }
 
 fn is_plan(rows: &Rows) -> bool {
     rows.schema().fields().iter().map(|field| field.name().as_str()).eq(["plan_type", "plan"])
 }
 
-pub(crate) async fn put(rows: Rows, target: &Target, layout: Layout) -> Result<()> {
+pub(crate) async fn put(rows: Rows, target: &Target, layout: Presentation) -> Result<()> {
     let check = |is_terminal: bool| match target.format {
         Format::Arrow | Format::Parquet if is_terminal => {
             Err(Error::invalid(format!("{:?} is not for terminals: add -o FILE", target.format)))
@@ -188,13 +188,13 @@ pub(crate) async fn put(rows: Rows, target: &Target, layout: Layout) -> Result<(
     file.persist(&path).map(drop).map_err(|e| failed(e.error))
 }
 
-async fn write(mut rows: Rows, target: &Target, mut out: impl Write + Send, layout: Layout) -> Result<()> {
-    let limit = if layout == Layout::FirstRows && target.is_fitted() { TABLE_ROWS } else { u64::MAX };
+async fn write(mut rows: Rows, target: &Target, mut out: impl Write + Send, layout: Presentation) -> Result<()> {
+    let limit = if layout == Presentation::FirstRows && target.is_fitted() { TABLE_ROWS } else { u64::MAX };
     let is_file = target.is_file() || target.is_named;
     let columns = rows.schema().fields().len();
     let mut cut = Cut::default();
     match target.format {
-        Format::Table | Format::Vertical if layout == Layout::Lines => {
+        Format::Table | Format::Vertical if layout == Presentation::Lines => {
             let is_plan = is_plan(&rows);
             let is_fitted = target.is_fitted();
             let write = |values: Vec<String>| {

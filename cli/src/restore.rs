@@ -11,14 +11,14 @@ use flightcache_statements::{Dependencies, Restored};
 
 use crate::output::Target;
 use crate::shell::take;
-use crate::statements::Step;
+use crate::statements::ScriptItem;
 use crate::terminal::print_note;
 
 /// Maximum number of characters that are shown of each statement that was not restored.
 const EXCERPT_CHARS: usize = 100;
 
-pub(crate) async fn replay(client: &Client, steps: &[Step], target: &mut Target) -> Result<()> {
-    let texts: Vec<&str> = steps.iter().map(|(Step::Statement(text) | Step::Command(text))| text.as_str()).collect();
+pub(crate) async fn replay(client: &Client, steps: &[ScriptItem], target: &mut Target) -> Result<()> {
+    let texts: Vec<&str> = steps.iter().map(|(ScriptItem::Statement(text) | ScriptItem::Command(text))| text.as_str()).collect();
     let dependencies = Dependencies::of_all(&Settings::default().sql(), &texts)?;
     let mut order: Vec<_> = steps.iter().zip(&texts).zip(&dependencies).collect();
     if dependencies.iter().all(Option::is_some) {

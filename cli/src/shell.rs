@@ -19,9 +19,9 @@ use reedline::{
 
 use crate::commands::ShellCommand;
 use crate::completion::Completion;
-use crate::output::{self, Layout, Target};
+use crate::output::{self, Presentation, Target};
 use crate::restore;
-use crate::statements::{Step, has_words, locate_in_script, split};
+use crate::statements::{ScriptItem, has_words, locate_in_script, split};
 use crate::terminal::{print_error, print_exact, print_line, print_note};
 
 /// Words that the interactive shell accepts in place of backslash commands, if they are the whole input.
@@ -62,10 +62,10 @@ pub(crate) async fn run(client: &Client, file: Option<&Path>, target: Target) ->
 pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> Result<()> {
     let dump = as_dump(text)?;
     let (mut steps, rest) = split(dump.as_deref().unwrap_or(text));
-    steps.extend(has_words(&rest).then_some(Step::Statement(rest)));
-    let has_answer = |step: &&Step| match step {
-        Step::Statement(_) => true,
-        Step::Command(text) => matches!(ShellCommand::parse(text), Ok(ShellCommand::Ask(_))),
+    steps.extend(has_words(&rest).then_some(ScriptItem::Statement(rest)));
+    let has_answer = |step: &&ScriptItem| match step {
+        ScriptItem::Statement(_) => true,
+        ScriptItem::Command(text) => matches!(ShellCommand::parse(text), Ok(ShellCommand::Ask(_))),
     };
     if target.is_file() && steps.iter().filter(has_answer).count() > 1 {
         return Err(Error::invalid("--output takes the result of one statement, but several were given"));
@@ -76,7 +76,7 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
     }
     for (at, step) in steps.iter().enumerate() {
         let locate = |error: Error| match (step, locate_in_script(&error.message, text, &steps[..=at])) {
-            (Step::Statement(_), Some(message)) => Error { message, ..error },
+            (ScriptItem::Statement(_), Some(message)) => Error { message, ..error },
             _ => error,
         };
         if take(client, step, &mut target).await.map_err(locate)?.is_break() {
@@ -99,10 +99,10 @@ pub(crate) async fn dump(client: &Client) -> Result<()> {
 }
 
 /// Runs one statement or backslash command. Returns `Break` for `\q`.
-pub(crate) async fn take(client: &Client, step: &Step, target: &mut Target) -> Result<ControlFlow<()>> {
+pub(crate) async fn take(client: &Client, step: &ScriptItem, target: &mut Target) -> Result<ControlFlow<()>> {
     match step {
-        Step::Statement(statement) => output::sql(client, statement, target, Layout::FirstRows).await?,
-        Step::Command(text) => match ShellCommand::parse(text)? {
+        ScriptItem::Statement(statement) => output::sql(client, statement, target, Presentation::FirstRows).await?,
+        ScriptItem::Command(text) => match ShellCommand::parse(text)? {
             ShellCommand::Quit => return Ok(ControlFlow::Break(())),
             command => command.run(client, target).await?,
         },
@@ -111,7 +111,7 @@ pub(crate) async fn take(client: &Client, step: &Step, target: &mut Target) -> R
 }
 
 /// Splits interactive input into complete statements and commands, and a remainder that has no semicolon yet.
-fn typed_steps(text: &str) -> (Vec<Step>, String) {
+fn typed_steps(text: &str) -> (Vec<ScriptItem>, String) {
     let word = text.trim().trim_end_matches(';');
     split(COMMAND_WORDS.iter().find(|(known, _)| *known == word).map_or(text, |(_, command)| command))
 }
@@ -159,7 +159,7 @@ async fn converse(client: &Client, mut target: Target) -> Result<()> {
                     break;
                 }
             }
-            let Step::Statement(statement) = step else { continue };
+            let ScriptItem::Statement(statement) = step else { continue };
             eprintln!("{:.1?}", started.elapsed());
             let changes_names = ["create", "drop"].iter().any(|word| statement.to_ascii_lowercase().starts_with(word));
             if changes_names || learned.elapsed() > NAMES_TTL {
@@ -205,7 +205,7 @@ struct UntilSemicolon;
 impl Validator for UntilSemicolon {
     fn validate(&self, text: &str) -> ValidationResult {
         let (steps, rest) = typed_steps(text);
-        let ends_in_command = matches!(steps.last(), Some(Step::Command(command)) if text.trim_end().trim_end_matches(';').ends_with(command.as_str()));
+        let ends_in_command = matches!(steps.last(), Some(ScriptItem::Command(command)) if text.trim_end().trim_end_matches(';').ends_with(command.as_str()));
         if ends_in_command || !has_words(&rest) { ValidationResult::Complete } else { ValidationResult::Incomplete }
     }
 }

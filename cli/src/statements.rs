@@ -6,7 +6,7 @@ use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
 
 /// One SQL statement or backslash command of a script.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum ScriptItem {
     /// A SQL statement, without its final semicolon.
     Statement(String),
     /// A shell command, including its leading backslash.
@@ -17,7 +17,7 @@ pub(crate) enum Step {
 /// inside quotes and comments are ignored.
 ///
 /// As in `psql`, a command may interrupt a statement: the command runs, and the statement continues on the next line.
-pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
+pub(crate) fn split(mut text: &str) -> (Vec<ScriptItem>, String) {
     let mut steps = Vec::new();
     let mut statement = String::new();
     // A command is not SQL and may contain an unmatched quote, so tokenise the remaining text again after each command.
@@ -32,7 +32,7 @@ pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
                 break;
             }
             if has_words(&statement) {
-                steps.push(Step::Statement(statement.trim().to_owned()));
+                steps.push(ScriptItem::Statement(statement.trim().to_owned()));
             }
             statement.clear();
             begin = at + 1;
@@ -42,13 +42,13 @@ pub(crate) fn split(mut text: &str) -> (Vec<Step>, String) {
             return (steps, statement);
         };
         let (command, rest) = text[at..].split_at(command_bytes(&text[at..]));
-        steps.push(Step::Command(command.trim_end().to_owned()));
+        steps.push(ScriptItem::Command(command.trim_end().to_owned()));
         text = rest.strip_prefix(';').unwrap_or(rest);
     }
 }
 
 /// Rewrites the position in a syntax error of the last of `steps`, so that it counts from the start of their `script`.
-pub(crate) fn locate_in_script(message: &str, script: &str, steps: &[Step]) -> Option<String> {
+pub(crate) fn locate_in_script(message: &str, script: &str, steps: &[ScriptItem]) -> Option<String> {
     let (before, position) = message.rsplit_once(" at Line: ")?;
     let (line, rest) = position.split_once(", Column: ")?;
     let (column, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
@@ -59,7 +59,7 @@ pub(crate) fn locate_in_script(message: &str, script: &str, steps: &[Step]) -> O
     let mut start = 0;
     let mut end = 0;
     for step in steps {
-        let Step::Statement(statement) = step else { continue };
+        let ScriptItem::Statement(statement) = step else { continue };
         for (number, text) in statement.lines().enumerate() {
             end += plain[end..].find(text)?;
             start = if number == 0 { end } else { start };
@@ -154,7 +154,7 @@ mod tests {
     /// Splits a script, and returns the text of each statement or command, followed by the unfinished remainder.
     fn parts(text: &str) -> Vec<String> {
         let (steps, rest) = split(text);
-        let texts = steps.into_iter().map(|(Step::Statement(text) | Step::Command(text))| text);
+        let texts = steps.into_iter().map(|(ScriptItem::Statement(text) | ScriptItem::Command(text))| text);
         texts.chain([rest.trim().to_owned()]).collect()
     }
 

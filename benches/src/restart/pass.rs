@@ -21,14 +21,14 @@ pub(super) struct Pass(Vec<(Arc<Read>, u64)>);
 
 /// The measurements of one group of consecutive requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Step {
+pub(super) struct RequestGroup {
     /// When the last request of the step completed, relative to the `since` that was passed to `Pass::play`.
     pub(super) ended: Duration,
     pub(super) asked_bytes: u64,
     pub(super) store_bytes: u64,
 }
 
-impl Step {
+impl RequestGroup {
     fn hit_bytes(&self) -> u64 {
         // The store's bytes include footers, so they can exceed the requested bytes.
         self.asked_bytes.saturating_sub(self.store_bytes)
@@ -42,7 +42,7 @@ impl Pass {
     }
 
     /// Sends all requests to `side`, and returns the measurements of each step. Times are relative to `since`.
-    pub(super) async fn play(&self, side: &dyn Side, since: Instant) -> Result<Vec<Step>, AskError> {
+    pub(super) async fn play(&self, side: &dyn Side, since: Instant) -> Result<Vec<RequestGroup>, AskError> {
         // Discard the counts from before this pass.
         side.take_counts().await?;
         let mut steps = Vec::new();
@@ -51,21 +51,21 @@ impl Pass {
             asked.try_for_each(|_| std::future::ready(Ok(()))).await?;
             let ended = since.elapsed();
             let store_bytes = side.take_counts().await?.bytes;
-            steps.push(Step { ended, asked_bytes: requests.iter().map(|(_, bytes)| bytes).sum(), store_bytes });
+            steps.push(RequestGroup { ended, asked_bytes: requests.iter().map(|(_, bytes)| bytes).sum(), store_bytes });
         }
         Ok(steps)
     }
 }
 
 /// Returns the fraction of the requested bytes that did not come from the store, from 0 to 1.
-pub(super) fn hit_rate(steps: &[Step]) -> f64 {
-    let sum = |of: fn(&Step) -> u64| steps.iter().map(of).sum::<u64>() as f64;
-    sum(Step::hit_bytes) / sum(|step| step.asked_bytes)
+pub(super) fn hit_rate(steps: &[RequestGroup]) -> f64 {
+    let sum = |of: fn(&RequestGroup) -> u64| steps.iter().map(of).sum::<u64>() as f64;
+    sum(RequestGroup::hit_bytes) / sum(|step| step.asked_bytes)
 }
 
 /// Returns the time at which the steps `after` a restart first reach the fraction `share` of the hit bytes that the same
 /// requests had `before`, or `None` if they never do. `after` may span several passes.
-pub(super) fn recovered(before: &[Step], after: &[Step], share: f64) -> Option<Duration> {
+pub(super) fn recovered(before: &[RequestGroup], after: &[RequestGroup], share: f64) -> Option<Duration> {
     let hits = |at: usize| {
         let before = before[at % before.len()].hit_bytes();
         // Cap each step's hits, so that extra hits in one step cannot hide misses in another.
@@ -84,9 +84,12 @@ mod tests {
     use super::*;
 
     /// Builds steps that each request 100 bytes and take one second, with the given hit bytes.
-    fn steps(hits: &[u64]) -> Vec<Step> {
-        let step =
-            |(ended, hit): (u64, &u64)| Step { ended: Duration::from_secs(ended), asked_bytes: 100, store_bytes: 100 - hit };
+    fn steps(hits: &[u64]) -> Vec<RequestGroup> {
+        let step = |(ended, hit): (u64, &u64)| RequestGroup {
+            ended: Duration::from_secs(ended),
+            asked_bytes: 100,
+            store_bytes: 100 - hit,
+        };
         (1..).zip(hits).map(step).collect()
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Vortex executes a tree of encodings one node at a time, with an array between any two. Here the tree is parsed once, when a piece is
 //! opened, and kernels go from the stored bytes to the result in steps that stay in the processor's cache. Vortex still decodes what has
-//! no [`Layout`] here.
+//! no [`ParsedEncoding`] here.
 //!
 //! Reading order: `tree.rs`, `packed.rs`, `numbers.rs`, `parse.rs`.
 
@@ -44,11 +44,11 @@ const SPARSE_SHARE: usize = 4;
 pub(crate) struct Decoder {
     pub(crate) array: vortex_array::ArrayRef,
     pub(crate) data_type: DataType,
-    pub(crate) layout: Layout,
+    pub(crate) layout: ParsedEncoding,
 }
 
 /// The encoding of an array, parsed into the structures that our kernels read.
-pub(crate) enum Layout {
+pub(crate) enum ParsedEncoding {
     /// Integer-like values or floats, in any nesting of the encodings for numbers.
     Numbers(Box<Numbers>),
     Dictionary(Box<Dictionary>),
@@ -63,17 +63,18 @@ pub(crate) enum Layout {
 impl std::fmt::Display for Decoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.layout {
-            Layout::Numbers(numbers) => write!(f, "{}", numbers.tree),
-            Layout::Dictionary(dictionary) => write!(f, "dictionary({}, {})", dictionary.codes.tree, dictionary.values),
-            Layout::Fsst(_) => write!(f, "fsst"),
-            Layout::Constant | Layout::Other => write!(f, "{}", self.array.encoding_id()),
+            ParsedEncoding::Numbers(numbers) => write!(f, "{}", numbers.tree),
+            ParsedEncoding::Dictionary(dictionary) => write!(f, "dictionary({}, {})", dictionary.codes.tree, dictionary.values),
+            ParsedEncoding::Fsst(_) => write!(f, "fsst"),
+            ParsedEncoding::Constant | ParsedEncoding::Other => write!(f, "{}", self.array.encoding_id()),
         }
     }
 }
 
 impl Decoder {
     pub(crate) fn new(array: vortex_array::ArrayRef, data_type: &DataType) -> Self {
-        let layout = (array.len() <= MAX_ROWS).then(|| parse::layout(&array, data_type)).flatten().unwrap_or(Layout::Other);
+        let layout =
+            (array.len() <= MAX_ROWS).then(|| parse::layout(&array, data_type)).flatten().unwrap_or(ParsedEncoding::Other);
         Self { array, data_type: data_type.clone(), layout }
     }
 
@@ -84,17 +85,17 @@ impl Decoder {
     /// Returns the bytes that the decoder may allocate as it is used, not counting the piece's buffer and a few tree nodes.
     pub(crate) fn weight_bytes(&self) -> usize {
         match &self.layout {
-            Layout::Numbers(numbers) => numbers.weight_bytes(),
-            Layout::Dictionary(dictionary) => dictionary.codes.weight_bytes() + dictionary.values.weight_bytes(),
-            Layout::Fsst(fsst) => fsst.lengths.weight_bytes(),
-            Layout::Constant | Layout::Other => 0,
+            ParsedEncoding::Numbers(numbers) => numbers.weight_bytes(),
+            ParsedEncoding::Dictionary(dictionary) => dictionary.codes.weight_bytes() + dictionary.values.weight_bytes(),
+            ParsedEncoding::Fsst(fsst) => fsst.lengths.weight_bytes(),
+            ParsedEncoding::Constant | ParsedEncoding::Other => 0,
         }
     }
 
     /// Returns the numeric layout, if the array has such a layout and its type is `data_type`.
     pub(crate) fn numbers(&self, data_type: &DataType) -> Option<&Numbers> {
         match &self.layout {
-            Layout::Numbers(numbers) if self.data_type == *data_type => Some(numbers),
+            ParsedEncoding::Numbers(numbers) if self.data_type == *data_type => Some(numbers),
             _ => None,
         }
     }
@@ -102,11 +103,11 @@ impl Decoder {
     /// Returns whether our kernels can read the rows as `data_type` without Vortex.
     pub(crate) fn is_direct(&self, data_type: &DataType) -> bool {
         match (&self.layout, data_type) {
-            (Layout::Numbers(_), _) => self.data_type == *data_type,
-            (Layout::Dictionary(_), DataType::Dictionary(key, _)) => **key == DataType::Int32,
-            (Layout::Dictionary(_), _) => true,
-            (Layout::Fsst(_), _) => is_text(data_type),
-            (Layout::Constant | Layout::Other, _) => false,
+            (ParsedEncoding::Numbers(_), _) => self.data_type == *data_type,
+            (ParsedEncoding::Dictionary(_), DataType::Dictionary(key, _)) => **key == DataType::Int32,
+            (ParsedEncoding::Dictionary(_), _) => true,
+            (ParsedEncoding::Fsst(_), _) => is_text(data_type),
+            (ParsedEncoding::Constant | ParsedEncoding::Other, _) => false,
         }
     }
 
@@ -123,11 +124,11 @@ impl Decoder {
         let is_direct = self.is_direct(assembly.data_type());
         match &self.layout {
             _ if rows.len() == 0 => Ok(()),
-            Layout::Numbers(numbers) if is_direct => numbers.append(rows, assembly),
-            Layout::Dictionary(dictionary) if is_direct => dictionary.append(rows, decoded, assembly),
-            Layout::Fsst(fsst) if is_direct => fsst.append(rows, assembly),
+            ParsedEncoding::Numbers(numbers) if is_direct => numbers.append(rows, assembly),
+            ParsedEncoding::Dictionary(dictionary) if is_direct => dictionary.append(rows, decoded, assembly),
+            ParsedEncoding::Fsst(fsst) if is_direct => fsst.append(rows, assembly),
             // Vortex builds views faster, but it decodes the offsets of all rows in the range, which is slower for a sparse mask.
-            Layout::Fsst(_)
+            ParsedEncoding::Fsst(_)
                 if let Some(direct) = bytes_type(assembly.data_type())
                     && matches!(rows, Rows::Masked { range, .. } if rows.len() * SPARSE_SHARE < range.len()) =>
             {

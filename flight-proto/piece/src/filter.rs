@@ -28,7 +28,7 @@ use self::values::{Test, by_rows};
 use crate::assembly::{Assembly, bytes_type, text_parts};
 use crate::bits;
 use crate::chunk::PieceList;
-use crate::decoder::Layout;
+use crate::decoder::ParsedEncoding;
 use crate::encoded::{Comparison, EncodedArray};
 use crate::error::failed;
 use crate::key_set::KeySet;
@@ -127,7 +127,7 @@ impl PieceList {
             let list = &list;
             let test = |is_negated| move |array: &ArrayRef| Ok(without_nulls(list.matching(array)?, is_negated, array));
             // FSST stores the length of each string, so only rows that have the length of a listed value are compared.
-            if let (Some(Layout::Fsst(fsst)), Some(lengths)) = (piece.layout(), &lengths)
+            if let (Some(ParsedEncoding::Fsst(fsst)), Some(lengths)) = (piece.layout(), &lengths)
                 && let Some(bounds) = fsst.lengths.bounds()
             {
                 let mut listed = words.to_vec();
@@ -220,7 +220,7 @@ impl PieceList {
         };
         self.narrowed(within, &mut |piece, words| {
             // Matching on bytes avoids validating the decompressed strings as UTF-8.
-            let as_bytes = pattern.is_some() && matches!(piece.layout(), Some(Layout::Fsst(_)));
+            let as_bytes = pattern.is_some() && matches!(piece.layout(), Some(ParsedEncoding::Fsst(_)));
             values::narrow(piece, if as_bytes { &DataType::Binary } else { value.data_type() }, None, &mut test, words)
         })
     }

@@ -3,7 +3,7 @@
 use arrow::array::{Array as _, ArrayRef};
 use flightcache_size::{compact, held_bytes};
 
-use crate::decoder::{Decoder, Layout};
+use crate::decoder::{Decoder, ParsedEncoding};
 use crate::encoded::EncodedArray;
 
 /// Consecutive rows of a column chunk.
@@ -41,7 +41,7 @@ impl Piece {
         if let Self::Encoded(encoded) = self { Some(encoded.decoder()) } else { None }
     }
 
-    pub(crate) fn layout(&self) -> Option<&Layout> {
+    pub(crate) fn layout(&self) -> Option<&ParsedEncoding> {
         self.decoder().map(|decoder| &decoder.layout)
     }
 }

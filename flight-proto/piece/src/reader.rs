@@ -10,7 +10,7 @@ use flightcache_proto::Result;
 use flightcache_size::compact;
 
 use crate::assembly::{Assembly, is_number};
-use crate::decoder::{DecodedValues, Layout};
+use crate::decoder::{DecodedValues, ParsedEncoding};
 use crate::error::failed;
 use crate::form::{Form, Integers};
 use crate::keys::is_integer_like;
@@ -70,10 +70,10 @@ impl PieceReader {
         let Some(decoder) = self.piece.decoder() else { return Ok(None) };
         let constant =
             || Ok(Some(Form::Constant { value: decoder.read(&Rows::Range(0..1), &self.data_type)?, rows: rows.len() }));
-        if let Layout::Constant = decoder.layout {
+        if let ParsedEncoding::Constant = decoder.layout {
             return constant();
         }
-        if let Layout::Dictionary(dictionary) = &decoder.layout
+        if let ParsedEncoding::Dictionary(dictionary) = &decoder.layout
             && dictionary.has_all_values()
             && dictionary.len() <= (rows.len() * MAX_VALUES_PER_ROW).max(FEW_VALUES)
         {

@@ -25,7 +25,7 @@ pub(crate) enum Rows {
 
 /// The rows that a kernel processes at a time, of which there are at most [`STEP_ROWS`].
 #[derive(Clone, Copy)]
-pub(crate) enum Step<'a> {
+pub(crate) enum RowBlock<'a> {
     Range { start: usize, len: usize },
     Ascending(&'a [u32]),
     Unordered(&'a [u32]),
@@ -59,13 +59,13 @@ impl Rows {
         }
     }
 
-    pub(crate) fn steps(&self) -> impl Iterator<Item = Step<'_>> {
+    pub(crate) fn steps(&self) -> impl Iterator<Item = RowBlock<'_>> {
         (0..self.len()).step_by(STEP_ROWS).map(|at| {
             let len = STEP_ROWS.min(self.len() - at);
             match self {
-                Self::Range(range) => Step::Range { start: range.start + at, len },
-                Self::Listed(positions) if !positions[at..at + len].is_sorted() => Step::Unordered(&positions[at..at + len]),
-                Self::Masked { positions, .. } | Self::Listed(positions) => Step::Ascending(&positions[at..at + len]),
+                Self::Range(range) => RowBlock::Range { start: range.start + at, len },
+                Self::Listed(positions) if !positions[at..at + len].is_sorted() => RowBlock::Unordered(&positions[at..at + len]),
+                Self::Masked { positions, .. } | Self::Listed(positions) => RowBlock::Ascending(&positions[at..at + len]),
             }
         })
     }
@@ -94,7 +94,7 @@ pub(crate) fn nulls_at(all: &NullBuffer, positions: &[u32]) -> NullBuffer {
     NullBuffer::new(bits::mask_of(positions.chunks(64).map(word).collect(), positions.len()))
 }
 
-impl Step<'_> {
+impl RowBlock<'_> {
     pub(crate) fn len(self) -> usize {
         match self {
             Self::Range { len, .. } => len,

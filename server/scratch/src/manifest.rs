@@ -59,12 +59,12 @@ pub(crate) struct Part {
     /// Whether the writer left the redundancy unspecified, which allows repair to re-encode the part with a different
     /// redundancy.
     pub(crate) is_adaptive: bool,
-    pub(crate) layout: Layout,
+    pub(crate) layout: ShardPlacement,
 }
 
 /// One encoding of a part: its redundancy scheme and the location of each shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Layout {
+pub(crate) struct ShardPlacement {
     pub(crate) id: Id,
     pub(crate) redundancy: Redundancy,
     /// The placement of each shard. Data shards come first, followed by parity shards.
@@ -140,7 +140,7 @@ impl Manifest {
     }
 
     /// Merges `layout` into the layout of the given part. Does nothing if the manifest no longer has that part.
-    pub(crate) fn merge_layout(&mut self, part: Id, layout: &Layout) {
+    pub(crate) fn merge_layout(&mut self, part: Id, layout: &ShardPlacement) {
         if let Ok(at) = self.parts.binary_search_by_key(&part, |part| part.id) {
             self.parts[at].layout.merge(layout);
         }
@@ -170,7 +170,7 @@ impl Part {
     }
 }
 
-impl Layout {
+impl ShardPlacement {
     fn merge(&mut self, other: &Self) {
         if other.id > self.id {
             self.clone_from(other);

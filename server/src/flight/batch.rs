@@ -37,14 +37,14 @@ pub(super) fn is_plain(data_type: &DataType) -> bool {
 
 #[derive(Default)]
 pub(super) struct BatchWriter {
-    layout: Layout,
+    layout: BatchMetadata,
     /// The layout and encoded metadata of the previous batch. The metadata is reused if the next layout is equal.
-    last: Option<(Layout, Buffer)>,
+    last: Option<(BatchMetadata, Buffer)>,
 }
 
 /// The contents of a record batch's IPC metadata.
 #[derive(Clone, Default, PartialEq)]
-struct Layout {
+struct BatchMetadata {
     rows: usize,
     nodes: Vec<FieldNode>,
     buffers: Vec<ipc::Buffer>,
@@ -53,7 +53,7 @@ struct Layout {
 }
 
 struct ArrayWriter<'a> {
-    layout: &'a mut Layout,
+    layout: &'a mut BatchMetadata,
     body: Body,
     slack: Slack,
 }
@@ -80,7 +80,7 @@ impl BatchWriter {
     }
 }
 
-impl Layout {
+impl BatchMetadata {
     fn begin(&mut self, rows: usize) {
         self.rows = rows;
         self.nodes.clear();

@@ -26,11 +26,11 @@ use super::rules::{MappingRules, absent_value};
 pub struct Conversion {
     from: DataType,
     to: DataType,
-    step: Step,
+    step: ConversionKind,
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum ConversionKind {
     Keep,
     /// The file's type is `Null`.
     Nulls,
@@ -71,8 +71,8 @@ impl Conversion {
     /// Returns the conversion between two types, or `None` if converting could misinterpret values.
     pub fn between(from: &DataType, to: &DataType, rules: &MappingRules) -> Option<Self> {
         let step = match (from, to) {
-            _ if from == to => Step::Keep,
-            (DataType::Null, _) => Step::Nulls,
+            _ if from == to => ConversionKind::Keep,
+            (DataType::Null, _) => ConversionKind::Nulls,
             (DataType::Struct(from), DataType::Struct(to)) => Self::fields(from, to, rules.find(to, from), rules)?,
             (DataType::Map(from, _), DataType::Map(to, _)) => {
                 let (DataType::Struct(from_entry), DataType::Struct(to_entry)) = (from.data_type(), to.data_type()) else {
@@ -80,13 +80,13 @@ impl Conversion {
                 };
                 let by_position = (0..to_entry.len()).map(|at| (at < from_entry.len()).then_some(at)).collect();
                 let step = Self::fields(from_entry, to_entry, by_position, rules)?;
-                Step::Items(Box::new(Self { from: from.data_type().clone(), to: to.data_type().clone(), step }))
+                ConversionKind::Items(Box::new(Self { from: from.data_type().clone(), to: to.data_type().clone(), step }))
             }
             _ if is_list(from) && is_list(to) => {
-                Step::Items(Box::new(Self::to_field(children(from)[0].data_type(), &children(to)[0], rules)?))
+                ConversionKind::Items(Box::new(Self::to_field(children(from)[0].data_type(), &children(to)[0], rules)?))
             }
             _ if from.is_nested() || to.is_nested() => return None,
-            _ => Step::Cast(loss(from, to, rules.is_declared)?),
+            _ => ConversionKind::Cast(loss(from, to, rules.is_declared)?),
         };
         Some(Self { from: from.clone(), to: to.clone(), step })
     }
@@ -97,15 +97,15 @@ impl Conversion {
             return Self::between(from, to.data_type(), rules);
         }
         let is_possible = has_variant_layout(from) && *to.data_type() == unshredded_type();
-        is_possible.then(|| Self { from: from.clone(), to: unshredded_type(), step: Step::Unshred })
+        is_possible.then(|| Self { from: from.clone(), to: unshredded_type(), step: ConversionKind::Unshred })
     }
 
-    fn fields(from: &Fields, to: &Fields, found: Vec<Option<usize>>, rules: &MappingRules) -> Option<Step> {
+    fn fields(from: &Fields, to: &Fields, found: Vec<Option<usize>>, rules: &MappingRules) -> Option<ConversionKind> {
         let sources = to.iter().zip(found).map(|(field, found)| match found {
             Some(at) => Some(FieldSource::File(at, Self::to_field(from[at].data_type(), field, rules)?)),
             None => absent_value(field, rules).ok().map(FieldSource::Constant),
         });
-        Some(Step::Fields(to.clone(), sources.collect::<Option<_>>()?))
+        Some(ConversionKind::Fields(to.clone(), sources.collect::<Option<_>>()?))
     }
 
     /// Converts an array from the file's type to the table's type.
@@ -121,35 +121,35 @@ impl Conversion {
     /// Converts a file's minimum or maximum statistics to the table's type, and reports whether they are still exact. Returns
     /// `None` if the converted statistics would not bound the converted values.
     pub fn apply_to_bounds(&self, bounds: &ArrayRef) -> Option<(ArrayRef, bool)> {
-        let Step::Cast(loss @ (Loss::None | Loss::Rounds)) = self.step else { return None };
+        let ConversionKind::Cast(loss @ (Loss::None | Loss::Rounds)) = self.step else { return None };
         Some((cast(bounds, &self.to).ok()?, loss == Loss::None))
     }
 
     /// Converts a constant from the table's type to the file's type. Returns `None` unless every comparison with the constant
     /// gives the same result in both types.
     pub fn constant_in_file(&self, value: &ArrayRef) -> Option<ArrayRef> {
-        let Step::Cast(Loss::None) = self.step else { return None };
+        let ConversionKind::Cast(Loss::None) = self.step else { return None };
         let in_file = cast(value, &self.from).ok()?;
         (*cast(&in_file, &self.to).ok()? == **value).then_some(in_file)
     }
 
     /// Returns whether this conversion only changes one string type into another.
     pub fn is_of_text(&self) -> bool {
-        self.from.is_string() && self.to.is_string() && !matches!(self.step, Step::Compute(..))
+        self.from.is_string() && self.to.is_string() && !matches!(self.step, ConversionKind::Compute(..))
     }
 
     /// Appends a description that distinguishes this conversion from others between the same two types. `numbers` receives codes
     /// for the steps, and `constants` receives the values of missing fields that some codes refer to.
     pub fn describe_steps<'a>(&'a self, numbers: &mut Vec<u64>, constants: &mut Vec<&'a ScalarValue>) {
         match &self.step {
-            Step::Keep => numbers.push(0),
-            Step::Nulls => numbers.push(1),
-            Step::Unshred => numbers.push(5),
-            Step::Cast(loss) => {
+            ConversionKind::Keep => numbers.push(0),
+            ConversionKind::Nulls => numbers.push(1),
+            ConversionKind::Unshred => numbers.push(5),
+            ConversionKind::Cast(loss) => {
                 numbers.push(2);
                 numbers.push(*loss as u64);
             }
-            Step::Fields(_, sources) => {
+            ConversionKind::Fields(_, sources) => {
                 numbers.push(3);
                 for source in sources {
                     match source {
@@ -164,11 +164,11 @@ impl Conversion {
                     }
                 }
             }
-            Step::Field(whole, steps) => {
+            ConversionKind::Field(whole, steps) => {
                 numbers.extend([6, steps.len() as u64].into_iter().chain(steps.iter().map(|&step| step as u64)));
                 whole.describe_steps(numbers, constants);
             }
-            Step::Extract(extraction, first) => {
+            ConversionKind::Extract(extraction, first) => {
                 let text = extraction.to_string();
                 numbers
                     .extend([7 + u64::from(first.is_some()), text.len() as u64].into_iter().chain(text.bytes().map(u64::from)));
@@ -176,11 +176,11 @@ impl Conversion {
                     first.describe_steps(numbers, constants);
                 }
             }
-            Step::Compute(first, _, text) => {
+            ConversionKind::Compute(first, _, text) => {
                 numbers.extend([9, text.len() as u64].into_iter().chain(text.bytes().map(u64::from)));
                 first.describe_steps(numbers, constants);
             }
-            Step::Items(items) => {
+            ConversionKind::Items(items) => {
                 numbers.push(4);
                 items.describe_steps(numbers, constants);
             }
@@ -189,10 +189,10 @@ impl Conversion {
 
     fn convert(&self, array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         match &self.step {
-            Step::Keep => Ok(Arc::clone(array)),
-            Step::Nulls => Ok(new_null_array(&self.to, array.len())),
-            Step::Unshred => unshred(array).map_err(|error| ArrowError::ExternalError(error.into())),
-            Step::Cast(loss) => {
+            ConversionKind::Keep => Ok(Arc::clone(array)),
+            ConversionKind::Nulls => Ok(new_null_array(&self.to, array.len())),
+            ConversionKind::Unshred => unshred(array).map_err(|error| ArrowError::ExternalError(error.into())),
+            ConversionKind::Cast(loss) => {
                 let converted = cast(array, &self.to)?;
                 if *loss == Loss::Refused && *cast(&converted, &self.from)? != **array {
                     let message = "it has finer digits than the table's unit; declare the column's type to choose the unit";
@@ -200,7 +200,7 @@ impl Conversion {
                 }
                 Ok(converted)
             }
-            Step::Fields(fields, sources) => {
+            ConversionKind::Fields(fields, sources) => {
                 let array = array.as_struct();
                 let columns = sources.iter().map(|source| match source {
                     FieldSource::File(at, conversion) => conversion.convert(array.column(*at)),
@@ -209,15 +209,15 @@ impl Conversion {
                 let columns = columns.collect::<Result<_, _>>()?;
                 Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, array.nulls().cloned(), array.len())?))
             }
-            Step::Field(whole, steps) => field_values(&whole.convert(array)?, steps),
-            Step::Compute(first, expr, _) => {
+            ConversionKind::Field(whole, steps) => field_values(&whole.convert(array)?, steps),
+            ConversionKind::Compute(first, expr, _) => {
                 let values = expr.evaluate(&RecordBatch::try_from_iter([("text", first.convert(array)?)])?);
                 let values = values.and_then(|values| values.into_array(array.len()));
                 values.map_err(|error| ArrowError::ExternalError(from_datafusion(&error).error.into()))
             }
-            Step::Extract(extraction, None) => extraction.apply(array),
-            Step::Extract(extraction, Some(first)) => extraction.apply(&first.convert(array)?),
-            Step::Items(items) => {
+            ConversionKind::Extract(extraction, None) => extraction.apply(array),
+            ConversionKind::Extract(extraction, Some(first)) => extraction.apply(&first.convert(array)?),
+            ConversionKind::Items(items) => {
                 // Cast the list to the table's list type first, keeping the file's item type. Then convert the items.
                 let around = map_children(&self.to, |_| Arc::clone(&children(&self.from)[0]));
                 let is_same_kind = around == self.from || matches!(around, DataType::Map(..));

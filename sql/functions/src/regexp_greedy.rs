@@ -23,10 +23,10 @@ fn token() -> &'static Regex {
 }
 
 /// One element of a pattern: a lookup table of the bytes that it matches, and the allowed number of repetitions.
-type Step = ([bool; 256], RangeInclusive<usize>);
+type PatternElement = ([bool; 256], RangeInclusive<usize>);
 
 pub(crate) struct GreedyPattern {
-    steps: Vec<Step>,
+    steps: Vec<PatternElement>,
     /// The indexes in `steps` that make up the capture group to extract.
     group: Range<usize>,
     is_at_start: bool,
@@ -84,7 +84,7 @@ impl GreedyPattern {
     }
 }
 
-fn step(class: &str, repetition: &str) -> Option<Step> {
+fn step(class: &str, repetition: &str) -> Option<PatternElement> {
     let counts = match repetition {
         "?" => 0..=1,
         "*" => 0..=usize::MAX,

@@ -13,7 +13,7 @@ use crate::assembly::{Assembly, copy_ranges};
 use crate::bits;
 use crate::error::failed;
 use crate::instructions::vectorized;
-use crate::rows::{Rows, STEP_ROWS, Step};
+use crate::rows::{RowBlock, Rows, STEP_ROWS};
 
 const ESCAPE: u8 = 255;
 const MAX_SYMBOL_BYTES: usize = 8;
@@ -78,7 +78,7 @@ impl Fsst {
                 continue;
             }
             let len = STEP_ROWS.min(rows - start);
-            self.offsets.fill(Step::Range { start, len }, 0, &mut offsets[..len]);
+            self.offsets.fill(RowBlock::Range { start, len }, 0, &mut offsets[..len]);
             offsets[len] = self.offsets.get(start + len) as u32;
             for (at, word) in words.iter_mut().enumerate() {
                 let mut rest = std::mem::take(word);
@@ -112,20 +112,20 @@ impl Fsst {
     }
 
     /// Returns the concatenated codes of a step's rows, or `None` if their offsets are out of range.
-    fn codes<'a>(&'a self, step: Step<'_>, gathered: &'a mut Vec<u8>) -> Option<&'a [u8]> {
+    fn codes<'a>(&'a self, step: RowBlock<'_>, gathered: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         let all = self.array.codes_bytes().as_slice();
         let rows = match step {
-            Step::Range { start, len } => {
+            RowBlock::Range { start, len } => {
                 return all.get(self.offsets.get(start) as usize..self.offsets.get(start + len) as usize);
             }
-            Step::Ascending(rows) | Step::Unordered(rows) => rows,
+            RowBlock::Ascending(rows) | RowBlock::Unordered(rows) => rows,
         };
         let next: Vec<u32> = rows.iter().map(|row| row.wrapping_add(1)).collect();
         let mut starts = vec![0_u32; rows.len()];
         let mut ends = vec![0_u32; rows.len()];
         self.offsets.fill(step, 0, &mut starts);
         self.offsets.fill(
-            if matches!(step, Step::Ascending(_)) { Step::Ascending(&next) } else { Step::Unordered(&next) },
+            if matches!(step, RowBlock::Ascending(_)) { RowBlock::Ascending(&next) } else { RowBlock::Unordered(&next) },
             0,
             &mut ends,
         );

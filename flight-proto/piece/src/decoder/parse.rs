@@ -30,22 +30,25 @@ use super::packed::{Packed, Plain, Words};
 use super::patches::Patches;
 use super::runs::Runs;
 use super::tree::{Node, Tree};
-use super::{Decoder, Layout};
+use super::{Decoder, ParsedEncoding};
 use crate::keys::is_integer_like;
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
-pub(super) fn layout(array: &ArrayRef, data_type: &DataType) -> Option<Layout> {
+pub(super) fn layout(array: &ArrayRef, data_type: &DataType) -> Option<ParsedEncoding> {
     if let Some(dict) = array.as_opt::<Dict>() {
         // All values may be decoded at once, so corrupt bytes must not be able to claim more values than there are rows.
         if dict.values().len() > array.len() {
             return None;
         }
         let codes = Numbers::new(tree(dict.codes())?, Nulls::of(dict.codes())?, &DataType::UInt64);
-        return Some(Layout::Dictionary(Box::new(Dictionary { codes, values: Decoder::new(dict.values().clone(), data_type) })));
+        return Some(ParsedEncoding::Dictionary(Box::new(Dictionary {
+            codes,
+            values: Decoder::new(dict.values().clone(), data_type),
+        })));
     }
     if let Some(fsst) = array.as_opt::<FSST>() {
-        return Some(Layout::Fsst(Box::new(Fsst {
+        return Some(ParsedEncoding::Fsst(Box::new(Fsst {
             array: fsst.into_owned(),
             offsets: tree(fsst.codes_offsets())?,
             lengths: Numbers::new(tree(fsst.uncompressed_lengths())?, Nulls::of(array)?, &DataType::UInt64),
@@ -53,8 +56,8 @@ pub(super) fn layout(array: &ArrayRef, data_type: &DataType) -> Option<Layout> {
     }
     let is_number = is_integer_like(data_type) || matches!(data_type, DataType::Float32 | DataType::Float64);
     match is_number.then(|| tree(array)).flatten() {
-        Some(tree) => Some(Layout::Numbers(Box::new(Numbers::new(tree, Nulls::of(array)?, data_type)))),
-        None => array.is::<Constant>().then_some(Layout::Constant),
+        Some(tree) => Some(ParsedEncoding::Numbers(Box::new(Numbers::new(tree, Nulls::of(array)?, data_type)))),
+        None => array.is::<Constant>().then_some(ParsedEncoding::Constant),
     }
 }
 

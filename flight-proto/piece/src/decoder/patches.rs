@@ -2,7 +2,7 @@
 
 use super::tree::Tree;
 use crate::lane::Lane;
-use crate::rows::{Rows, Step};
+use crate::rows::{RowBlock, Rows};
 
 /// Maximum number of patches per requested row at which rows and patches are merged. With more, a binary search per row is
 /// faster.
@@ -17,16 +17,16 @@ pub(super) struct Patches {
 
 impl Patches {
     /// Overwrites the value in `out` of each patched row of the step with the patch's value plus `add`.
-    pub(super) fn apply<T: Lane>(&self, step: Step<'_>, add: u64, out: &mut [T]) {
+    pub(super) fn apply<T: Lane>(&self, step: RowBlock<'_>, add: u64, out: &mut [T]) {
         match step {
-            Step::Range { start, len } => {
+            RowBlock::Range { start, len } => {
                 let patches = self.between(start, start + len);
                 let rows = self.rows.select::<u32>(&patches, (start as u64).wrapping_neg());
                 for (row, value) in rows.into_iter().zip(self.values.select(&patches, add)) {
                     out[row as usize] = value;
                 }
             }
-            Step::Ascending(rows @ &[first, .., last]) => {
+            RowBlock::Ascending(rows @ &[first, .., last]) => {
                 let patches = self.between(first as usize, last as usize + 1);
                 if patches.len() > rows.len() * MAX_MERGED_PER_ROW {
                     return self.search(rows, add, out);
@@ -43,7 +43,7 @@ impl Patches {
                     }
                 }
             }
-            Step::Ascending(rows) | Step::Unordered(rows) => self.search(rows, add, out),
+            RowBlock::Ascending(rows) | RowBlock::Unordered(rows) => self.search(rows, add, out),
         }
     }
 

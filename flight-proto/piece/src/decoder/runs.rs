@@ -6,7 +6,7 @@ use super::tree::Tree;
 use crate::bits;
 use crate::instructions::vectorized;
 use crate::lane::Lane;
-use crate::rows::{Rows, Step};
+use crate::rows::{RowBlock, Rows};
 
 /// Maximum number of runs per requested row at which rows and runs are merged. With more, a binary search per row is faster.
 const MAX_MERGED_PER_ROW: usize = 64;
@@ -78,7 +78,7 @@ impl Runs {
             at += ends[at..].iter().filter(|&&end| end <= row).count();
             (runs.start + at) as u32
         };
-        self.values.fill(Step::Ascending(&rows.iter().map(run_of).collect::<Vec<_>>()), add, out);
+        self.values.fill(RowBlock::Ascending(&rows.iter().map(run_of).collect::<Vec<_>>()), add, out);
     }
 
     pub(super) fn gather<T: Lane>(&self, rows: &[u32], add: u64, out: &mut [T]) {

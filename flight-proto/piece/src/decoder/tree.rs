@@ -9,7 +9,7 @@ use super::patches::Patches;
 use super::runs::Runs;
 use crate::instructions::vectorized;
 use crate::lane::Lane;
-use crate::rows::{Rows, STEP_ROWS, Step};
+use crate::rows::{RowBlock, Rows, STEP_ROWS};
 
 pub(crate) struct Tree(pub(super) Node);
 
@@ -83,9 +83,9 @@ impl Tree {
     }
 
     /// Writes the values of a step's rows to `out`, with `add` added to each. `out` must have the step's length.
-    pub(crate) fn fill<T: Lane>(&self, step: Step<'_>, add: u64, out: &mut [T]) {
+    pub(crate) fn fill<T: Lane>(&self, step: RowBlock<'_>, add: u64, out: &mut [T]) {
         match step {
-            Step::Ascending(rows) if self.is_dense(rows) => self.fill_by_windows(rows, add, out),
+            RowBlock::Ascending(rows) if self.is_dense(rows) => self.fill_by_windows(rows, add, out),
             _ => self.evaluate(step, add, out),
         }
     }
@@ -99,7 +99,7 @@ impl Tree {
             Node::Shifted { base, offsets } => offsets.get(row).wrapping_add(*base),
             _ => {
                 let mut value = [0];
-                self.evaluate(Step::Unordered(&[row as u32]), 0, &mut value);
+                self.evaluate(RowBlock::Unordered(&[row as u32]), 0, &mut value);
                 value[0]
             }
         }
@@ -144,7 +144,7 @@ impl Tree {
             let start = first as usize / 128 * 128;
             let (here, later) = rows.split_at(rows.partition_point(|&row| (row as usize) < start + STEP_ROWS));
             let len = here[here.len() - 1] as usize + 1 - start;
-            self.evaluate(Step::Range { start, len }, add, &mut window[..len]);
+            self.evaluate(RowBlock::Range { start, len }, add, &mut window[..len]);
             let (picked, rest) = out.split_at_mut(here.len());
             for (value, &row) in picked.iter_mut().zip(here) {
                 *value = window[(row as usize).wrapping_sub(start) % STEP_ROWS];
@@ -155,17 +155,17 @@ impl Tree {
     }
 
     /// Decodes exactly the rows of a step into `out`, with `add` added to each value.
-    fn evaluate<T: Lane>(&self, step: Step<'_>, add: u64, out: &mut [T]) {
+    fn evaluate<T: Lane>(&self, step: RowBlock<'_>, add: u64, out: &mut [T]) {
         let added = T::truncate(add);
         match (&self.0, step) {
             (Node::Constant(value), _) => out.fill(T::truncate(*value).plus(added)),
-            (Node::Plain(plain), Step::Range { start, .. }) => plain.decode(start, added, out),
-            (Node::Plain(plain), Step::Ascending(rows) | Step::Unordered(rows)) => plain.gather(rows, added, out),
-            (Node::Packed(packed), Step::Range { start, .. }) => packed.decode(start, added, out),
-            (Node::Packed(packed), Step::Ascending(rows) | Step::Unordered(rows)) => packed.gather(rows, added, out),
-            (Node::Runs(runs), Step::Range { start, .. }) => runs.decode(start, add, out),
-            (Node::Runs(runs), Step::Ascending(rows)) => runs.merge(rows, add, out),
-            (Node::Runs(runs), Step::Unordered(rows)) => runs.gather(rows, add, out),
+            (Node::Plain(plain), RowBlock::Range { start, .. }) => plain.decode(start, added, out),
+            (Node::Plain(plain), RowBlock::Ascending(rows) | RowBlock::Unordered(rows)) => plain.gather(rows, added, out),
+            (Node::Packed(packed), RowBlock::Range { start, .. }) => packed.decode(start, added, out),
+            (Node::Packed(packed), RowBlock::Ascending(rows) | RowBlock::Unordered(rows)) => packed.gather(rows, added, out),
+            (Node::Runs(runs), RowBlock::Range { start, .. }) => runs.decode(start, add, out),
+            (Node::Runs(runs), RowBlock::Ascending(rows)) => runs.merge(rows, add, out),
+            (Node::Runs(runs), RowBlock::Unordered(rows)) => runs.gather(rows, add, out),
             (Node::Shifted { base, offsets }, _) => offsets.evaluate(step, add.wrapping_add(*base), out),
             (Node::Patched { most, patches }, _) => {
                 most.evaluate(step, add, out);

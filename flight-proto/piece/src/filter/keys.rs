@@ -14,7 +14,7 @@ use crate::encoded::Comparison;
 use crate::instructions::vectorized;
 use crate::key_set::KeySet;
 use crate::lane::{Lane, narrowest};
-use crate::rows::{STEP_ROWS, Step};
+use crate::rows::{RowBlock, STEP_ROWS};
 
 /// Maximum number of ranges that are tested by comparison, in one pass each. This many passes take as long as one pass of
 /// lookups.
@@ -198,9 +198,9 @@ fn compare_offsets<T: Lane>(left: &Numbers, comparison: Comparison, right: &Numb
 
 /// Clears the bits in `words` of the rows for which `flag` writes 0. If fewer than one in `sparse` rows are candidates, `flag`
 /// receives only the candidates. Otherwise, it receives each whole step that contains a candidate.
-fn narrow_steps(rows: usize, sparse: usize, words: &mut [u64], flag: &mut dyn FnMut(Step<'_>, &mut [u8])) {
+fn narrow_steps(rows: usize, sparse: usize, words: &mut [u64], flag: &mut dyn FnMut(RowBlock<'_>, &mut [u8])) {
     let mut flags = [0; STEP_ROWS];
-    let mut test = |step: Step<'_>, words: &mut [u64]| {
+    let mut test = |step: RowBlock<'_>, words: &mut [u64]| {
         flag(step, &mut flags[..step.len()]);
         bits::keep_flagged(words, &flags);
     };
@@ -208,13 +208,13 @@ fn narrow_steps(rows: usize, sparse: usize, words: &mut [u64], flag: &mut dyn Fn
         let candidates = bits::positions(words, 0);
         let mut found = bits::ones(candidates.len());
         for (candidates, found) in candidates.chunks(STEP_ROWS).zip(found.chunks_mut(STEP_ROWS / 64)) {
-            test(Step::Ascending(candidates), found);
+            test(RowBlock::Ascending(candidates), found);
         }
         return bits::keep_found(words, 0, &candidates, &found);
     }
     for (start, words) in (0..rows).step_by(STEP_ROWS).zip(words.chunks_mut(STEP_ROWS / 64)) {
         if !bits::is_zero(words) {
-            test(Step::Range { start, len: STEP_ROWS.min(rows - start) }, words);
+            test(RowBlock::Range { start, len: STEP_ROWS.min(rows - start) }, words);
         }
     }
 }

@@ -8,7 +8,7 @@ use flightcache_proto::Result;
 
 use super::keys::KeyTest;
 use crate::bits;
-use crate::decoder::{DecodedValues, Dictionary, Layout, Numbers};
+use crate::decoder::{DecodedValues, Dictionary, Numbers, ParsedEncoding};
 use crate::error::failed;
 use crate::form::Integers;
 use crate::offsets::Offsets;
@@ -41,8 +41,8 @@ pub(super) fn narrow(
         (_, Some((numbers, bounds)), Some(keys)) => return keys.narrow(numbers, bounds, false, words),
         (_, Some((numbers, bounds)), None) => by_integers(numbers, bounds, data_type, test, words)?,
         (Piece::Encoded(encoded), ..) => match &encoded.decoder().layout {
-            Layout::Dictionary(dictionary) => by_dictionary(dictionary, data_type, test, words)?,
-            Layout::Constant => {
+            ParsedEncoding::Dictionary(dictionary) => by_dictionary(dictionary, data_type, test, words)?,
+            ParsedEncoding::Constant => {
                 if !run(test, &encoded.read(0..1, None, data_type)?)?.value(0) {
                     words.fill(0);
                 }

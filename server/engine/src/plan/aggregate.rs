@@ -18,7 +18,7 @@ use flightcache_proto::aggregation::Aggregation;
 use flightcache_proto::predicate::{Expression, Kind};
 use lru::LruCache;
 
-use super::layout::{KeyFormula, Layout};
+use super::layout::{KeyFormula, StateLayout};
 use super::open_ended::is_open_ended;
 use super::{StepBound, on_deep_stack};
 use crate::guard;
@@ -32,7 +32,7 @@ const MAX_CACHED: usize = 256;
 const MAX_LAYOUT_COLUMNS: usize = 64;
 
 /// The layout of an aggregate's states, and the formula of each key.
-type LaidOut = (Arc<Layout>, Vec<Option<KeyFormula>>);
+type LaidOut = (Arc<StateLayout>, Vec<Option<KeyFormula>>);
 
 /// A partial aggregate over a scan's columns.
 pub(crate) struct Aggregate {
@@ -121,7 +121,7 @@ impl Aggregate {
             let fields = self.columns.fields();
             let has_twins = fields.iter().enumerate().any(|(at, it)| fields.find(it.name()).is_some_and(|first| first.0 != at));
             (!has_twins).then_some(())?;
-            let (layout, formulas) = Layout::new(&self.aggregation, &self.exec, &self.columns)?;
+            let (layout, formulas) = StateLayout::new(&self.aggregation, &self.exec, &self.columns)?;
             Some((Arc::new(layout), formulas))
         };
         let is_small = !self.is_deep && self.schema.fields().len().max(self.columns.fields().len()) <= MAX_LAYOUT_COLUMNS;

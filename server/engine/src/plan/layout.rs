@@ -24,7 +24,7 @@ type Expr = Arc<dyn PhysicalExpr>;
 const MAX_SHARED_DIGITS: u8 = 25;
 
 /// The columns of an aggregate's states: first the keys, then the states of each aggregate function.
-pub(crate) struct Layout {
+pub(crate) struct StateLayout {
     /// Each key's digest, and the column whose values the key can stand for.
     pub(crate) keys: Vec<(Digest, Option<ColumnUse>)>,
     /// The digest and the type of each column of states. An average has the digests of a count and a sum.
@@ -69,7 +69,7 @@ impl ColumnUse {
     }
 }
 
-impl Layout {
+impl StateLayout {
     /// Describes the states of `exec`, which was read from `aggregation` and is over `columns`. Also returns each key's formula.
     pub(super) fn new(
         aggregation: &Aggregation,

@@ -62,7 +62,7 @@ pub(crate) use self::footers::LONG_AGO;
 pub(crate) use self::footers::OwnerRequest;
 pub use self::footers::{FooterCache, PeerFooter, PeerFooterFuture, PeerFooterQuery};
 use self::indexes::IndexCache;
-pub(crate) use self::layout::{ColumnUse, KeyFormula, Layout};
+pub(crate) use self::layout::{ColumnUse, KeyFormula, StateLayout};
 pub use self::packed::{FooterSummary, PackedFooter};
 pub(crate) use self::page_index::{MIN_PAGED_BYTES, PageIndex};
 use self::plan_cache::PlanCache;

@@ -172,7 +172,7 @@ fn mask_of(selection: &Selection, rows: usize) -> BooleanBuffer {
 }
 
 fn matching(
-    steps: &[order::Step],
+    steps: &[order::ConjunctGroup],
     columns: &BTreeMap<usize, FilterColumn>,
     mut mask: Option<BooleanBuffer>,
     group: &RowGroupRef,

@@ -68,7 +68,7 @@ impl KeptStates {
 
 /// Takes the states of one row group once they are complete. Dropping it publishes nothing.
 pub(super) struct StatesPublisher {
-    step: Step,
+    step: PublishMode,
     results: Arc<ResultCache>,
     tally: Arc<Tally>,
     max_rows: usize,
@@ -76,7 +76,7 @@ pub(super) struct StatesPublisher {
     packs: bool,
 }
 
-enum Step {
+enum PublishMode {
     /// Hints are applied, and nothing is kept.
     Unwanted,
     /// Hints are applied. The states are not cached, and only show whether a later scan should cache its states.
@@ -94,7 +94,7 @@ impl StatesPublisher {
 
     /// Returns whether the publisher needs this row group's states separately from the states of other row groups.
     pub(super) fn is_wanted(&self) -> bool {
-        !matches!(self.step, Step::Unwanted)
+        !matches!(self.step, PublishMode::Unwanted)
     }
 
     /// Returns the maximum number of rows of states that can be cached.
@@ -104,18 +104,18 @@ impl StatesPublisher {
 
     /// Returns whether [`Scanner::rows_to_aggregate`] selects rows without the scan's hints.
     pub(super) fn ignores_hints(&self) -> bool {
-        matches!(self.step, Step::Publish(_))
+        matches!(self.step, PublishMode::Publish(_))
     }
 
     /// Publishes all states of the rows that [`Scanner::rows_to_aggregate`] selected, unless they are too large.
     pub(super) fn publish(self, states: &[RecordBatch]) {
         let rows = count_rows(states);
         match self.step {
-            Step::Trial { key, selected_rows } if rows.max(1) <= selected_rows / HINTED_ROWS_PER_STATE => {
+            PublishMode::Trial { key, selected_rows } if rows.max(1) <= selected_rows / HINTED_ROWS_PER_STATE => {
                 self.results.sightings().note(&key);
             }
-            Step::Unwanted | Step::Trial { .. } => {}
-            Step::Publish(publisher) => {
+            PublishMode::Unwanted | PublishMode::Trial { .. } => {}
+            PublishMode::Publish(publisher) => {
                 let bytes =
                     || states.iter().flat_map(RecordBatch::columns).map(|column| copied_bytes(column) as u64).sum::<u64>();
                 let is_small = rows <= self.max_rows && bytes() <= self.results.max_result_bytes();
@@ -131,7 +131,7 @@ impl StatesPublisher {
 
     /// Records that the states are too large to keep.
     pub(super) fn bypass(self) {
-        if let Step::Publish(publisher) = self.step {
+        if let PublishMode::Publish(publisher) = self.step {
             publisher.bypass();
         }
     }
@@ -168,9 +168,9 @@ impl Scanner {
         group: &RowGroupRef,
     ) -> Reuse<States, StatesPublisher> {
         let max_rows = (group.rows() / ROWS_PER_STATE).max(FEW_STATES);
-        let compute = |step: Step| {
+        let compute = |step: PublishMode| {
             let columns =
-                plan.objects[object].file_columns(&plan.output).into_iter().filter(|_| matches!(step, Step::Publish(_)));
+                plan.objects[object].file_columns(&plan.output).into_iter().filter(|_| matches!(step, PublishMode::Publish(_)));
             let chunks =
                 columns.flat_map(|column| group.footer.chunk_ranges(group.row_group, column).map(move |it| (column, it)));
             let chunks = chunks.collect();
@@ -185,22 +185,22 @@ impl Scanner {
         };
         let unit = PlannedUnit::find(plan, object, group).ok().filter(|_| group.populate == Populate::Auto);
         let Some((unit, key)) = unit.and_then(|unit| Some((unit, self.states_key(unit)?))) else {
-            return compute(Step::Unwanted);
+            return compute(PublishMode::Unwanted);
         };
         if unit.has_hints() && !self.results.sightings().contains(&key) {
-            return compute(Step::Trial { key, selected_rows: 0 });
+            return compute(PublishMode::Trial { key, selected_rows: 0 });
         }
         match self.results.look_up::<KeptStates>(&key, group.request).await {
             Reuse::Hit(kept) => {
-                let Some(states) = self.reuse(unit, &kept, &group.meter) else { return compute(Step::Unwanted) };
+                let Some(states) = self.reuse(unit, &kept, &group.meter) else { return compute(PublishMode::Unwanted) };
                 self.store.count_reuse(&group.tally, group.record.as_deref(), &kept.demand);
                 Reuse::Hit(states)
             }
             Reuse::Compute(publisher) if publisher.is_wanted() => {
                 self.layouts.add(unit);
-                compute(Step::Publish(publisher))
+                compute(PublishMode::Publish(publisher))
             }
-            Reuse::Compute(_) => compute(Step::Unwanted),
+            Reuse::Compute(_) => compute(PublishMode::Unwanted),
         }
     }
 
@@ -216,7 +216,7 @@ impl Scanner {
         let applies_hints = !publisher.ignores_hints();
         let conjuncts = unit.conjuncts().filter(|conjunct| applies_hints || !conjunct.is_hint()).cloned().collect();
         let selection = self.rows_matching(unit, conjuncts, group).await?;
-        if let Step::Trial { selected_rows, .. } = &mut publisher.step {
+        if let PublishMode::Trial { selected_rows, .. } = &mut publisher.step {
             *selected_rows = selection.rows.len();
         }
         Ok(selection)

@@ -16,7 +16,7 @@ use flightcache_variant::is_variant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::exact::may_fit;
-use super::layout::{Column, Layout, representative, with_children};
+use super::layout::{Column, WriteLayout, representative, with_children};
 use super::{Destination, Writer, as_directory};
 
 /// Maximum number of times that a table's schema is read again because its files changed meanwhile.
@@ -66,7 +66,7 @@ impl Writer {
     }
 }
 
-impl Layout {
+impl WriteLayout {
     /// Leaves out the columns whose values these `key=value` directories state.
     pub(super) fn in_partition(mut self, directories: &[(String, Option<String>)]) -> Result<Self> {
         for (name, value) in directories.iter().rev() {

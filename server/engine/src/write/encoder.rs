@@ -22,7 +22,7 @@ use parquet::file::statistics::{Statistics, ValueStatistics};
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::{Type, TypePtr};
 
-use super::layout::{Column, Layout};
+use super::layout::{Column, WriteLayout};
 
 const BLOCK_BYTES: usize = 1 << 20;
 /// Maximum number of column chunks in a file. The footer stays in memory until the end, with nearly a kilobyte for each column
@@ -46,7 +46,7 @@ pub(super) struct FileEncoder(SerializedFileWriter<Blocks>);
 struct Blocks(Vec<Vec<u8>>);
 
 impl FileEncoder {
-    pub(super) fn new(layout: &Layout) -> Result<Self> {
+    pub(super) fn new(layout: &WriteLayout) -> Result<Self> {
         let mut entries: Vec<_> = layout.metadata.iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone())).collect();
         entries.sort_by(|a, b| a.key.cmp(&b.key));
         let mut properties = properties().set_key_value_metadata(Some(entries)).build();

@@ -29,7 +29,7 @@ const MAX_LEAVES: usize = 20_000;
 const MAX_COLUMN_LEAVES: usize = 1_024;
 
 #[derive(Clone)]
-pub(super) struct Layout {
+pub(super) struct WriteLayout {
     /// How many columns the put's batches have.
     pub(super) inputs: usize,
     pub(super) columns: Vec<Column>,
@@ -51,7 +51,7 @@ pub(super) struct Column {
     pub(super) plain_groups: Arc<AtomicU8>,
 }
 
-impl Layout {
+impl WriteLayout {
     pub(super) fn new(schema: &Schema) -> Result<Self> {
         if schema.fields().is_empty() {
             return Err(Error::invalid("a table with no columns cannot be written"));

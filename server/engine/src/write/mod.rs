@@ -52,7 +52,7 @@ use self::budget::Budget;
 pub use self::exact::{cast_exactly, may_fit};
 use self::fill::Offers;
 pub(crate) use self::fill::{Change, MissedChanges, Notice, OBJECTS_VERSION};
-use self::layout::Layout;
+use self::layout::WriteLayout;
 pub use self::to_store::OTHER_EXTENSIONS;
 use crate::plan::{Catalog, task_panicked};
 use crate::store::Store;
@@ -202,7 +202,7 @@ impl Writer {
         {
             return Err(Error::invalid(format!("{url} would hide a table that was discovered in a source: choose another name")));
         }
-        let layout = Layout::new(&call.schema).map_err(|error| about(url, &error))?;
+        let layout = WriteLayout::new(&call.schema).map_err(|error| about(url, &error))?;
         let _admitted = call.unless_cancelled(self.budget.admit(url)).await?;
         match destination {
             Destination::Store(url) => Box::pin(self.put_in_store(&url, call, layout, batches, change)).await,

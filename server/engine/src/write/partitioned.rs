@@ -21,7 +21,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _, TryStreamExt as _};
 
 use super::exact::cast_exactly;
-use super::layout::Layout;
+use super::layout::WriteLayout;
 use super::to_store::{Target, appended_name, check_options, if_appended_exists};
 use super::{Batches, Change, Destination, PutCall, UNWRITTEN, Writer, about, as_directory, unwritten};
 
@@ -150,7 +150,7 @@ impl Writer {
         &self,
         url: String,
         call: &PutCall,
-        layout: Arc<Layout>,
+        layout: Arc<WriteLayout>,
         batches: Batches,
         unpublished: &Unpublished<'_, '_>,
     ) -> Result<Written> {
@@ -164,12 +164,12 @@ impl Writer {
 
     /// Runs all checks that need no rows, and returns the layout of the files. Updates `keys` to the spelling and the types of
     /// the table's partition columns.
-    async fn partitioned_layout(&self, directory: &str, call: &PutCall, keys: &mut [Key]) -> Result<Layout> {
+    async fn partitioned_layout(&self, directory: &str, call: &PutCall, keys: &mut [Key]) -> Result<WriteLayout> {
         let refused = |cause: &str| Error::invalid(format!("{directory}: {cause}"));
         check_options(directory, &call.request)?;
         self.check_outside_tables(directory).await?;
         self.check_not_hidden(directory).await?;
-        let mut layout = Layout::new(&call.schema).map_err(|error| about(directory, &error))?;
+        let mut layout = WriteLayout::new(&call.schema).map_err(|error| about(directory, &error))?;
         layout.columns.retain(|column| keys.iter().all(|key| column.input != Some(key.input)));
         let object = self.object(&format!("{directory}part-0.parquet"))?;
         let stated: Vec<_> = hive_directories(object.path_in_source()).collect();

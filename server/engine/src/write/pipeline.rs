@@ -15,7 +15,7 @@ use parquet::arrow::arrow_writer::ArrowColumnChunk;
 use tokio::sync::mpsc;
 
 use super::encoder::FileEncoder;
-use super::layout::Layout;
+use super::layout::WriteLayout;
 use super::row_groups::{RowGroup, RowGroups};
 use super::{Batches, PutCall, Writer, about, unwritten};
 
@@ -32,7 +32,7 @@ impl Writer {
     pub(super) async fn encode(
         &self,
         call: &PutCall,
-        layout: &Arc<Layout>,
+        layout: &Arc<WriteLayout>,
         batches: Batches,
         sink: &mut impl Sink,
     ) -> Result<(u64, u64)> {
@@ -86,7 +86,7 @@ impl Writer {
     async fn encode_columns(
         &self,
         url: &str,
-        layout: &Arc<Layout>,
+        layout: &Arc<WriteLayout>,
         mut columns: Vec<Vec<ArrayRef>>,
         bytes: usize,
     ) -> Result<Vec<Vec<ArrowColumnChunk>>> {

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::Batches;
 use super::budget::{Budget, GatheringShare};
-use super::layout::{Column, Layout};
+use super::layout::{Column, WriteLayout};
 use super::size::{expanded_bytes, sum};
 
 const MAX_ROWS: usize = 16 * PIECE_ROWS;
@@ -47,7 +47,7 @@ pub(super) struct RowGroup {
 pub(super) struct RowGroups<'a> {
     url: &'a str,
     budget: &'a Budget,
-    layout: Arc<Layout>,
+    layout: Arc<WriteLayout>,
     leaves: usize,
     /// The put's share of the memory for gathering rows, or `None` while the put is small.
     share: Option<GatheringShare>,
@@ -59,7 +59,7 @@ pub(super) struct RowGroups<'a> {
 }
 
 impl<'a> RowGroups<'a> {
-    pub(super) fn new(url: &'a str, budget: &'a Budget, layout: Arc<Layout>, input: Batches) -> Self {
+    pub(super) fn new(url: &'a str, budget: &'a Budget, layout: Arc<WriteLayout>, input: Batches) -> Self {
         Self {
             url,
             budget,
@@ -150,7 +150,7 @@ impl<'a> RowGroups<'a> {
 
 /// Takes at most `max_rows` rows and `max_bytes` bytes from the front of `queue`, but at least one row.
 fn take_rows(
-    layout: &Layout,
+    layout: &WriteLayout,
     queue: &mut VecDeque<RecordBatch>,
     mut max_rows: usize,
     mut max_bytes: usize,
@@ -184,7 +184,7 @@ fn take_rows(
 }
 
 /// Returns the size in bytes of the first `rows` rows of a batch in the stored types, or `limit + 1` if it exceeds `limit`.
-fn bytes_of(layout: &Layout, batch: &RecordBatch, rows: usize, limit: usize) -> usize {
+fn bytes_of(layout: &WriteLayout, batch: &RecordBatch, rows: usize, limit: usize) -> usize {
     let columns = layout.columns.iter().chain(layout.partitions.iter().map(|(column, _)| column));
     let sizes = columns.map(|column| match column.input.map(|at| batch.column(at)) {
         Some(array) if !array.data_type().is_null() => expanded_bytes(array, 0..rows, limit),

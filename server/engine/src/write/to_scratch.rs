@@ -7,7 +7,7 @@ use flightcache_proto::write::{PutMode, PutRequest, Written};
 use flightcache_proto::{Error, Result};
 use flightcache_scratch::{DatasetName, Put, PutOptions, Scratch};
 
-use super::layout::Layout;
+use super::layout::WriteLayout;
 use super::pipeline::Sink;
 use super::{Batches, PutCall, Writer, about, as_directory, unwritten};
 
@@ -38,7 +38,7 @@ impl Writer {
         &self,
         scratch: &Arc<Scratch>,
         call: &PutCall,
-        mut layout: Layout,
+        mut layout: WriteLayout,
         batches: Batches,
     ) -> Result<Written> {
         let PutRequest { url, mode, ttl, redundancy, token, .. } = call.request.clone();

@@ -18,7 +18,7 @@ use futures::future::try_join;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::append::ExistingTable;
-use super::layout::Layout;
+use super::layout::WriteLayout;
 use super::pipeline::Sink;
 use super::spool::Spool;
 use super::{Batches, COMMIT_LOCKS, Change, PutCall, Writer, about, as_directory, unwritten};
@@ -34,7 +34,7 @@ pub const OTHER_EXTENSIONS: [&str; 13] =
 pub(super) struct Target {
     pub(super) object: ObjectRef,
     pub(super) if_exists: IfExists,
-    pub(super) layout: Arc<Layout>,
+    pub(super) layout: Arc<WriteLayout>,
     /// The prefix of an append that found no table. Another put may create a table there before the commit.
     pub(super) new_table: Option<String>,
 }
@@ -59,7 +59,7 @@ impl Writer {
         &self,
         url: &str,
         call: &PutCall,
-        layout: Layout,
+        layout: WriteLayout,
         batches: Batches,
         change: &mut Option<Change>,
     ) -> Result<Written> {
@@ -139,7 +139,7 @@ impl Writer {
     }
 
     /// Runs all checks that need no rows, and returns the object to write.
-    async fn target(&self, url: &str, call: &PutCall, mut layout: Layout) -> Result<Target> {
+    async fn target(&self, url: &str, call: &PutCall, mut layout: WriteLayout) -> Result<Target> {
         let request = &call.request;
         let refused = |cause: &str| Error::invalid(format!("{url}: {cause}"));
         check_options(url, request)?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use flightcache_proto::write::{DatasetHealth, DatasetInfo};
 
 use super::{Members, Scratch};
-use crate::manifest::{Layout, Manifest, Part};
+use crate::manifest::{Manifest, Part, ShardPlacement};
 use crate::name::DatasetName;
 
 /// The fraction of the nodes' quotas that datasets should fill at most. The rest is headroom for puts and repairs.
@@ -117,7 +117,7 @@ fn describe(manifest: &Manifest, members: &Members) -> Option<DatasetInfo> {
     })
 }
 
-pub(super) fn health(layout: &Layout, members: &Members) -> DatasetHealth {
+pub(super) fn health(layout: &ShardPlacement, members: &Members) -> DatasetHealth {
     let available = layout.shards.iter().filter(|placement| members.can_serve(placement)).count();
     if available < layout.redundancy.data() {
         DatasetHealth::Unavailable

@@ -26,7 +26,7 @@ use super::change::IfUnstored;
 use super::protocol::Request;
 use super::{Scratch, TICK};
 use crate::id::Id;
-use crate::manifest::{Layout, Manifest};
+use crate::manifest::{Manifest, ShardPlacement};
 use crate::name::DatasetName;
 use crate::names::combined;
 
@@ -239,7 +239,7 @@ impl Scratch {
 
     /// Merges new layouts of parts into the local manifest, and sends the manifest to all members. A member that misses the
     /// update gets it from the periodic comparison of manifests.
-    pub(super) async fn publish_layouts(self: &Arc<Self>, name: &DatasetName, layouts: Vec<(Id, Layout)>) {
+    pub(super) async fn publish_layouts(self: &Arc<Self>, name: &DatasetName, layouts: Vec<(Id, ShardPlacement)>) {
         if layouts.is_empty() {
             return;
         }

@@ -12,7 +12,7 @@ use super::Scratch;
 use super::protocol::Request;
 use crate::id::Id;
 use crate::lock;
-use crate::manifest::{Layout, Placement};
+use crate::manifest::{Placement, ShardPlacement};
 use crate::name::DatasetName;
 use crate::shards::{ShardHeader, ShardKey};
 use crate::stripe::{self, BLOCK_BYTES, Geometry};
@@ -36,7 +36,7 @@ pub(super) struct Upload {
     name: DatasetName,
     pub(super) content: Id,
     /// The part's layout, including the placements of the shards that are being uploaded.
-    pub(super) layout: Layout,
+    pub(super) layout: ShardPlacement,
     /// The indexes in `layout` of the shards that are being uploaded.
     indexes: Vec<usize>,
     next_stripe: u64,
@@ -117,7 +117,7 @@ impl Upload {
             candidates[..redundancy.shards()].iter().map(|candidate| scratch.new_placement(&candidate.node, id)).collect();
         // Parity shards are seldom read, so rotate the holders to spread the read load over all nodes.
         shards.rotate_left(id.low_bits() as usize % redundancy.shards());
-        Self::new(scratch, name, content, Layout { id, redundancy, shards }, (0..redundancy.shards()).collect())
+        Self::new(scratch, name, content, ShardPlacement { id, redundancy, shards }, (0..redundancy.shards()).collect())
     }
 
     /// Starts an upload that replaces some shards of an existing layout. `holders` gives each shard's index and its new
@@ -126,7 +126,7 @@ impl Upload {
         scratch: &Arc<Scratch>,
         name: &DatasetName,
         content: Id,
-        mut layout: Layout,
+        mut layout: ShardPlacement,
         holders: &[(usize, String)],
     ) -> Self {
         for (index, holder) in holders {
@@ -135,7 +135,7 @@ impl Upload {
         Self::new(scratch, name, content, layout, holders.iter().map(|(index, _)| *index).collect())
     }
 
-    fn new(scratch: &Arc<Scratch>, name: &DatasetName, content: Id, layout: Layout, indexes: Vec<usize>) -> Self {
+    fn new(scratch: &Arc<Scratch>, name: &DatasetName, content: Id, layout: ShardPlacement, indexes: Vec<usize>) -> Self {
         let scratch = Arc::clone(scratch);
         Self {
             scratch,

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use super::Members;
 use super::upload::Candidate;
-use crate::manifest::Layout;
+use crate::manifest::ShardPlacement;
 
 impl Members {
     pub(super) fn zone_of(&self, node: &str) -> Option<&str> {
@@ -31,7 +31,7 @@ impl Members {
     ///
     /// Returns the index of one shard in that zone, and the nodes to which moving the shard would improve the spread.
     /// Returns `None` if there is no such zone or no such node, or if any shard is unavailable.
-    pub(super) fn crowded_shard(&self, layout: &Layout) -> Option<(usize, Vec<&str>)> {
+    pub(super) fn crowded_shard(&self, layout: &ShardPlacement) -> Option<(usize, Vec<&str>)> {
         if self.zones.is_empty() || !layout.shards.iter().all(|shard| self.can_serve(shard)) {
             return None;
         }

@@ -33,7 +33,7 @@ use super::Runner;
 use super::answers::AnswerCollector;
 use super::channel::{AnswerChannel, reader_left};
 use super::partitions::narrow;
-use super::retry::{Attempt, Failure, Step, Suspect};
+use super::retry::{Attempt, AttemptPhase, Failure, Suspect};
 use super::subqueries::SubquerySource;
 use crate::plan::{Operators, PhysicalPlan, PlannedStatement, Spilling};
 use crate::request::{from_datafusion, is_between_nodes};
@@ -80,7 +80,7 @@ impl Execution<'_> {
             }
             _ => Suspect::Nothing,
         };
-        Err(Failure { is_concealed: !scope.granted().is_empty(), ..Failure::at(Step::Run(suspect), error) })
+        Err(Failure { is_concealed: !scope.granted().is_empty(), ..Failure::at(AttemptPhase::Run(suspect), error) })
     }
 
     async fn answer(&mut self, planned: PlannedStatement) -> Result<()> {

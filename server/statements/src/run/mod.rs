@@ -37,7 +37,7 @@ pub(crate) use self::execution::slices;
 use self::freshness::Arrivals;
 pub use self::freshness::Preparing;
 pub use self::prepare::PreparedStatement;
-use self::retry::{Attempt, Failure, Reason, Step};
+use self::retry::{Attempt, AttemptPhase, Failure, Reason};
 pub(crate) use self::statement::{RunningStatement, Started};
 use self::supervisor::Supervisor;
 use crate::SqlConfig;
@@ -98,7 +98,7 @@ impl Runner {
 
     /// Opens a table outside a job, with the same retries as the planning of a statement.
     pub(crate) async fn until_opened<'a, T: 'a>(&self, open: impl Fn() -> BoxFuture<'a, Result<T>>) -> Result<T> {
-        self.until_done(Attempt::default(), |_| open().map_err(|error| Failure::at(Step::Plan, error)).boxed()).await
+        self.until_done(Attempt::default(), |_| open().map_err(|error| Failure::at(AttemptPhase::Plan, error)).boxed()).await
     }
 
     /// Runs attempts until one succeeds, or until a failure allows no retry.

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::Runner;
 use super::freshness::Preparing;
-use super::retry::{Attempt, Failure, Step};
+use super::retry::{Attempt, AttemptPhase, Failure};
 use crate::plan::Asked;
 use crate::request::{Handle, StatementRequest};
 
@@ -78,7 +78,7 @@ impl Runner {
             }
         };
         let planned = self.planner.plan(&request, &query, attempt.opening()).boxed().await;
-        let planned = planned.map_err(|error| Failure::at(Step::Plan, error))?;
+        let planned = planned.map_err(|error| Failure::at(AttemptPhase::Plan, error))?;
         if to_run {
             planned.analysed.check_bound()?;
         }

@@ -41,7 +41,7 @@ pub(super) struct Attempt {
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     pub(super) error: CausedError,
-    pub(super) step: Step,
+    pub(super) step: AttemptPhase,
     pub(super) has_sent: bool,
     /// Whether the attempt's last plan had a join that cannot spill.
     pub(super) has_hash_join: bool,
@@ -51,7 +51,7 @@ pub(super) struct Failure {
 
 /// The step in which an attempt has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum AttemptPhase {
     /// The attempt failed while parsing or changing a definition, or its job was stopped.
     Other,
     Plan,
@@ -81,14 +81,14 @@ pub(super) enum Reason {
 }
 
 impl Failure {
-    pub(super) fn at(step: Step, error: CausedError) -> Self {
+    pub(super) fn at(step: AttemptPhase, error: CausedError) -> Self {
         Self { error, step, has_sent: false, has_hash_join: false, is_concealed: false }
     }
 }
 
 impl From<CausedError> for Failure {
     fn from(error: CausedError) -> Self {
-        Self::at(Step::Other, error)
+        Self::at(AttemptPhase::Other, error)
     }
 }
 
@@ -128,7 +128,7 @@ impl Attempt {
         Some(match step {
             _ if *has_sent => return None,
             // A denial is never cached, so newer tables would not change it.
-            Step::Plan
+            AttemptPhase::Plan
                 if self.is_on_older_tables && error.kind != ErrorKind::Denied && (is_changed || may_depend_on_files(error)) =>
             {
                 (Self { fresh_at: None, is_on_older_tables: false, ..same }, Reason::Tables)
@@ -137,19 +137,19 @@ impl Attempt {
             _ if error.cause == Some(Cause::JobMemory) && *has_hash_join && !self.has_exceeded_job_memory => {
                 (Self { has_exceeded_job_memory: true, spills: self.spills.max(1), ..same }, Reason::Memory)
             }
-            Step::Run(Suspect::Files) if is_changed && !self.has_all_files => {
+            AttemptPhase::Run(Suspect::Files) if is_changed && !self.has_all_files => {
                 (Self { has_all_files: true, ..same }, Reason::Tables)
             }
-            Step::Plan | Step::Run(_) if is_changed && self.changes < MAX_CHANGES => {
+            AttemptPhase::Plan | AttemptPhase::Run(_) if is_changed && self.changes < MAX_CHANGES => {
                 (Self { fresh_at: None, changes: self.changes + 1, ..same }, Reason::Changed)
             }
-            Step::Run(_) if error.cause == Some(Cause::OperatorMemory) && self.spills < MAX_SPILLS => {
+            AttemptPhase::Run(_) if error.cause == Some(Cause::OperatorMemory) && self.spills < MAX_SPILLS => {
                 (Self { spills: self.spills + 1, ..same }, Reason::Memory)
             }
-            Step::Run(Suspect::Owner) if self.may_lose_a_node() => {
+            AttemptPhase::Run(Suspect::Owner) if self.may_lose_a_node() => {
                 (Self { node_failures: self.node_failures + 1, ..same }, Reason::Owner)
             }
-            Step::Run(Suspect::Nodes(nodes)) if self.may_lose_a_node() => {
+            AttemptPhase::Run(Suspect::Nodes(nodes)) if self.may_lose_a_node() => {
                 let excluded_nodes = self.excluded_nodes.iter().chain(nodes).cloned().collect();
                 (Self { node_failures: self.node_failures + 1, excluded_nodes, ..same }, Reason::Nodes)
             }
@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
 
-    fn failure(step: Step, kind: ErrorKind, cause: Option<Cause>) -> Failure {
+    fn failure(step: AttemptPhase, kind: ErrorKind, cause: Option<Cause>) -> Failure {
         Failure { has_hash_join: true, ..Failure::at(step, Error::new(kind, "").because(cause)) }
     }
 
@@ -180,27 +180,27 @@ mod tests {
         use ErrorKind::{Changed, Denied, Internal, InvalidRequest, NotFound, ResourceExhausted, Unavailable};
         let usual = Attempt::first(Instant::now(), false);
         let older = Attempt::on_older_tables(Some(Instant::now()));
-        let run = || Step::Run(Suspect::Nothing);
-        let of_join = failure(Step::Other, ResourceExhausted, Some(Cause::JobMemory));
+        let run = || AttemptPhase::Run(Suspect::Nothing);
+        let of_join = failure(AttemptPhase::Other, ResourceExhausted, Some(Cause::JobMemory));
         for (first, failure, reasons) in [
-            (&usual, failure(Step::Plan, Changed, None), vec![Reason::Changed; 5]),
+            (&usual, failure(AttemptPhase::Plan, Changed, None), vec![Reason::Changed; 5]),
             (&usual, failure(run(), Changed, None), vec![Reason::Changed; 5]),
             (
                 &usual,
-                failure(Step::Run(Suspect::Files), Changed, None),
+                failure(AttemptPhase::Run(Suspect::Files), Changed, None),
                 [vec![Reason::Tables], vec![Reason::Changed; 5]].concat(),
             ),
             (&usual, failure(run(), ResourceExhausted, Some(Cause::OperatorMemory)), vec![Reason::Memory; 3]),
             (&usual, of_join.clone(), vec![Reason::Memory]),
-            (&usual, failure(Step::Run(Suspect::Owner), Unavailable, None), vec![Reason::Owner; 3]),
-            (&usual, failure(Step::Run(Suspect::Nodes(Vec::new())), Unavailable, None), vec![Reason::Nodes; 3]),
-            (&older, failure(Step::Plan, NotFound, None), vec![Reason::Tables]),
-            (&older, failure(Step::Plan, Denied, None), vec![]),
-            (&older, failure(Step::Other, InvalidRequest, None), vec![]),
-            (&usual, failure(Step::Plan, NotFound, None), vec![]),
-            (&usual, failure(Step::Plan, Unavailable, None), vec![]),
-            (&usual, failure(Step::Other, Changed, None), vec![]),
-            (&usual, failure(Step::Run(Suspect::Files), Internal, None), vec![]),
+            (&usual, failure(AttemptPhase::Run(Suspect::Owner), Unavailable, None), vec![Reason::Owner; 3]),
+            (&usual, failure(AttemptPhase::Run(Suspect::Nodes(Vec::new())), Unavailable, None), vec![Reason::Nodes; 3]),
+            (&older, failure(AttemptPhase::Plan, NotFound, None), vec![Reason::Tables]),
+            (&older, failure(AttemptPhase::Plan, Denied, None), vec![]),
+            (&older, failure(AttemptPhase::Other, InvalidRequest, None), vec![]),
+            (&usual, failure(AttemptPhase::Plan, NotFound, None), vec![]),
+            (&usual, failure(AttemptPhase::Plan, Unavailable, None), vec![]),
+            (&usual, failure(AttemptPhase::Other, Changed, None), vec![]),
+            (&usual, failure(AttemptPhase::Run(Suspect::Files), Internal, None), vec![]),
             (&usual, failure(run(), ResourceExhausted, Some(Cause::Timeout)), vec![]),
             (&usual, Failure { has_hash_join: false, ..of_join }, vec![]),
         ] {
@@ -216,10 +216,10 @@ mod tests {
     #[test]
     fn the_next_attempt_avoids_what_has_failed() {
         let first = Attempt::first(Instant::now(), false);
-        let of_memory = failure(Step::Run(Suspect::Nothing), ErrorKind::ResourceExhausted, Some(Cause::OperatorMemory));
+        let of_memory = failure(AttemptPhase::Run(Suspect::Nothing), ErrorKind::ResourceExhausted, Some(Cause::OperatorMemory));
         let spilling: Vec<_> = attempts(&first, &of_memory).iter().map(|(attempt, _)| attempt.spilling()).collect();
         assert_eq!(spilling, [Spilling::All, Spilling::All, Spilling::InFewPartitions]);
-        let after = |attempt: &Attempt, suspect, kind| attempt.next(&failure(Step::Run(suspect), kind, None)).unwrap().0;
+        let after = |attempt: &Attempt, suspect, kind| attempt.next(&failure(AttemptPhase::Run(suspect), kind, None)).unwrap().0;
         let without =
             |attempt: &Attempt, node: &str| after(attempt, Suspect::Nodes(vec![node.to_owned()]), ErrorKind::Unavailable);
         assert_eq!(Vec::from_iter(without(&without(&first, "a"), "b").excluded_nodes), ["a", "b"]);
@@ -231,7 +231,7 @@ mod tests {
     fn every_sequence_of_failures_ends() {
         let suspects = [Suspect::Nothing, Suspect::Files, Suspect::Owner, Suspect::Nodes(vec!["a".to_owned()])];
         let mut failures = Vec::new();
-        for step in suspects.map(Step::Run).into_iter().chain([Step::Other, Step::Plan]) {
+        for step in suspects.map(AttemptPhase::Run).into_iter().chain([AttemptPhase::Other, AttemptPhase::Plan]) {
             for cause in [None, Some(Cause::JobMemory), Some(Cause::OperatorMemory)] {
                 failures.extend(ErrorKind::ALL.map(|kind| failure(step.clone(), kind, cause)));
             }

@@ -25,7 +25,7 @@ use super::channel::AnswerChannel;
 use super::execution::Execution;
 use super::freshness::Arrival;
 use super::idle_readers::ReaderPace;
-use super::retry::{Attempt, Failure, Step};
+use super::retry::{Attempt, AttemptPhase, Failure};
 use super::subqueries::SubquerySource;
 use super::supervisor::run_on;
 use crate::plan::{Asked, Query, Spilling};
@@ -181,7 +181,7 @@ impl Run {
             snapshots.release(request.meter.number());
         }
         let planned = self.runner.planner.plan(&request, &query, attempt.opening()).boxed().await;
-        let planned = planned.map_err(|error| Failure::at(Step::Plan, error))?;
+        let planned = planned.map_err(|error| Failure::at(AttemptPhase::Plan, error))?;
         planned.analysed.check_runnable(&planned.scope)?;
         let began_at = self.arrival.began_at;
         let execution = Execution { runner: &self.runner, channel: &self.channel, guard, attempt, began_at, nodes: Vec::new() };

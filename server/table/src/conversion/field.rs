@@ -8,7 +8,7 @@ use flightcache_datafusion::fields::FieldPath;
 use flightcache_piece::field_type;
 use flightcache_proto::Error;
 
-use super::{Conversion, FieldSource, Step, loss};
+use super::{Conversion, ConversionKind, FieldSource, loss};
 use crate::mapping::ColumnSource;
 use crate::rules::null_of;
 
@@ -23,7 +23,7 @@ impl ColumnSource {
     #[must_use]
     pub fn of_field(&self, table: &Fields, path: &FieldPath, field: &Field, find: FindColumn<'_>) -> Self {
         let column_type = table[path.column].data_type();
-        let unchanged = Conversion { from: column_type.clone(), to: column_type.clone(), step: Step::Keep };
+        let unchanged = Conversion { from: column_type.clone(), to: column_type.clone(), step: ConversionKind::Keep };
         let null = || null_of(field).map_or_else(|error| Self::Unreadable(None, error), Self::Constant);
         let (root, whole) = match self {
             Self::File(root) => (*root, &unchanged),
@@ -35,12 +35,12 @@ impl ColumnSource {
         let (steps, conversion) = whole.of_field(&path.steps);
         let keys = path.extraction.as_ref().map(|extraction| extraction.leading_keys()).unwrap_or_default();
         match (&conversion.step, &path.extraction, find(root, &steps, &keys)) {
-            (Step::Nulls, ..) => null(),
-            (Step::Keep, None, Some((column, _))) => Self::File(column),
+            (ConversionKind::Nulls, ..) => null(),
+            (ConversionKind::Keep, None, Some((column, _))) => Self::File(column),
             (_, None, Some((column, _))) => Self::Converted(column, Arc::new(conversion)),
             // An extraction accepts a variant with any shredding, so the variant itself is not converted.
-            (step, Some(extraction), Some((column, from))) if !matches!(step, Step::Field(..)) => {
-                let step = Step::Extract(extraction.clone(), None);
+            (step, Some(extraction), Some((column, from))) if !matches!(step, ConversionKind::Field(..)) => {
+                let step = ConversionKind::Extract(extraction.clone(), None);
                 Self::Converted(column, Arc::new(Conversion { from, to: field.data_type().clone(), step }))
             }
             _ => Self::Converted(root, Arc::new(whole.then_field(path, field))),
@@ -54,13 +54,13 @@ impl ColumnSource {
     pub fn computed(&self, from: &DataType, expr: &Arc<dyn PhysicalExpr>, identity: &str, to: &DataType) -> Self {
         let first = match self {
             Self::Converted(_, conversion) => Conversion::clone(conversion),
-            _ => Conversion { from: from.clone(), to: from.clone(), step: Step::Keep },
+            _ => Conversion { from: from.clone(), to: from.clone(), step: ConversionKind::Keep },
         };
         let identity = format!("{from} {identity}");
         let conversion = Conversion {
             from: first.from.clone(),
             to: to.clone(),
-            step: Step::Compute(Box::new(first), Arc::clone(expr), identity),
+            step: ConversionKind::Compute(Box::new(first), Arc::clone(expr), identity),
         };
         match self {
             Self::File(column) | Self::Converted(column, _) => Self::Converted(*column, Arc::new(conversion)),
@@ -73,7 +73,7 @@ impl ColumnSource {
     /// not apply to the values.
     #[doc(hidden)]
     pub fn is_computed(&self) -> bool {
-        matches!(self, Self::Converted(_, conversion) if matches!(conversion.step, Step::Compute(..)))
+        matches!(self, Self::Converted(_, conversion) if matches!(conversion.step, ConversionKind::Compute(..)))
     }
 
     fn converted_constant(&self, conversion: &Conversion) -> Self {
@@ -92,21 +92,21 @@ impl Conversion {
     fn of_field(&self, steps: &[usize]) -> (Vec<usize>, Self) {
         let Some((&at, rest)) = steps.split_first() else { return (Vec::new(), self.clone()) };
         let (in_file, step) = match &self.step {
-            Step::Keep => (steps.to_vec(), Step::Keep),
-            Step::Nulls => (Vec::new(), Step::Nulls),
-            Step::Fields(_, sources) if let FieldSource::File(in_file, inner) = &sources[at] => {
+            ConversionKind::Keep => (steps.to_vec(), ConversionKind::Keep),
+            ConversionKind::Nulls => (Vec::new(), ConversionKind::Nulls),
+            ConversionKind::Fields(_, sources) if let FieldSource::File(in_file, inner) = &sources[at] => {
                 let (steps, inner) = inner.of_field(rest);
                 return ([&[*in_file], &steps[..]].concat(), inner);
             }
             // The file lacks the field. Within a list, any leaf shows how many NULLs are needed, so the narrowest leaf is read.
-            Step::Fields(_, sources) if matches!(&sources[at], FieldSource::Constant(value) if value.is_null()) => {
-                (narrowest_leaf(&self.from).1, Step::Nulls)
+            ConversionKind::Fields(_, sources) if matches!(&sources[at], FieldSource::Constant(value) if value.is_null()) => {
+                (narrowest_leaf(&self.from).1, ConversionKind::Nulls)
             }
-            Step::Items(items) => {
+            ConversionKind::Items(items) => {
                 let (steps, inner) = items.of_field(steps);
-                (steps, Step::Items(Box::new(inner)))
+                (steps, ConversionKind::Items(Box::new(inner)))
             }
-            _ => (Vec::new(), Step::Field(Box::new(self.clone()), steps.to_vec())),
+            _ => (Vec::new(), ConversionKind::Field(Box::new(self.clone()), steps.to_vec())),
         };
         let conversion = Self { from: field_type(&self.from, &in_file), to: field_type(&self.to, steps), step };
         (in_file, conversion)
@@ -114,26 +114,34 @@ impl Conversion {
 
     /// Returns a conversion that converts the whole column, and then selects the nested field at `path`.
     fn then_field(&self, path: &FieldPath, field: &Field) -> Self {
-        let step = Step::Field(Box::new(self.clone()), path.steps.clone());
+        let step = ConversionKind::Field(Box::new(self.clone()), path.steps.clone());
         let taken = Self { from: self.from.clone(), to: field_type(&self.to, &path.steps), step };
         let Some(extraction) = path.extraction.clone() else { return taken };
-        Self { from: self.from.clone(), to: field.data_type().clone(), step: Step::Extract(extraction, Some(Box::new(taken))) }
+        Self {
+            from: self.from.clone(),
+            to: field.data_type().clone(),
+            step: ConversionKind::Extract(extraction, Some(Box::new(taken))),
+        }
     }
 
     /// Returns the number of leading keys in the extracted path, if this conversion extracts a part of a variant that the file
     /// may have shredded.
     #[doc(hidden)]
     pub fn extracted_keys(&self) -> Option<usize> {
-        if let Step::Extract(extraction, None) = &self.step { Some(extraction.leading_keys().len()) } else { None }
+        if let ConversionKind::Extract(extraction, None) = &self.step { Some(extraction.leading_keys().len()) } else { None }
     }
 
     /// Returns the conversion of an extracted variant part that the file has shredded as type `shredded`. Returns `None` if
     /// statistics of that type do not bound the result.
     #[doc(hidden)]
     pub fn of_shredded(&self, shredded: &DataType) -> Option<Self> {
-        let Step::Extract(extraction, None) = &self.step else { return None };
+        let ConversionKind::Extract(extraction, None) = &self.step else { return None };
         let loss = if *shredded == self.to { super::Loss::None } else { loss(shredded, &self.to, true)? };
-        extraction.is_cast_of(shredded).then(|| Self { from: shredded.clone(), to: self.to.clone(), step: Step::Cast(loss) })
+        extraction.is_cast_of(shredded).then(|| Self {
+            from: shredded.clone(),
+            to: self.to.clone(),
+            step: ConversionKind::Cast(loss),
+        })
     }
 }
 

@@ -19,7 +19,7 @@ const MAX_NAMED: usize = 5;
 
 /// The rules that decide which listed files belong to a table.
 #[derive(Clone)]
-pub(super) struct Layout {
+pub(super) struct FileRules {
     pub(super) exclude: NamePatterns,
     /// For a large table, the id and the shape of its sample. `None` for a small table, whose shape is inferred from its only
     /// listing.
@@ -48,7 +48,7 @@ pub(super) type PaddedKeys = BTreeMap<String, String>;
 #[derive(Clone, Debug, Default)]
 struct Remark(BTreeSet<String>, usize);
 
-impl Layout {
+impl FileRules {
     /// Returns the files and folders of a listing that belong to the table, with the partition columns and warnings from their
     /// paths.
     pub(super) fn choose(&self, listed: &ListedFiles) -> Chosen {

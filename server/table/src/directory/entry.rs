@@ -10,7 +10,7 @@ use arrow::datatypes::Field;
 use flightcache_tiers::memory::Pinned;
 use lru::LruCache;
 
-use super::chosen::{Chosen, Layout};
+use super::chosen::{Chosen, FileRules};
 use super::listed::{Listed, ListedFiles};
 use super::partitions::may_match;
 use super::sample::Sample;
@@ -71,8 +71,8 @@ impl CachedFiles {
         Some(Self { files: Arc::clone(entry.listing.files()?), entry })
     }
 
-    /// Returns the result of [`Layout::choose`], which is cached in the entry.
-    pub(super) fn chosen(&self, layout: &Layout) -> Arc<Chosen> {
+    /// Returns the result of [`FileRules::choose`], which is cached in the entry.
+    pub(super) fn chosen(&self, layout: &FileRules) -> Arc<Chosen> {
         let key = (layout.exclude.id, layout.sampled.as_ref().map_or(0, |(id, _)| *id));
         if let Some(chosen) = lock(&self.entry.choices).get(&key) {
             return Arc::clone(chosen);

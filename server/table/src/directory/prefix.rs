@@ -12,7 +12,7 @@ use flightcache_tiers::memory::Pinned;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
-use super::chosen::{Chosen, Layout, PaddedKeys, warn};
+use super::chosen::{Chosen, FileRules, PaddedKeys, warn};
 use super::entry::{CachedFiles, ListingEntry, lock};
 use super::folder_time::TimeLevels;
 use super::foreign::ForeignFiles;
@@ -59,7 +59,7 @@ impl ListedDirectory {
     ) -> Result<Self> {
         let tree_of = |Listable { table, .. }: &Listable| {
             let exclude = exclude.as_ref().or(table.table_options().exclude.as_ref()).unwrap_or(&USUAL_COPIES).clone();
-            Tree::new(listings.clone(), table.clone(), Layout { exclude, sampled: None }, bound)
+            Tree::new(listings.clone(), table.clone(), FileRules { exclude, sampled: None }, bound)
         };
         let mut is_confirmed = false;
         loop {

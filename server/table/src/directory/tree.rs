@@ -18,7 +18,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::chosen::{Chosen, Layout};
+use super::chosen::{Chosen, FileRules};
 use super::entry::{CachedFiles, lock};
 use super::listed::{Bound, Extent, FILE_BYTES, Listable, max_flat_files, no_room};
 use super::listings::ListingCache;
@@ -31,7 +31,7 @@ pub(crate) struct Tree {
     listings: ListingCache,
     pub(super) table: Pattern,
     /// The layout, which excludes files and folders from every walk.
-    pub(super) layout: Layout,
+    pub(super) layout: FileRules,
     bound: Bound,
     /// The estimated folder size at each depth. If empty, every folder is listed level by level.
     sizes: Arc<[FolderSize]>,
@@ -95,7 +95,7 @@ impl FileRun {
 }
 
 impl Tree {
-    pub(super) fn new(listings: ListingCache, table: Pattern, layout: Layout, bound: Bound) -> Self {
+    pub(super) fn new(listings: ListingCache, table: Pattern, layout: FileRules, bound: Bound) -> Self {
         Self { listings, table, layout, bound, sizes: Arc::default(), listed: Mutex::default(), listed_bytes: AtomicU64::new(0) }
     }
 

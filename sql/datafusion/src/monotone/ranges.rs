@@ -16,7 +16,7 @@ use datafusion::logical_expr::Operator::{self, And, Eq, Gt, GtEq, IsNotDistinctF
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, Literal, lit};
 
 use super::functions::ordered_operand;
-use super::step::{Step, Tests};
+use super::step::{MonotoneFunction, Tests};
 use super::{Expr, may_change_order};
 use crate::markers::Marker;
 
@@ -62,7 +62,7 @@ impl<'a> RangeFinder<'a> {
         }
         let mut steps = Vec::new();
         for (function, operand) in functions.iter().zip(&chain[1..]).rev() {
-            steps.extend(Step::over(&operand.data_type(self.schema).ok()?));
+            steps.extend(MonotoneFunction::over(&operand.data_type(self.schema).ok()?));
             steps.last_mut()?.compose(function)?;
         }
         for step in steps.iter().rev() {

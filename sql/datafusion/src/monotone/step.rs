@@ -33,7 +33,7 @@ const MONTH_END_SECONDS: i64 = 4 * DAY_SECONDS;
 /// A conjunction of comparisons with constants.
 pub(super) type Tests = Vec<(Operator, ScalarValue)>;
 
-pub(super) struct Step {
+pub(super) struct MonotoneFunction {
     /// A schema whose only column is the operand.
     schema: SchemaRef,
     function: Expr,
@@ -42,7 +42,7 @@ pub(super) struct Step {
     adds_months: bool,
 }
 
-impl Step {
+impl MonotoneFunction {
     /// Creates the identity function on a type. Returns `None` unless the type is an integer, a date or a timestamp.
     pub(super) fn over(operand: &DataType) -> Option<Self> {
         (operand.is_integer() || is_moment(operand)).then(|| {

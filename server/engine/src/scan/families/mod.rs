@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(super) use self::rollup::Rollup;
 pub(crate) use self::widen::Family;
 use super::PlannedUnit;
-use crate::plan::{Layout, ScanPlan};
+use crate::plan::{ScanPlan, StateLayout};
 use crate::reuse::{Digest, KeyWriter, ResultKey};
 
 /// The number of lists of layouts. A hash assigns each table to one.
@@ -38,7 +38,7 @@ pub(super) struct Layouts([Mutex<VecDeque<Arc<Published>>>; TABLES]);
 
 /// An aggregate whose states were published.
 pub(super) struct Published {
-    layout: Arc<Layout>,
+    layout: Arc<StateLayout>,
     aggregate: Digest,
     /// The name of each column that the aggregate read, and the column's source in the file.
     columns: Vec<(String, KeyWriter)>,

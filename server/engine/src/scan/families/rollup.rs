@@ -11,7 +11,7 @@ use arrow::compute::{CastOptions, FilterBuilder, cast_with_options};
 use arrow::datatypes::{DataType, Int64Type, UInt64Type};
 use flightcache_aggregate::{Merger, packing, unpacked};
 
-use crate::plan::{Aggregate, Conjunct, KeyFormula, Layout, ScanPlan};
+use crate::plan::{Aggregate, Conjunct, KeyFormula, ScanPlan, StateLayout};
 use crate::scan::{PlannedUnit, record_batch};
 
 /// Describes how to derive a plan's states from the states of a finer layout. All indices refer to columns of the finer states.
@@ -31,7 +31,7 @@ enum Key {
 
 impl Rollup {
     /// Returns `None` if the plan's states cannot be derived from the states of `finer`.
-    pub(in crate::scan) fn new(plan: &ScanPlan, finer: &Layout) -> Option<Self> {
+    pub(in crate::scan) fn new(plan: &ScanPlan, finer: &StateLayout) -> Option<Self> {
         let aggregate = plan.aggregate.as_ref()?;
         let (own, formulas) = aggregate.layout()?;
         let state = |(digest, data_type): &(_, DataType)| {

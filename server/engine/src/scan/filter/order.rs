@@ -21,9 +21,9 @@ const SEARCH_COST: f64 = 20.0;
 const DECODED_COST: f64 = 40.0;
 
 /// Conjuncts of the same columns that are evaluated in one pass over them, such as the two bounds of a range. Never empty.
-pub(super) type Step = Vec<Arc<Conjunct>>;
+pub(super) type ConjunctGroup = Vec<Arc<Conjunct>>;
 
-pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints: bool) -> Vec<Step> {
+pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints: bool) -> Vec<ConjunctGroup> {
     let is_useless = |conjunct: &Conjunct| {
         may_skip_hints
             && conjunct.is_hint()
@@ -34,12 +34,13 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints:
     let mut ranked: Vec<_> =
         conjuncts.iter().filter(|conjunct| !is_useless(conjunct)).map(|conjunct| (rank(conjunct), conjunct)).collect();
     ranked.sort_by(|(a, _), (b, _)| a.total_cmp(b));
-    let mut steps: Vec<Step> = Vec::new();
+    let mut steps: Vec<ConjunctGroup> = Vec::new();
     for (_, conjunct) in ranked {
         let may_share = |conjunct: &Conjunct| {
             !conjunct.shape().can_fail() && !matches!(conjunct.shape(), Shape::Comparisons) && !conjunct.is_hint()
         };
-        let shares = |step: &&mut Step| may_share(conjunct) && may_share(&step[0]) && step[0].columns() == conjunct.columns();
+        let shares =
+            |step: &&mut ConjunctGroup| may_share(conjunct) && may_share(&step[0]) && step[0].columns() == conjunct.columns();
         match steps.iter_mut().find(shares) {
             Some(step) => step.push(Arc::clone(conjunct)),
             None => steps.push(vec![Arc::clone(conjunct)]),
@@ -50,9 +51,10 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints:
 
 /// Splits `steps` at the first step that needs a computed column which the very first step does not load. Returns the conjuncts
 /// of the removed steps.
-pub(super) fn postpone_calls(steps: &mut Vec<Step>, sources: &[ColumnSource]) -> Vec<Arc<Conjunct>> {
-    let has_call_beyond =
-        |step: &Step, loaded: &[usize]| step[0].columns().iter().any(|at| sources[*at].is_computed() && !loaded.contains(at));
+pub(super) fn postpone_calls(steps: &mut Vec<ConjunctGroup>, sources: &[ColumnSource]) -> Vec<Arc<Conjunct>> {
+    let has_call_beyond = |step: &ConjunctGroup, loaded: &[usize]| {
+        step[0].columns().iter().any(|at| sources[*at].is_computed() && !loaded.contains(at))
+    };
     steps.sort_by_key(|step| if step[0].shape().can_fail() { 2 } else { u8::from(has_call_beyond(step, &[])) });
     let end = steps.iter().position(|step| has_call_beyond(step, steps[0][0].columns()));
     steps.split_off(end.unwrap_or(steps.len())).concat()

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, ScalarUDF, cast};
 use flightcache_dialect::walk::with_stack;
 
 use super::lambdas::{self, Variable};
-use super::steps::{self, Path, Step, part_column, places, take, to_plain_field};
+use super::steps::{self, FieldAccess, Path, part_column, places, take, to_plain_field};
 use crate::amended::built_in;
 use crate::barrier::cast_never_fails;
 use crate::fields::columns::is_access;
@@ -25,7 +25,7 @@ use crate::markers::Marker;
 pub(super) type Needs = Vec<Vec<Path>>;
 
 /// Adds a path unless it is already present, and returns its position.
-pub(super) fn add(paths: &mut Vec<Path>, path: &[Step]) -> usize {
+pub(super) fn add(paths: &mut Vec<Path>, path: &[FieldAccess]) -> usize {
     paths.iter().position(|known| known == path).unwrap_or_else(|| {
         paths.push(path.to_vec());
         paths.len() - 1
@@ -56,7 +56,7 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Returns a rewritten expression for the part of `expr` at `path`.
-    pub(super) fn part(&mut self, expr: Expr, path: &[Step]) -> Result<Expr> {
+    pub(super) fn part(&mut self, expr: Expr, path: &[FieldAccess]) -> Result<Expr> {
         with_stack(|| match expr {
             Expr::Column(column) => self.column(&column, path),
             Expr::LambdaVariable(variable) => self.variable(variable, path),
@@ -73,7 +73,7 @@ impl<'a> Rewriter<'a> {
         })
     }
 
-    fn column(&mut self, column: &Column, path: &[Step]) -> Result<Expr> {
+    fn column(&mut self, column: &Column, path: &[FieldAccess]) -> Result<Expr> {
         let at = self.schema.index_of_column(column)?;
         let field = self.schema.field(at);
         let passed = if self.is_conditional { steps::infallible(path) } else { path };
@@ -92,7 +92,7 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Returns the leading steps of `path` that can be applied to an expression's first operand instead of its `result`.
-    pub(super) fn passed<'p>(&self, expr: &Expr, result: &Field, path: &'p [Step]) -> Result<&'p [Step]> {
+    pub(super) fn passed<'p>(&self, expr: &Expr, result: &Field, path: &'p [FieldAccess]) -> Result<&'p [FieldAccess]> {
         let path = to_plain_field(result, path);
         let passes = match expr {
             Expr::ScalarFunction(call) => selects_items(call) && self.has_part(&call.args[0], path)?,
@@ -107,12 +107,12 @@ impl<'a> Rewriter<'a> {
         Ok(if passes { path } else { &[] })
     }
 
-    fn has_part(&self, expr: &Expr, path: &[Step]) -> Result<bool> {
+    fn has_part(&self, expr: &Expr, path: &[FieldAccess]) -> Result<bool> {
         Ok(places(&expr.to_field(self.schema)?.1, path).count() == path.len())
     }
 
     /// Returns whether a cast preserves the position and values of the field at `path`, as when a union merges two struct types.
-    fn casts_by_field(&self, cast: &Cast, result: &Field, path: &[Step]) -> Result<bool> {
+    fn casts_by_field(&self, cast: &Cast, result: &Field, path: &[FieldAccess]) -> Result<bool> {
         let (_, operand) = cast.expr.to_field(self.schema)?;
         let shape = |whole| places(whole, path).map(|place| (place.position, place.is_in_list));
         let from = steps::part_type(&operand, path);
@@ -121,7 +121,7 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Rewrites an expression's operands, and applies the [`passed`](Self::passed) steps to the first operand.
-    fn operands(&mut self, expr: Expr, passed: &[Step]) -> Result<Expr> {
+    fn operands(&mut self, expr: Expr, passed: &[FieldAccess]) -> Result<Expr> {
         let was_conditional = self.is_conditional;
         let variables = self.variables.len();
         let mut first = passed.to_vec();

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 use flightcache_dialect::walk::ExprWalks as _;
 
 use super::expressions::{Rewriter, add, is_selection};
-use super::steps::{Path, Step, get_field, part_type, take, to_plain_field};
+use super::steps::{FieldAccess, Path, get_field, part_type, take, to_plain_field};
 use crate::fields::{field_of_items, fields_within};
 
 /// Maximum number of lambdas within the expression of a list that is zipped. That expression is repeated for each member, so its
@@ -62,7 +62,7 @@ impl Rewriter<'_> {
 
     /// Returns an expression for a part of a lambda parameter. A zipped parameter has no type until [`zipped`](Self::zipped)
     /// knows all its members.
-    pub(super) fn variable(&mut self, variable: LambdaVariable, path: &[Step]) -> Result<Expr> {
+    pub(super) fn variable(&mut self, variable: LambdaVariable, path: &[FieldAccess]) -> Result<Expr> {
         let Some(field) = variable.field.clone() else { return internal_err!("the parameter {} has no type", variable.name) };
         let known = self.variables.iter_mut().rfind(|known| known.name == variable.name);
         let Some(members) = known.and_then(|known| known.members.as_mut()) else {
@@ -75,7 +75,7 @@ impl Rewriter<'_> {
 
     /// Rewrites a call to run over its zipped list. If the call [`selects_items`], the result is the `passed` part of the
     /// selected items.
-    pub(super) fn zipped(&mut self, call: HigherOrderFunction, passed: &[Step]) -> Result<Expr> {
+    pub(super) fn zipped(&mut self, call: HigherOrderFunction, passed: &[FieldAccess]) -> Result<Expr> {
         let (_, result) = Expr::HigherOrderFunction(call.clone()).to_field(self.schema)?;
         let Ok([list, Expr::Lambda(Lambda { params, body })]) = <[Expr; 2]>::try_from(call.args) else {
             return internal_err!("{} has no list and lambda", call.func.name());

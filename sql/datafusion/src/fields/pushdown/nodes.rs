@@ -11,7 +11,7 @@ use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable as _, Extension, J
 use flightcache_dialect::walk::{PlanWalks as _, with_stack};
 
 use super::expressions::{Needs, Rewriter, add, is_selection};
-use super::steps::{Path, Step, infallible, is_part, part_column, take};
+use super::steps::{FieldAccess, Path, infallible, is_part, part_column, take};
 use super::{scans, unnest};
 
 /// Rewrites a plan so that it keeps all its output columns, while its inputs return only the parts that it uses.
@@ -85,7 +85,7 @@ pub(super) fn without_casts(needs: &[Vec<Path>]) -> Needs {
     needs.iter().map(|paths| distinct(paths.iter().map(|path| infallible(path)))).collect()
 }
 
-pub(super) fn distinct<'a>(paths: impl Iterator<Item = &'a [Step]>) -> Vec<Path> {
+pub(super) fn distinct<'a>(paths: impl Iterator<Item = &'a [FieldAccess]>) -> Vec<Path> {
     let mut distinct = Vec::new();
     for path in paths {
         add(&mut distinct, path);

@@ -19,17 +19,17 @@ use crate::fields::{FIELD_OF_ITEMS, field_of_items, fields_within};
 const PART: &str = "__field.";
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum FieldAccess {
     Field(String),
     /// A part of a variant, and the function that extracts it.
     Variant(Arc<ScalarUDF>, Extraction),
 }
 
 /// The steps from a value to one of its parts. An empty path means the whole value.
-pub(super) type Path = Vec<Step>;
+pub(super) type Path = Vec<FieldAccess>;
 
 /// Returns the column that holds the part of `whole` at `path`.
-pub(super) fn part_column(whole: &Column, path: &[Step]) -> Column {
+pub(super) fn part_column(whole: &Column, path: &[FieldAccess]) -> Column {
     let spelled = |name: &str| {
         if name.chars().all(|c| c.is_alphanumeric() || c == '_') { name.to_owned() } else { format!("{name:?}") }
     };
@@ -40,8 +40,8 @@ pub(super) fn part_column(whole: &Column, path: &[Step]) -> Column {
     for step in path {
         // Writing to a string never fails.
         let _ = match step {
-            Step::Field(field) => write!(name, ".{}", spelled(field)),
-            Step::Variant(_, part) => write!(name, " {:?}", part.to_string()),
+            FieldAccess::Field(field) => write!(name, ".{}", spelled(field)),
+            FieldAccess::Variant(_, part) => write!(name, " {:?}", part.to_string()),
         };
     }
     Column::new(whole.relation.clone(), name)
@@ -59,7 +59,7 @@ pub(super) fn of_call(call: &ScalarFunction, schema: &DFSchema) -> Option<Path> 
     if call.name() == EXTRACT_FUNCTION {
         return of_extraction(&call.func, keys.first().filter(|_| is_variant(&whole))?);
     }
-    let path: Path = keys.into_iter().map(|key| Step::Field(key.to_owned())).collect();
+    let path: Path = keys.into_iter().map(|key| FieldAccess::Field(key.to_owned())).collect();
     let places: Vec<_> = places(&whole, &path).collect();
     let fits = |place: &Place<'_>| place.is_in_list == (call.name() == FIELD_OF_ITEMS);
     (places.len() == path.len() && places.iter().all(fits)).then_some(path)
@@ -74,12 +74,12 @@ fn of_extraction(function: &Arc<ScalarUDF>, text: &str) -> Option<Path> {
         (at > 0 && whole.may_fail() && path.then(&cast)? == whole).then(|| vec![path, cast])
     };
     let parts = text.match_indices("::").find_map(split).unwrap_or_else(|| vec![whole]);
-    Some(parts.into_iter().map(|part| Step::Variant(Arc::clone(function), part)).collect())
+    Some(parts.into_iter().map(|part| FieldAccess::Variant(Arc::clone(function), part)).collect())
 }
 
 /// Returns the leading steps of `path` that cannot fail.
-pub(super) fn infallible(path: &[Step]) -> &[Step] {
-    &path[..path.iter().take_while(|step| !matches!(step, Step::Variant(_, part) if part.may_fail())).count()]
+pub(super) fn infallible(path: &[FieldAccess]) -> &[FieldAccess] {
+    &path[..path.iter().take_while(|step| !matches!(step, FieldAccess::Variant(_, part) if part.may_fail())).count()]
 }
 
 /// The field that a step leads to.
@@ -91,11 +91,11 @@ pub(super) struct Place<'a> {
 }
 
 /// Iterates over the fields that a path leads through, for as long as its steps name fields of `whole`.
-pub(super) fn places<'a>(whole: &'a Field, path: &'a [Step]) -> impl Iterator<Item = Place<'a>> {
+pub(super) fn places<'a>(whole: &'a Field, path: &'a [FieldAccess]) -> impl Iterator<Item = Place<'a>> {
     let mut parent = whole;
     let mut is_in_list = false;
     path.iter().map_while(move |step| {
-        let Step::Field(name) = step else { return None };
+        let FieldAccess::Field(name) = step else { return None };
         let (position, field) = fields_within(parent)?.find(name)?;
         is_in_list |= !matches!(parent.data_type(), DataType::Struct(_));
         parent = field;
@@ -104,7 +104,7 @@ pub(super) fn places<'a>(whole: &'a Field, path: &'a [Step]) -> impl Iterator<It
 }
 
 /// Returns the type of the part of `whole` that the field steps of `path` lead to.
-pub(super) fn part_type(whole: &Field, path: &[Step]) -> DataType {
+pub(super) fn part_type(whole: &Field, path: &[FieldAccess]) -> DataType {
     flightcache_piece::field_type(whole.data_type(), &places(whole, path).map(|place| place.position).collect::<Vec<_>>())
 }
 
@@ -115,7 +115,7 @@ fn is_plain(field: &Field) -> bool {
 }
 
 /// Returns the longest prefix of `path` that leads to a plain field of `whole`.
-pub(super) fn to_plain_field<'a>(whole: &Field, path: &'a [Step]) -> &'a [Step] {
+pub(super) fn to_plain_field<'a>(whole: &Field, path: &'a [FieldAccess]) -> &'a [FieldAccess] {
     let last = places(whole, path).enumerate().filter(|(_, place)| is_plain(place.field)).last();
     &path[..last.map_or(0, |(at, _)| at + 1)]
 }
@@ -147,7 +147,7 @@ fn narrowest(fields: &Fields) -> Option<(usize, Path)> {
             text if text.is_string() => (TEXT_BYTES, Vec::new()),
             other => (other.primitive_width().unwrap_or(usize::MAX), Vec::new()),
         };
-        path.insert(0, Step::Field(field.name().clone()));
+        path.insert(0, FieldAccess::Field(field.name().clone()));
         is_first_of_name(at, field).then_some((bytes, path))
     };
     fields.iter().enumerate().filter_map(leaf).min_by_key(|(bytes, _)| *bytes)
@@ -155,17 +155,17 @@ fn narrowest(fields: &Fields) -> Option<(usize, Path)> {
 
 /// Builds an expression that applies the remaining steps of `path` within `whole`. `expr` is the result of the first `taken`
 /// steps.
-pub(super) fn take(mut expr: Expr, whole: &Field, path: &[Step], taken: usize) -> Expr {
+pub(super) fn take(mut expr: Expr, whole: &Field, path: &[FieldAccess], taken: usize) -> Expr {
     let mut are_in_list = places(whole, path).map(|place| place.is_in_list).skip(taken);
     let mut steps = path[taken..].iter().peekable();
     while let Some(step) = steps.next() {
         expr = match step {
-            Step::Field(name) if are_in_list.next() == Some(true) => field_of_items().call(vec![expr, lit(name)]),
-            Step::Field(name) => get_field(expr, name),
-            Step::Variant(function, first) => {
+            FieldAccess::Field(name) if are_in_list.next() == Some(true) => field_of_items().call(vec![expr, lit(name)]),
+            FieldAccess::Field(name) => get_field(expr, name),
+            FieldAccess::Variant(function, first) => {
                 // Merge consecutive extractions, so that a scan can read them as a single column.
                 let mut all = first.clone();
-                while let Some(Step::Variant(_, next)) = steps.peek()
+                while let Some(FieldAccess::Variant(_, next)) = steps.peek()
                     && let Some(longer) = all.then(next)
                 {
                     all = longer;

@@ -10,7 +10,7 @@ use datafusion::common::{Column, RecursionUnnestOption, Result, UnnestOptions};
 use datafusion::logical_expr::{LogicalPlan, Projection, Unnest};
 
 use super::nodes::{distinct, named, with_all_columns};
-use super::steps::{Path, Step, infallible, part_column, take, to_lengths, to_plain_field};
+use super::steps::{FieldAccess, Path, infallible, part_column, take, to_lengths, to_plain_field};
 use crate::fields::fields_within;
 
 /// Returns whether field accesses can replace the unnesting of each struct column.
@@ -48,7 +48,7 @@ pub(super) fn narrow(node: Unnest, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
             && node.struct_type_columns.contains(&from)
         {
             let first = node.dependency_indices.partition_point(|&earlier| earlier < from);
-            to_output.push(Step::Field(fields[at - first].name().clone()));
+            to_output.push(FieldAccess::Field(fields[at - first].name().clone()));
         }
         for path in paths {
             let part = take(whole.clone().into(), field, &[&to_output[..], &path].concat(), 0);
