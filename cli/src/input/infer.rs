@@ -148,7 +148,7 @@ impl TrailingZeros {
 }
 
 /// Returns `text` with each letter and digit replaced by `x`, so `SKU-001` becomes `xxx-xxx`. Returns `None` if it has no digits.
-pub(super) fn shape(text: &str) -> Option<String> {
+pub(super) fn character_pattern(text: &str) -> Option<String> {
     text.contains(|c: char| c.is_ascii_digit()).then(|| text.replace(char::is_alphanumeric, "x"))
 }
 
@@ -163,8 +163,8 @@ pub(super) struct Evidence {
     pub(super) null_words: BTreeSet<&'static str>,
     /// The first cell that equals the column's header, which suggests that the header is really data.
     pub(super) repeated_name: Example,
-    /// The [`shape`] of the first value, such as `xxx-xxx` for `SKU-001`.
-    pub(super) shape: Option<String>,
+    /// The [`character_pattern`] of the first value, such as `xxx-xxx` for `SKU-001`.
+    pub(super) character_pattern: Option<String>,
     booleans: u64,
     /// How the values parse as numbers, for each decimal mark in [`MARKS`].
     pub(super) numbers: Ways,
@@ -199,7 +199,7 @@ impl Evidence {
             return self.null_word.note(!text.is_empty(), line, text);
         }
         if self.values == 0 {
-            self.shape = shape(text);
+            self.character_pattern = character_pattern(text);
         }
         self.values += 1;
         self.booleans += u64::from(text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false"));

@@ -46,7 +46,7 @@ use crate::manifest::Placement;
 use crate::name::DatasetName;
 use crate::names::Names;
 use crate::peers::Peers;
-use crate::shards::Shards;
+use crate::shards::ShardStore;
 
 /// How often a node looks for expired datasets and for changes of the membership.
 const TICK: Duration = Duration::from_millis(250);
@@ -121,7 +121,7 @@ pub struct Scratch {
     config: Config,
     host: Arc<dyn Host>,
     names: Names,
-    shards: Shards,
+    shards: ShardStore,
     peers: Peers,
     retired: Retired,
     claims: Claims,
@@ -173,7 +173,7 @@ impl Scratch {
         let below = |name: &str| config.directory.as_ref().map(|directory| directory.join(name));
         let scratch = Self {
             names: Names::open(below(MANIFESTS))?,
-            shards: Shards::open(below(SHARDS), config.capacity_bytes, host.now_ms())?,
+            shards: ShardStore::open(below(SHARDS), config.capacity_bytes, host.now_ms())?,
             peers: Peers::open(below("peers"))?,
             retired: Retired::default(),
             claims: Claims::default(),

@@ -41,7 +41,7 @@ pub(crate) struct ShardHeader {
     pub(crate) writer: String,
 }
 
-pub(crate) struct Shard {
+pub(crate) struct StoredShard {
     pub(crate) header: ShardHeader,
     /// Length of the header record in bytes, which is also the offset of the first frame in the shard's file.
     header_bytes: u64,
@@ -66,7 +66,7 @@ struct Content {
     is_removed: bool,
 }
 
-pub(crate) struct Shards {
+pub(crate) struct ShardStore {
     directory: Option<PathBuf>,
     capacity_bytes: u64,
     index: Mutex<Index>,
@@ -74,7 +74,7 @@ pub(crate) struct Shards {
 
 #[derive(Default)]
 struct Index {
-    shards: BTreeMap<ShardKey, Arc<Shard>>,
+    shards: BTreeMap<ShardKey, Arc<StoredShard>>,
     /// The keys of the local shards that no manifest places on this node.
     unlisted: BTreeSet<ShardKey>,
     data_bytes: u64,
@@ -91,7 +91,7 @@ impl ShardHeader {
     }
 }
 
-impl Shard {
+impl StoredShard {
     pub(crate) fn is_sealed(&self) -> bool {
         self.is_sealed.load(Ordering::Acquire)
     }
@@ -106,10 +106,10 @@ impl Shard {
 }
 
 impl Index {
-    fn get_or_insert(&mut self, header: ShardHeader, header_bytes: u64, now_ms: u64) -> Arc<Shard> {
+    fn get_or_insert(&mut self, header: ShardHeader, header_bytes: u64, now_ms: u64) -> Arc<StoredShard> {
         Arc::clone(self.shards.entry(header.key()).or_insert_with(|| {
             self.unlisted.insert(header.key());
-            Arc::new(Shard {
+            Arc::new(StoredShard {
                 header,
                 header_bytes,
                 content: Mutex::default(),
@@ -122,14 +122,14 @@ impl Index {
         }))
     }
 
-    fn charge(&mut self, shard: &Shard, content: &mut Content, bytes: u64) {
+    fn charge(&mut self, shard: &StoredShard, content: &mut Content, bytes: u64) {
         content.bytes += bytes;
         self.stored_bytes += bytes;
         self.data_bytes += if shard.header.is_data { bytes } else { 0 };
     }
 }
 
-impl Shards {
+impl ShardStore {
     /// Opens the shard store, and restores all sealed shards in `directory`, even if they exceed the quota.
     pub(crate) fn open(directory: Option<PathBuf>, capacity_bytes: u64, now_ms: u64) -> Result<Self> {
         if let Some(directory) = &directory {
@@ -204,7 +204,7 @@ impl Shards {
 
     /// Reads frames of a sealed shard without verifying their checksums. Returns fewer than `bytes` bytes if the shard's
     /// file is truncated, unreadable or missing.
-    pub(crate) fn read(&self, shard: &Shard, stripe: u64, bytes: usize) -> Result<Bytes> {
+    pub(crate) fn read(&self, shard: &StoredShard, stripe: u64, bytes: usize) -> Result<Bytes> {
         let mut frames = Vec::with_capacity(bytes);
         let Some(path) = self.path(&shard.header) else {
             let content = lock(&shard.content);
@@ -233,7 +233,7 @@ impl Shards {
     ///
     /// No manifest records this fact. Without the marker, the shard would look like part of an unfinished commit after a
     /// restart.
-    pub(crate) fn retire(&self, shard: &Shard) {
+    pub(crate) fn retire(&self, shard: &StoredShard) {
         if !shard.is_retired.swap(true, Ordering::Relaxed)
             && let Some(path) = self.path(&shard.header)
             && let Err(error) = File::create(path.with_extension(RETIRED_EXTENSION))
@@ -242,7 +242,7 @@ impl Shards {
         }
     }
 
-    pub(crate) fn remove(&self, shard: &Shard) {
+    pub(crate) fn remove(&self, shard: &StoredShard) {
         let mut content = lock(&shard.content);
         let removed = std::mem::replace(&mut *content, Content { is_removed: true, ..Content::default() });
         if removed.is_removed {
@@ -260,7 +260,7 @@ impl Shards {
         index.data_bytes -= if shard.header.is_data { removed.bytes } else { 0 };
     }
 
-    pub(crate) fn get(&self, key: &ShardKey) -> Option<Arc<Shard>> {
+    pub(crate) fn get(&self, key: &ShardKey) -> Option<Arc<StoredShard>> {
         lock(&self.index).shards.get(key).cloned()
     }
 
@@ -268,7 +268,7 @@ impl Shards {
         self.get(key).is_some_and(|shard| shard.is_intact())
     }
 
-    pub(crate) fn of(&self, name: &DatasetName) -> Vec<Arc<Shard>> {
+    pub(crate) fn of(&self, name: &DatasetName) -> Vec<Arc<StoredShard>> {
         let index = lock(&self.index);
         let from = index.shards.range((name.clone(), Id::default())..);
         from.take_while(|((of, _), _)| of == name).map(|(_, shard)| Arc::clone(shard)).collect()
@@ -283,7 +283,7 @@ impl Shards {
         }
     }
 
-    pub(crate) fn unlisted(&self) -> Vec<Arc<Shard>> {
+    pub(crate) fn unlisted(&self) -> Vec<Arc<StoredShard>> {
         let index = lock(&self.index);
         index.unlisted.iter().filter_map(|key| index.shards.get(key).cloned()).collect()
     }

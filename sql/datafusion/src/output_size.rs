@@ -28,11 +28,11 @@ const JOIN_SELECTIVITY: f64 = 0.1;
 
 /// The output sizes of recent scans, by shape. It allocates nothing after its creation, so the threads of a statement may use it.
 #[derive(Debug)]
-pub struct ScanHistory(Box<[Mutex<ShapeTotals>]>);
+pub struct ScanHistory(Box<[Mutex<ScanShapeTotals>]>);
 
 /// The totals of one shape's runs. Their lock guards only these fields.
 #[derive(Debug, Default)]
-struct ShapeTotals {
+struct ScanShapeTotals {
     shape: u64,
     rows_read: f64,
     bytes_returned: f64,
@@ -45,7 +45,7 @@ impl Default for ScanHistory {
 }
 
 impl ScanHistory {
-    fn slot(&self, shape: u64) -> MutexGuard<'_, ShapeTotals> {
+    fn slot(&self, shape: u64) -> MutexGuard<'_, ScanShapeTotals> {
         self.0[shape as usize % SLOTS].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -53,7 +53,7 @@ impl ScanHistory {
     pub(crate) fn record(&self, shape: u64, rows_read: u64, bytes_returned: usize) {
         let mut totals = self.slot(shape);
         if totals.shape != shape {
-            *totals = ShapeTotals { shape, ..ShapeTotals::default() };
+            *totals = ScanShapeTotals { shape, ..ScanShapeTotals::default() };
         }
         totals.rows_read += rows_read as f64;
         totals.bytes_returned += bytes_returned as f64;

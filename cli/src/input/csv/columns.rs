@@ -7,7 +7,7 @@ use flightcache::Result;
 
 use super::rows::{Rows, positional_name};
 use crate::input::convert::{Spelling, is_null_word, is_text};
-use crate::input::infer::{Evidence, Example, MARKS, ORDERS, Ways, shape};
+use crate::input::infer::{Evidence, Example, MARKS, ORDERS, Ways, character_pattern};
 use crate::input::number::DecimalMark;
 use crate::input::{InputArgs, Progress, at_line, quoted};
 
@@ -112,8 +112,8 @@ fn check_header(rows: &Rows, evidence: &[Evidence], args: &InputArgs) -> Result<
     }
     let is_blank = |name: &str| is_null_word(name) || !name.contains(char::is_alphanumeric);
     let is_like_values = |(name, column): &(&String, &Evidence)| {
-        let has_their_shape = column.shape.is_some() && column.shape == shape(name);
-        (column.repeated_name.0.is_some() || has_their_shape || is_blank(name)) && args.position(name) == usize::MAX
+        let has_their_pattern = column.character_pattern.is_some() && column.character_pattern == character_pattern(name);
+        (column.repeated_name.0.is_some() || has_their_pattern || is_blank(name)) && args.position(name) == usize::MAX
     };
     let has_proof = named.clone().any(|(name, column)| is_typed(column) && !is_blank(name));
     let doubtful = named.clone().find(|column| is_value(column) || (!has_proof && is_like_values(column)));

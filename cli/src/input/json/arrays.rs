@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Field, Fields};
 use flightcache::{Error, Result};
 use flightcache_server::table::column_position;
 
-use super::shape::described;
+use super::inferred_type::described;
 use super::value::Value;
 use crate::input::convert::{Spelling, convert, misfit};
 use crate::input::{Place, at_line};

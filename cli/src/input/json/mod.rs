@@ -1,9 +1,9 @@
 //! Reads newline-delimited JSON, or a JSON array of objects. `rows.rs` splits the input into objects, `value.rs` parses them,
-//! `shape.rs` infers the types, and `arrays.rs` builds the Arrow arrays.
+//! `inferred_type.rs` infers the types, and `arrays.rs` builds the Arrow arrays.
 
 mod arrays;
+mod inferred_type;
 mod rows;
-mod shape;
 mod value;
 
 use std::fs::File;
@@ -13,8 +13,8 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 use flightcache::{Error, Result};
 
+use self::inferred_type::{InferredType, Members};
 use self::rows::{Row, Rows};
-use self::shape::{Members, Shape};
 use self::value::Value;
 use super::convert::{Spelling, check_nulls};
 use super::lines::Lines;
@@ -32,18 +32,18 @@ pub(super) fn read(file: &File, args: &InputArgs, progress: &Progress) -> Result
 }
 
 fn schema(rows: &mut Rows, args: &InputArgs) -> Result<Schema> {
-    let initial = |key: &str| args.declared(key).map_or(Shape::Unknown, Shape::Declared);
+    let initial = |key: &str| args.declared(key).map_or(InferredType::Unknown, InferredType::Declared);
     let mut columns = Members::default();
     let mut keys = 0;
     // Start with all columns of the target table. JSON writers often omit nulls, so a column may never appear in the input.
     for field in args.table.iter().flat_map(|table| table.fields()) {
-        columns.shape(field.name(), &mut keys, || initial(field.name())).map_err(Error::invalid)?;
+        columns.inferred_type(field.name(), &mut keys, || initial(field.name())).map_err(Error::invalid)?;
     }
     while let Some(Row { entries, place, .. }) = rows.next()? {
         for (key, value) in &entries {
             let key = if columns.has(key) { key } else { args.column_name(key) };
-            let shape = columns.shape(key, &mut keys, || initial(key)).map_err(|cause| at_line(place, cause))?;
-            shape
+            let inferred_type = columns.inferred_type(key, &mut keys, || initial(key)).map_err(|cause| at_line(place, cause))?;
+            inferred_type
                 .observe(value, &mut keys, 0)
                 .map_err(|cause| at_line(place, format!("in the column {key:?}, {cause}. --type COLUMN=text takes any value")))?;
         }

@@ -2,7 +2,7 @@
 
 use flightcache::Result;
 
-use super::shape::described;
+use super::inferred_type::described;
 use super::value::Value;
 use crate::input::lines::{Lines, MAX_LINE_BYTES};
 use crate::input::{Place, at_line, quoted};

@@ -68,7 +68,7 @@ pub(crate) use self::page_index::{MIN_PAGED_BYTES, PageIndex};
 use self::plan_cache::PlanCache;
 use self::predicate::Planner;
 pub use self::predicate::only_compares;
-pub(crate) use self::predicate::{Conjunct, Predicate, Shape, of_expression, on_deep_stack};
+pub(crate) use self::predicate::{Conjunct, ConjunctShape, Predicate, of_expression, on_deep_stack};
 use self::scan_plan::DescriptionCache;
 pub use self::scan_plan::ScanPlan;
 pub(crate) use self::scan_plan::{ColumnDecoder, MAX_SHARE_OBJECTS, ObjectPlan, RowGroupPlan, Unit, schema_hash, versions};

@@ -12,7 +12,7 @@ use flightcache_datafusion::monotone;
 use flightcache_piece::Integers;
 
 use super::candidates::{Candidates, FileCandidates};
-use super::predicate::{NanMatches, Predicate, Pruning, Shape};
+use super::predicate::{ConjunctShape, NanMatches, Predicate, Pruning};
 
 /// Returns for each file the row groups that may hold a row for which `predicate` is true, each with the bits of
 /// [`Predicate::proven`].
@@ -42,7 +42,7 @@ pub(super) fn prune_by_statistics(files: &[FileCandidates<'_>], predicate: &Pred
 /// Keeps only the row groups in which every key set of a filter has a key within the bounds of its column.
 fn keep_those_with_keys(candidates: &Candidates<'_>, predicate: &Predicate, keep: &mut [bool]) {
     for conjunct in predicate.conjuncts() {
-        if let (Shape::InSet(keys), &[column]) = (conjunct.shape(), conjunct.columns())
+        if let (ConjunctShape::InSet(keys), &[column]) = (conjunct.shape(), conjunct.columns())
             && let Some((least, greatest)) = candidates.facts(column).bounds.clone()
             && let (Some(low), Some(high)) = (Integers::of_array(&least), Integers::of_array(&greatest))
         {

@@ -14,7 +14,7 @@ use super::protocol::Request;
 use crate::lock;
 use crate::manifest::{Part, Placement};
 use crate::name::DatasetName;
-use crate::shards::Shard;
+use crate::shards::StoredShard;
 use crate::stripe::shard_checksum;
 
 const LOG_TARGET: &str = "flightcache_scratch::scrub";
@@ -25,7 +25,7 @@ const MIN_PAUSE: Duration = Duration::from_secs(10);
 impl Scratch {
     /// Marks a shard as damaged, and queues its loss to be reported. The shard is kept until it has a replacement, because
     /// most of its blocks may be intact.
-    pub(super) fn note_damage(&self, shard: &Shard) {
+    pub(super) fn note_damage(&self, shard: &StoredShard) {
         shard.mark_damaged();
         lock(&self.unreported_losses).insert(shard.header.name.clone());
     }

@@ -22,7 +22,7 @@ use futures::StreamExt as _;
 use super::Scratch;
 use super::protocol::Request;
 use crate::manifest::{Part, Placement};
-use crate::shards::{Shard, ShardHeader, ShardKey};
+use crate::shards::{ShardHeader, ShardKey, StoredShard};
 
 const LOG_TARGET: &str = "flightcache_scratch::sweep";
 /// Milliseconds without data from a shard's writer after which the sweep asks the writer whether it is still uploading.
@@ -41,7 +41,7 @@ enum Standing {
 
 impl Scratch {
     pub(super) async fn sweep(self: &Arc<Self>) {
-        let sweep = |shard: Arc<Shard>| async move {
+        let sweep = |shard: Arc<StoredShard>| async move {
             let is_garbage = match self.standing(&shard) {
                 Standing::Listed | Standing::Retired => false,
                 Standing::Superseded(part) => self.yield_or_return(&shard, *part).await,
@@ -63,7 +63,7 @@ impl Scratch {
         .await
     }
 
-    fn standing(&self, shard: &Shard) -> Standing {
+    fn standing(&self, shard: &StoredShard) -> Standing {
         let header = &shard.header;
         let manifest = self.names.get(&header.name);
         let Some(part) = manifest.as_ref().and_then(|(manifest, _)| manifest.part_with(header.content)) else {
@@ -78,7 +78,7 @@ impl Scratch {
         if is_superseded && shard.is_sealed() { Standing::Superseded(Box::new(part.clone())) } else { Standing::Unpublished }
     }
 
-    async fn is_abandoned(self: &Arc<Self>, shard: &Shard) -> bool {
+    async fn is_abandoned(self: &Arc<Self>, shard: &StoredShard) -> bool {
         let ShardHeader { name, id, writer, .. } = &shard.header;
         let now_ms = self.host.now_ms();
         let silent_ms = now_ms.saturating_sub(shard.heard_ms.load(Ordering::Relaxed));
@@ -103,7 +103,7 @@ impl Scratch {
     ///
     /// If the shard is intact, and its replacement is unavailable or shares a node with another shard of the part, this may
     /// put the shard back into the manifest instead.
-    async fn yield_or_return(self: &Arc<Self>, shard: &Shard, mut part: Part) -> bool {
+    async fn yield_or_return(self: &Arc<Self>, shard: &StoredShard, mut part: Part) -> bool {
         let header = &shard.header;
         let me = &self.config.node;
         let Some(current) = placement_of(header, &part).cloned() else { return self.are_held(header, &part.layout.shards).await };

@@ -49,7 +49,7 @@ pub(super) fn check_text(text: &Text) -> Result<()> {
     if sql.len() <= SHORT_BYTES {
         return Ok(());
     }
-    let mut shape = TextShape::default();
+    let mut shape = TextComplexity::default();
     let checked = if !text.is_long()
         && let Ok(tokens) = text.tokens()
     {
@@ -63,7 +63,7 @@ pub(super) fn check_text(text: &Text) -> Result<()> {
 
 /// Refuses a statement that is not safe to plan.
 pub(super) fn check_statement(statement: &Parsed) -> Result<()> {
-    let mut shape = TreeShape::default();
+    let mut shape = TreeComplexity::default();
     let checked = match statement {
         Parsed::Explain(explain) => return check_statement(&explain.statement),
         Parsed::Statement(sql) => visit(&**sql, &mut shape),
@@ -104,7 +104,7 @@ impl Group {
 }
 
 #[derive(Default)]
-struct TextShape {
+struct TextComplexity {
     tokens: usize,
     selects: usize,
     set_operators: usize,
@@ -115,7 +115,7 @@ struct TextShape {
     keyword: Option<Keyword>,
 }
 
-impl TextShape {
+impl TextComplexity {
     /// Adds a token from the streaming tokenizer.
     ///
     /// The streaming tokenizer returns a `/*!50100 … */` comment as one token. The parser reads the text after the version
@@ -178,13 +178,13 @@ impl TextShape {
 }
 
 #[derive(Default)]
-struct TreeShape {
+struct TreeComplexity {
     tables: usize,
     /// For each common table expression, by name, the number of common table expressions to which it expands, including itself.
     mentions: HashMap<String, u64>,
 }
 
-impl Visitor for TreeShape {
+impl Visitor for TreeComplexity {
     type Break = Error;
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Error> {

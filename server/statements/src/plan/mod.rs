@@ -63,7 +63,7 @@ pub(crate) use self::physical::{Operators, PhysicalPlan, SubqueryValues};
 use self::providers::StatementCatalogs;
 use self::scope::StatementScope;
 pub(crate) use self::sessions::{SessionStates, Spilling};
-use self::shapes::{Shape, Shapes};
+use self::shapes::{StatementShape, StatementShapes};
 pub(crate) use self::views::NameResolver;
 use crate::SqlConfig;
 use crate::activity::Activity;
@@ -80,7 +80,7 @@ pub(crate) struct Planner {
     pub(crate) sessions: Arc<SessionStates>,
     /// The most recently analysed statements and granted views.
     cache: StatementCache,
-    shapes: Shapes,
+    shapes: StatementShapes,
     generic_plans: GenericPlans,
     analyses_reused: IntCounter,
     operators_reused: IntCounter,
@@ -98,9 +98,9 @@ pub(crate) enum Asked {
 }
 
 pub(crate) enum Query {
-    Parsed(Box<Parsed>, Text, Option<Shape>),
+    Parsed(Box<Parsed>, Text, Option<StatementShape>),
     /// An earlier query had the same shape. The text is parsed only if no template is valid for this query.
-    Shaped(Syntax, Text, Shape),
+    Shaped(Syntax, Text, StatementShape),
     /// An earlier request had the same text and parameters. The text is tokenised only if it has to be analysed again.
     Analysed(CachedStatement, Text),
     Show(Show),
@@ -143,7 +143,7 @@ impl Planner {
             activity,
             sessions,
             cache: StatementCache::default(),
-            shapes: Shapes::default(),
+            shapes: StatementShapes::default(),
             generic_plans: GenericPlans::default(),
             is_cluster: config.one_node_bytes.is_some(),
         })
@@ -160,7 +160,7 @@ impl Planner {
         let cached = context.as_ref().and_then(|context| self.cache.get(request, context));
         let text = Text::new(&request.handle.sql);
         let context = context.filter(|_| cached.is_none() && request.predicate.is_none());
-        let shape = context.and_then(|context| Shape::of(&request.handle, &text, &context));
+        let shape = context.and_then(|context| StatementShape::of(&request.handle, &text, &context));
         let query = match (cached, shape.as_ref().and_then(|shape| self.shapes.syntax(shape)), shape) {
             (Some(analysed), ..) => Query::Analysed(analysed, text),
             (_, Some(syntax), Some(shape)) => Query::Shaped(syntax, text, shape),

@@ -10,7 +10,7 @@ use flightcache_object::{HiveColumns, NamePatterns, Pattern, hive_directories};
 
 use super::extensions::has_parquet_extension;
 use super::folder_time::{TimeLevels, has_date};
-use super::layout::{Folder, Shape, copies, runs};
+use super::layout::{Folder, PathShape, copies, runs};
 use super::listed::{Extent, ListedFiles};
 use super::partitions::directories;
 
@@ -23,7 +23,7 @@ pub(super) struct FileRules {
     pub(super) exclude: NamePatterns,
     /// For a large table, the id and the shape of its sample. `None` for a small table, whose shape is inferred from its only
     /// listing.
-    pub(super) sampled: Option<(u64, Arc<Shape>)>,
+    pub(super) sampled: Option<(u64, Arc<PathShape>)>,
 }
 
 #[derive(Debug)]
@@ -108,8 +108,8 @@ pub(super) fn folder_of(table: &Pattern, path: &str, has_files: bool) -> Folder 
     Folder { named: named.min(url.len()), url, has_files }
 }
 
-pub(super) fn shape_of(table: &Pattern, folders: &[Folder]) -> Shape {
-    Shape::infer(folders, table.root(), table.scope())
+pub(super) fn shape_of(table: &Pattern, folders: &[Folder]) -> PathShape {
+    PathShape::infer(folders, table.root(), table.scope())
 }
 
 /// Returns the partition columns: one for each key, followed by `folder_time` unless a key has that name.

@@ -41,7 +41,7 @@ enum Level {
 
 /// The levels of folders between a table and most of its files.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shape {
+pub(super) struct PathShape {
     levels: Vec<Level>,
     pub(super) time: Option<TimeLevels>,
     /// Whether most folders that have this shape encode a time.
@@ -96,7 +96,7 @@ impl Folder {
     }
 }
 
-impl Shape {
+impl PathShape {
     /// Infers the shape from the folders that have files. A shape with partitions is preferred, then files directly in the
     /// table's folder, then plain folders. Ties go to the shape with the most folders, then to the one with more partition
     /// levels, and then to the shorter one.
@@ -221,7 +221,7 @@ mod tests {
         let mut folders: Vec<Folder> = paths.split(' ').map(folder).collect();
         let copies = copies(&folders, &USUAL_COPIES);
         folders.retain(|folder| !folder.is_within(&copies));
-        let strays = Shape::infer(&folders, "s3://lake/", TABLE).strays(&folders);
+        let strays = PathShape::infer(&folders, "s3://lake/", TABLE).strays(&folders);
         let below = |url: String| if url == TABLE { ".".to_owned() } else { url[TABLE.len()..].to_owned() };
         [copies, strays, runs(&folders)].map(|urls| urls.into_iter().map(below).collect::<Vec<_>>().join(" "))
     }

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::chosen::{folder_of, shape_of};
 use super::folder_time::{TimeLevels, has_date, is_dated};
-use super::layout::Shape;
+use super::layout::PathShape;
 use super::listed::ListedFiles;
 
 /// The estimated size of a folder at one depth.
@@ -32,7 +32,7 @@ pub(super) struct Sample {
     /// The path of each folder that was listed, and the id of its listing.
     pub(super) folders: Vec<(String, u64)>,
     pub(super) columns: HiveColumns,
-    pub(super) shape: Arc<Shape>,
+    pub(super) shape: Arc<PathShape>,
     pub(super) partitions: Vec<Field>,
     /// The partition keys, in lower case, that occur twice in a path. The inner value takes precedence, so the outer value cannot
     /// prune a folder.

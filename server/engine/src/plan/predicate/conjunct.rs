@@ -20,7 +20,7 @@ use flightcache_proto::cause::CausedError;
 use flightcache_proto::{Error, ErrorKind, Result};
 use prost::Message as _;
 
-use super::shape::{Shape, sought_values};
+use super::shape::{ConjunctShape, sought_values};
 use super::{Binder, depends_on_time, of_expression, on_stack};
 use crate::plan::ColumnUse;
 use crate::plan::open_ended::is_open_ended;
@@ -37,7 +37,7 @@ pub(crate) struct Conjunct {
     columns: Vec<usize>,
     /// The fields of `columns`.
     schema: SchemaRef,
-    shape: Shape,
+    shape: ConjunctShape,
     is_hint: bool,
     /// Whether the expression may nest too deeply for a thread's regular stack.
     is_deep: bool,
@@ -62,7 +62,7 @@ impl Conjunct {
             return Err(Error::invalid(format!("it is of type {data_type}, not boolean")));
         }
         Ok(Self {
-            shape: if columns.iter().any(may_fail) { Shape::General } else { Shape::of(&expr, &schema) },
+            shape: if columns.iter().any(may_fail) { ConjunctShape::General } else { ConjunctShape::of(&expr, &schema) },
             is_open_ended: is_open_ended(&expr),
             expr: Opaque::new(expr),
             physical,
@@ -88,7 +88,7 @@ impl Conjunct {
         &self.schema
     }
 
-    pub(crate) fn shape(&self) -> &Shape {
+    pub(crate) fn shape(&self) -> &ConjunctShape {
         &self.shape
     }
 

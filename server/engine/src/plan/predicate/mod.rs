@@ -1,7 +1,7 @@
 //! Filters over a scan's columns, as lists of conjuncts.
 //!
 //! ```text
-//!  SQL text, or flightcache.v1.Predicate --planner.rs--> Predicate --> Conjunct: an expression, and its Shape
+//!  SQL text, or flightcache.v1.Predicate --planner.rs--> Predicate --> Conjunct: an expression, and its ConjunctShape
 //! ```
 //!
 //! `proof.rs` finds the conjuncts that statistics prove true for a whole row group. `scan/filter.rs` evaluates the others.
@@ -48,7 +48,7 @@ use self::conjunct::referenced_columns;
 pub(crate) use self::planner::{Planner, on_deep_stack};
 use self::planner::{check_size, read_parts};
 pub(super) use self::pruning::{NanMatches, Pruning};
-pub(crate) use self::shape::Shape;
+pub(crate) use self::shape::ConjunctShape;
 pub use self::shape::only_compares;
 use super::open_ended::is_open_ended;
 use crate::guard;

@@ -14,7 +14,7 @@ use arrow::error::ArrowError;
 use flightcache_piece::{Comparison, Integers};
 use flightcache_table::ColumnSource;
 
-use super::{Conjunct, Predicate, Shape};
+use super::{Conjunct, ConjunctShape, Predicate};
 use crate::plan::candidates::Candidates;
 
 /// The statistics of one column from which conjuncts are proven.
@@ -76,20 +76,20 @@ impl ColumnProof {
 
     /// Returns a mask of the row groups in which a conjunct on this column alone is true for all rows.
     fn prove(&self, conjunct: &Conjunct) -> Option<BooleanBuffer> {
-        if matches!(conjunct.shape(), Shape::NotNull) {
+        if matches!(conjunct.shape(), ConjunctShape::NotNull) {
             return Some(self.no_nulls.clone());
         }
         let (least, greatest) = self.bounds.as_ref()?;
         let is_true_of = |bounds: &ArrayRef| conjunct.evaluate(vec![Arc::clone(bounds)], bounds.len()).ok();
         let by_bounds = match conjunct.shape() {
-            Shape::Compare(Comparison::Lt, value) => holds(cmp::lt(greatest, &Scalar::new(value)))?,
-            Shape::Compare(Comparison::LtEq, value) => holds(cmp::lt_eq(greatest, &Scalar::new(value)))?,
-            Shape::Compare(Comparison::Gt, value) => holds(cmp::gt(least, &Scalar::new(value)))?,
-            Shape::Compare(Comparison::GtEq, value) => holds(cmp::gt_eq(least, &Scalar::new(value)))?,
-            Shape::Compare(Comparison::NotEq, value) => {
+            ConjunctShape::Compare(Comparison::Lt, value) => holds(cmp::lt(greatest, &Scalar::new(value)))?,
+            ConjunctShape::Compare(Comparison::LtEq, value) => holds(cmp::lt_eq(greatest, &Scalar::new(value)))?,
+            ConjunctShape::Compare(Comparison::Gt, value) => holds(cmp::gt(least, &Scalar::new(value)))?,
+            ConjunctShape::Compare(Comparison::GtEq, value) => holds(cmp::gt_eq(least, &Scalar::new(value)))?,
+            ConjunctShape::Compare(Comparison::NotEq, value) => {
                 &holds(cmp::lt(greatest, &Scalar::new(value)))? | &holds(cmp::gt(least, &Scalar::new(value)))?
             }
-            Shape::InSet(keys) => {
+            ConjunctShape::InSet(keys) => {
                 let low = Integers::of_array(least)?;
                 let high = Integers::of_array(greatest)?;
                 let is_covered =
@@ -97,7 +97,7 @@ impl ColumnProof {
                 BooleanBuffer::collect_bool(least.len(), is_covered)
             }
             // An unknown bound is NULL, for which such a conjunct is not true.
-            Shape::Monotone => &is_true_of(least)? & &is_true_of(greatest)?,
+            ConjunctShape::Monotone => &is_true_of(least)? & &is_true_of(greatest)?,
             // If the minimum equals the maximum, any conjunct can be evaluated on that single value.
             _ => &holds(cmp::eq(least, greatest)).filter(|is_one| is_one.count_set_bits() > 0)? & &is_true_of(least)?,
         };

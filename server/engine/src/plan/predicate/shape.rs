@@ -24,7 +24,7 @@ const KEY_SET_BYTES_PER_VALUE: usize = 64;
 /// The kind of test that a conjunct applies to its columns. Values are arrays of the column's type in the table, and are never
 /// NULL.
 #[derive(Debug)]
-pub(crate) enum Shape {
+pub(crate) enum ConjunctShape {
     /// The column is compared with one value, or with a pattern.
     Compare(Comparison, ArrayRef),
     /// `IN` or `NOT IN` with a short list.
@@ -44,7 +44,7 @@ pub(crate) enum Shape {
     General,
 }
 
-impl Shape {
+impl ConjunctShape {
     /// Returns the shape of a simplified expression, whose columns are those of `schema`.
     pub(super) fn of(expr: &Expr, schema: &DFSchema) -> Self {
         let shape = match &schema.fields()[..] {

@@ -11,7 +11,7 @@ use flightcache_proto::cause::Result;
 use flightcache_table::ColumnSource;
 
 use super::FilterColumn;
-use crate::plan::{Conjunct, Shape};
+use crate::plan::{Conjunct, ConjunctShape};
 
 /// A column whose chunk is cached as pieces.
 struct EncodedColumn<'a> {
@@ -31,7 +31,7 @@ pub(super) fn matching(
     match (columns, conjuncts) {
         ([column], _) => EncodedColumn::of(column)?.matching(conjuncts, within).transpose(),
         ([first, second], [conjunct]) => {
-            let Shape::Columns(comparison) = conjunct.shape() else { return None };
+            let ConjunctShape::Columns(comparison) = conjunct.shape() else { return None };
             let first = EncodedColumn::of(first).filter(|column| matches!(column.source, ColumnSource::File(_)))?;
             let second = EncodedColumn::of(second).filter(|column| matches!(column.source, ColumnSource::File(_)))?;
             Some(first.pieces.rows_comparing_column(*comparison, second.pieces, first.data_type, within).map_err(Into::into))
@@ -64,8 +64,12 @@ impl<'a> EncodedColumn<'a> {
     /// Removes the first conjunct whose comparison is `included` or `excluded`, and returns its value as a bound.
     fn take_bound(&self, conjuncts: &mut Vec<&Conjunct>, included: Comparison, excluded: Comparison) -> Bound<ArrayRef> {
         let bound = |(at, conjunct): (usize, &&Conjunct)| match conjunct.shape() {
-            Shape::Compare(comparison, value) if *comparison == included => Some((at, Bound::Included(self.in_file(value)?))),
-            Shape::Compare(comparison, value) if *comparison == excluded => Some((at, Bound::Excluded(self.in_file(value)?))),
+            ConjunctShape::Compare(comparison, value) if *comparison == included => {
+                Some((at, Bound::Included(self.in_file(value)?)))
+            }
+            ConjunctShape::Compare(comparison, value) if *comparison == excluded => {
+                Some((at, Bound::Excluded(self.in_file(value)?)))
+            }
             _ => None,
         };
         let Some((at, bound)) = conjuncts.iter().enumerate().find_map(bound) else { return Bound::Unbounded };
@@ -77,17 +81,19 @@ impl<'a> EncodedColumn<'a> {
         let table_type = conjunct.schema().field(0).data_type();
         let is_text = self.data_type.is_string() && table_type.is_string();
         let found = match conjunct.shape() {
-            Shape::Compare(comparison, value)
+            ConjunctShape::Compare(comparison, value)
                 if (is_text || !matches!(comparison, Comparison::Like | Comparison::NotLike))
                     && let Some(value) = self.in_file(value) =>
             {
                 self.pieces.rows_comparing(*comparison, &value, within)
             }
-            Shape::InList { list, is_negated } if let Some(list) = self.in_file(list) => {
+            ConjunctShape::InList { list, is_negated } if let Some(list) = self.in_file(list) => {
                 self.pieces.rows_in_list(&list, *is_negated, within)
             }
             // An integer keeps its value when it is widened.
-            Shape::InSet(keys) if self.data_type == table_type || self.data_type.is_integer() && table_type.is_integer() => {
+            ConjunctShape::InSet(keys)
+                if self.data_type == table_type || self.data_type.is_integer() && table_type.is_integer() =>
+            {
                 self.pieces.rows_in_set(keys, self.data_type, within)
             }
             // Text can be decoded as any of its types.

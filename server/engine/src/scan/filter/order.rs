@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flightcache_piece::Comparison;
 use flightcache_table::ColumnSource;
 
-use crate::plan::{Conjunct, Shape};
+use crate::plan::{Conjunct, ConjunctShape};
 
 /// Maximum fraction of the rows that a hint may keep. A hint that keeps more rows costs more than it saves.
 const MAX_HINT_SELECTIVITY: f64 = 0.9;
@@ -37,7 +37,7 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints:
     let mut steps: Vec<ConjunctGroup> = Vec::new();
     for (_, conjunct) in ranked {
         let may_share = |conjunct: &Conjunct| {
-            !conjunct.shape().can_fail() && !matches!(conjunct.shape(), Shape::Comparisons) && !conjunct.is_hint()
+            !conjunct.shape().can_fail() && !matches!(conjunct.shape(), ConjunctShape::Comparisons) && !conjunct.is_hint()
         };
         let shares =
             |step: &&mut ConjunctGroup| may_share(conjunct) && may_share(&step[0]) && step[0].columns() == conjunct.columns();
@@ -68,8 +68,10 @@ pub(super) fn is_cheap(conjunct: &Conjunct) -> bool {
 /// Returns a conjunct's estimated cost per row that it removes.
 fn rank(conjunct: &Conjunct) -> f64 {
     let guess = match conjunct.shape() {
-        Shape::Compare(Comparison::Eq, _) | Shape::InSet(_) | Shape::InList { is_negated: false, .. } => 0.1,
-        Shape::Compare(Comparison::NotEq, _) | Shape::NotNull => 0.9,
+        ConjunctShape::Compare(Comparison::Eq, _) | ConjunctShape::InSet(_) | ConjunctShape::InList { is_negated: false, .. } => {
+            0.1
+        }
+        ConjunctShape::Compare(Comparison::NotEq, _) | ConjunctShape::NotNull => 0.9,
         _ => 0.5,
     };
     cost(conjunct) / (1.01 - conjunct.selectivity().unwrap_or(guess))
@@ -78,10 +80,10 @@ fn rank(conjunct: &Conjunct) -> f64 {
 fn cost(conjunct: &Conjunct) -> f64 {
     match conjunct.shape() {
         shape if shape.can_fail() => f64::INFINITY,
-        Shape::Comparisons => DECODED_COST,
-        Shape::Compare(Comparison::Like | Comparison::NotLike, _) => SEARCH_COST,
+        ConjunctShape::Comparisons => DECODED_COST,
+        ConjunctShape::Compare(Comparison::Like | Comparison::NotLike, _) => SEARCH_COST,
         _ if conjunct.schema().fields().iter().any(|field| field.data_type().primitive_width().is_none()) => TEXT_COST,
-        Shape::Columns(_) | Shape::InSet(_) => 1.5,
+        ConjunctShape::Columns(_) | ConjunctShape::InSet(_) => 1.5,
         _ => 1.0,
     }
 }

@@ -11,7 +11,7 @@ use flightcache_piece::{Comparison, Integers};
 use flightcache_proto::Result;
 use flightcache_table::ColumnSource;
 
-use crate::plan::{Conjunct, Predicate, Shape, clustering};
+use crate::plan::{Conjunct, ConjunctShape, Predicate, clustering};
 use crate::scan::{PlannedUnit, Scanner};
 use crate::store::RowGroupRef;
 
@@ -75,9 +75,9 @@ fn keeps_few(conjuncts: &[Arc<Conjunct>], source: &ColumnSource, group: &RowGrou
     let (bounds, is_clustered) = clustering(&group.footer, source, group.row_group)?;
     let integer = |array| Integers::of_array(array).map(|values| values.value(0) as f64);
     let points = conjuncts.iter().filter_map(|conjunct| match conjunct.shape() {
-        Shape::Compare(Comparison::Eq, _) => Some(1.0),
-        Shape::InList { list, is_negated: false } => Some(list.len() as f64),
-        Shape::InSet(keys) => Some(keys.len() as f64),
+        ConjunctShape::Compare(Comparison::Eq, _) => Some(1.0),
+        ConjunctShape::InList { list, is_negated: false } => Some(list.len() as f64),
+        ConjunctShape::InSet(keys) => Some(keys.len() as f64),
         _ => None,
     });
     let points = points.reduce(f64::min);
@@ -90,8 +90,8 @@ fn keeps_few(conjuncts: &[Arc<Conjunct>], source: &ColumnSource, group: &RowGrou
     let (mut low, mut high) = (least, greatest);
     for conjunct in conjuncts {
         match conjunct.shape() {
-            Shape::Compare(Comparison::Gt | Comparison::GtEq, value) => low = low.max(integer(value)?),
-            Shape::Compare(Comparison::Lt | Comparison::LtEq, value) => high = high.min(integer(value)?),
+            ConjunctShape::Compare(Comparison::Gt | Comparison::GtEq, value) => low = low.max(integer(value)?),
+            ConjunctShape::Compare(Comparison::Lt | Comparison::LtEq, value) => high = high.min(integer(value)?),
             _ => {}
         }
     }

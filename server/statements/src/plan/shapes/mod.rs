@@ -25,7 +25,7 @@ use flightcache_frontend::literals::is_utc;
 use flightcache_proto::cause::Result;
 
 use self::constant::Constant;
-pub(crate) use self::shape::Shape;
+pub(crate) use self::shape::StatementShape;
 use super::analyse;
 use super::cache::{CachedStatement, PlanCache};
 use super::comparison::Comparison;
@@ -38,7 +38,7 @@ use crate::resolve::{FileChoice, Syntax};
 
 /// The shapes of recent queries, and their templates.
 #[derive(Default)]
-pub(super) struct Shapes {
+pub(super) struct StatementShapes {
     known: PlanCache<Arc<[u8]>, KnownShape>,
     templates: PlanCache<TemplateKey, Progress>,
 }
@@ -71,16 +71,16 @@ struct Template {
     expects_folder_time: bool,
 }
 
-impl Shapes {
+impl StatementShapes {
     /// Returns the syntax of a shape, or `None` unless statements of this shape are known to be queries.
-    pub(super) fn syntax(&self, shape: &Shape) -> Option<Syntax> {
+    pub(super) fn syntax(&self, shape: &StatementShape) -> Option<Syntax> {
         Some(self.known.get(&shape.key)?.0)
     }
 }
 
 /// One analysis of a statement that has a shape.
 pub(super) struct ShapedAnalysis<'a> {
-    pub(super) shape: &'a Shape,
+    pub(super) shape: &'a StatementShape,
     pub(super) syntax: Syntax,
     pub(super) request: &'a StatementRequest,
     pub(super) text: &'a Text,
@@ -204,7 +204,7 @@ impl ShapedAnalysis<'_> {
     }
 
     fn put(&self, key: TemplateKey, progress: Progress, scope: &StatementScope) {
-        let Shapes { known, templates } = &scope.planner.shapes;
+        let StatementShapes { known, templates } = &scope.planner.shapes;
         let key_bytes = key.shape.len() + 2 * self.values().map(ScalarValue::size).sum::<usize>();
         let plan_bytes = if let Progress::Ready(template) = &progress { template.statement.weight_bytes() } else { 0 };
         known.put(Arc::clone(&key.shape), (self.syntax, key.fixed.iter().map(Option::is_none).collect()), key_bytes);

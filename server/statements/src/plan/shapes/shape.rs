@@ -31,7 +31,7 @@ const TYPE_NAMES: [&[&str]; 6] = [
     &["uuid"],
 ];
 
-pub(crate) struct Shape {
+pub(crate) struct StatementShape {
     pub(super) key: Arc<[u8]>,
     /// The parameters come first, and then the constants of the text.
     pub(super) constants: Vec<Constant>,
@@ -39,7 +39,7 @@ pub(crate) struct Shape {
     tokens: Vec<usize>,
 }
 
-impl Shape {
+impl StatementShape {
     /// Returns the shape of a statement, or `None` if no constant can vary. `context` is the session's planning context.
     pub(crate) fn of(handle: &Handle, text: &Text, context: &str) -> Option<Self> {
         (handle.encoded_len() <= MAX_BYTES && !handle.sql.contains(EXECUTABLE_COMMENT)).then_some(())?;
@@ -190,8 +190,8 @@ impl Operand {
 mod tests {
     use super::*;
 
-    fn shape(sql: &str) -> Option<Shape> {
-        Shape::of(&Handle::of(sql), &Text::new(sql), "")
+    fn shape(sql: &str) -> Option<StatementShape> {
+        StatementShape::of(&Handle::of(sql), &Text::new(sql), "")
     }
 
     #[test]

@@ -12,38 +12,43 @@ use crate::input::{MAX_COLUMNS, quoted};
 /// Maximum nesting depth of a JSON value. Arrow's readers reject schemas that are much deeper.
 const MAX_DEPTH: usize = 32;
 
-pub(super) enum Shape {
+pub(super) enum InferredType {
     /// Only nulls have been seen so far.
     Unknown,
     Declared(Field),
     Boolean,
     Number(NumberRange),
     Text,
-    List(Box<Shape>),
+    List(Box<InferredType>),
     Object(Members),
 }
 
 /// The keys seen in JSON objects, each with its inferred type, in order of first appearance.
 #[derive(Default)]
 pub(super) struct Members {
-    shapes: Vec<(String, Shape)>,
+    types: Vec<(String, InferredType)>,
     positions: HashMap<String, usize>,
 }
 
 impl Members {
     /// Returns the inferred type of `key`, inserting `initial()` if the key is new. `keys` counts the distinct keys at all
     /// nesting levels, to enforce the column limit.
-    pub(super) fn shape(&mut self, key: &str, keys: &mut usize, initial: impl FnOnce() -> Shape) -> Result<&mut Shape, String> {
-        let position = self.positions.get(key).copied().unwrap_or(self.shapes.len());
-        if position == self.shapes.len() {
+    pub(super) fn inferred_type(
+        &mut self,
+        key: &str,
+        keys: &mut usize,
+        initial: impl FnOnce() -> InferredType,
+    ) -> Result<&mut InferredType, String> {
+        let position = self.positions.get(key).copied().unwrap_or(self.types.len());
+        if position == self.types.len() {
             *keys += 1;
             if *keys > MAX_COLUMNS {
                 return Err(format!("there are more than {MAX_COLUMNS} different keys"));
             }
             self.positions.insert(key.to_owned(), position);
-            self.shapes.push((key.to_owned(), initial()));
+            self.types.push((key.to_owned(), initial()));
         }
-        Ok(&mut self.shapes[position].1)
+        Ok(&mut self.types[position].1)
     }
 
     pub(super) fn has(&self, key: &str) -> bool {
@@ -51,11 +56,11 @@ impl Members {
     }
 
     pub(super) fn fields(&self) -> Vec<Field> {
-        self.shapes.iter().map(|(key, shape)| shape.field(key)).collect()
+        self.types.iter().map(|(key, inferred_type)| inferred_type.field(key)).collect()
     }
 }
 
-impl Shape {
+impl InferredType {
     pub(super) fn observe(&mut self, value: &Value, keys: &mut usize, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH {
             return Err(format!("it is nested more than {MAX_DEPTH} levels deep"));
@@ -82,11 +87,15 @@ impl Shape {
                 range.observe(&Number::parse(digits, DecimalMark::Point).ok_or("an exponent is out of range")?);
                 Ok(())
             }
-            (Self::List(shape), Value::List(items)) => items.iter().try_for_each(|item| shape.observe(item, keys, depth + 1)),
+            (Self::List(inferred_type), Value::List(items)) => {
+                items.iter().try_for_each(|item| inferred_type.observe(item, keys, depth + 1))
+            }
             (Self::Object(members), Value::Object(entries)) => entries
                 .iter()
-                .try_for_each(|(key, value)| members.shape(key, keys, || Self::Unknown)?.observe(value, keys, depth + 1)),
-            (shape, value) => Err(format!("{} follows values of type {}", described(value), shape.field("").data_type())),
+                .try_for_each(|(key, value)| members.inferred_type(key, keys, || Self::Unknown)?.observe(value, keys, depth + 1)),
+            (inferred_type, value) => {
+                Err(format!("{} follows values of type {}", described(value), inferred_type.field("").data_type()))
+            }
         }
     }
 
@@ -96,7 +105,7 @@ impl Shape {
             Self::Boolean => DataType::Boolean,
             Self::Number(range) => range.data_type(),
             Self::List(item) => DataType::List(item.field(Field::LIST_FIELD_DEFAULT_NAME).into()),
-            Self::Object(members) if !members.shapes.is_empty() => DataType::Struct(members.fields().into()),
+            Self::Object(members) if !members.types.is_empty() => DataType::Struct(members.fields().into()),
             // An object that is always empty becomes text, because Parquet cannot store a struct without fields.
             Self::Unknown | Self::Text | Self::Object(_) => DataType::Utf8,
         };
