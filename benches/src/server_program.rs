@@ -97,7 +97,7 @@ impl ServerProgram {
     /// Starts the program over `store` with default settings except for `reuse` and `flags`, and waits until it is ready.
     pub(crate) async fn start(&self, store: Arc<dyn ObjectStore>, reuse: Reuse, flags: &[String]) -> Result<RunningProgram> {
         let endpoint = S3Endpoint::start(store).await?;
-        let mut command = self.serving(reuse)?;
+        let mut command = self.loopback_command(reuse)?;
         command.args(["--source", SOURCE]).args(flags).env("AWS_ENDPOINT_URL", format!("http://{}", endpoint.address)).envs([
             ("AWS_ALLOW_HTTP", "true"),
             ("AWS_ACCESS_KEY_ID", "bench"),
@@ -142,7 +142,7 @@ impl ServerProgram {
     }
 
     /// Returns a command that starts the server on free loopback ports. The caller must add a source.
-    pub(crate) fn serving(&self, reuse: Reuse) -> Result<Command> {
+    pub(crate) fn loopback_command(&self, reuse: Reuse) -> Result<Command> {
         let mut command = self.serve_command()?;
         command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--log", "warn"]);
         if self.can_reuse()? {

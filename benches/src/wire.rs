@@ -87,7 +87,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     report.notes.extend(launcher.missing().map(ToOwned::to_owned));
     report.notes.iter().for_each(|note| println!("{note}"));
     let directory = tempfile::tempdir()?;
-    let tables = tables::make(&options, directory.path())?;
+    let tables = tables::write_selected(&options, directory.path())?;
     let over_loopback = options.tables || !(options.small || options.rss || options.link.is_some());
     if over_loopback || options.link.is_some() {
         let link = match &options.link {

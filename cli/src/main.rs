@@ -378,7 +378,7 @@ fn main() -> ExitCode {
         Command::Man { directory } => std::fs::create_dir_all(directory)
             .and_then(|()| clap_mangen::generate_to(described(Cli::command()), directory))
             .map_err(|e| Error::invalid(format!("{}: {e}", directory.display()))),
-        Command::Token { name } => token::make(name),
+        Command::Token { name } => token::print_new(name),
         _ => match tokio::runtime::Runtime::new() {
             Ok(runtime) => runtime.block_on(run(cli)),
             Err(error) => Err(Error::internal(error.to_string())),

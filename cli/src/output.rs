@@ -15,7 +15,7 @@ use crate::rows::Rows;
 use crate::rows_table::{Cut, TABLE_ROWS, write_table};
 use crate::rows_text::{each_row, escaped, write_vertical, write_whole_table};
 use crate::statements::{shows_definition, writes_rows};
-use crate::terminal::{counted, data_writer, finish, print_line, print_note};
+use crate::terminal::{count_with_noun, data_writer, finish, print_line, print_note};
 
 /// On Linux, this link leads to the file that standard output is redirected to.
 const STDOUT_LINK: &str = "/proc/self/fd/1";
@@ -133,7 +133,9 @@ pub(crate) async fn sql(client: &Client, statement: &str, target: &Target, layou
     if schema.fields().is_empty() {
         while rows.next().await?.is_some() {}
         let said = match &rows {
-            Rows::Served(stream, ..) if writes_rows(statement) => format!("{} written", counted(stream.stats().rows, "row")),
+            Rows::Served(stream, ..) if writes_rows(statement) => {
+                format!("{} written", count_with_noun(stream.stats().rows, "row"))
+            }
             _ => "done".to_owned(),
         };
         rows.warn();

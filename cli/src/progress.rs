@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use crate::terminal::counted;
+use crate::terminal::count_with_noun;
 
 /// Delay before the progress line first appears, so that fast statements show none.
 const FIRST_DRAW: Duration = Duration::from_millis(500);
@@ -38,7 +38,7 @@ impl Progress {
                 () = tokio::time::sleep_until(next_draw.into()) => {}
                 done = &mut work => return done,
             }
-            let rows = if self.rows > 0 { format!(", {}", counted(self.rows, "row")) } else { String::new() };
+            let rows = if self.rows > 0 { format!(", {}", count_with_noun(self.rows, "row")) } else { String::new() };
             drop(write!(io::stderr(), "\rrunning for {:.1} s{rows}\x1b[K", self.started.elapsed().as_secs_f64()));
             self.is_drawn = true;
             self.next_draw = Some(Instant::now() + BETWEEN_DRAWS);

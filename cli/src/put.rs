@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use crate::input::{Input, InputArgs, Progress, download};
 use crate::list::time;
 use crate::rows::Rows;
-use crate::terminal::{counted, print_json, print_line, print_note};
+use crate::terminal::{count_with_noun, print_json, print_line, print_note};
 
 const SHOWN_COLUMNS: usize = 100;
 
@@ -148,7 +148,8 @@ fn summary(written: &Written) -> String {
     if written.duplicate {
         return format!("nothing written to {}: an earlier append had this token", written.url);
     }
-    let mut parts = vec![format!("{} ({}) written to {}", counted(written.rows, "row"), ByteSize(written.bytes), written.url)];
+    let mut parts =
+        vec![format!("{} ({}) written to {}", count_with_noun(written.rows, "row"), ByteSize(written.bytes), written.url)];
     parts.extend(written.redundancy.map(|redundancy| format!("redundancy {redundancy}")));
     parts.extend(written.expires_ms.map(|at| format!("expires {}", time(at as i64))));
     parts.join(", ")
@@ -160,5 +161,5 @@ pub(crate) async fn remove(client: &Client, url: &str, is_recursive: bool, is_js
         return print_json(&deleted);
     }
     let noun = if url.starts_with(SCRATCH_ROOT) { "dataset" } else { "object" };
-    print_line(&format!("{} ({}) deleted", counted(deleted.objects, noun), ByteSize(deleted.bytes)))
+    print_line(&format!("{} ({}) deleted", count_with_noun(deleted.objects, noun), ByteSize(deleted.bytes)))
 }

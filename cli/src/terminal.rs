@@ -33,7 +33,7 @@ pub(crate) fn print_note(text: &str) {
 }
 
 /// Formats a count with a singular or plural noun, such as `1 row` or `2 rows`.
-pub(crate) fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn count_with_noun(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

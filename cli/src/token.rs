@@ -9,7 +9,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use crate::terminal::print_line;
 
 /// Prints a new token, and the line to add to `tokens` in an `[[access.role]]` section of the server's configuration.
-pub(crate) fn make(name: &str) -> Result<()> {
+pub(crate) fn print_new(name: &str) -> Result<()> {
     let mut random = [0; 32];
     SystemRandom::new().fill(&mut random).map_err(|_| Error::internal("the system's random number generator failed"))?;
     let secret = format!("fct_{}", URL_SAFE_NO_PAD.encode(random));

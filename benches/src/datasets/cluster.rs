@@ -32,7 +32,7 @@ impl Node {
         let beside = std::env::current_exe()?.with_file_name("flightcache-server");
         let program = ServerProgram { label: String::new(), path: options.server_program.clone().unwrap_or(beside) };
         let directory = tempfile::tempdir()?;
-        let mut command = program.serving(Reuse::Off)?;
+        let mut command = program.loopback_command(Reuse::Off)?;
         command.args(["--scratch-capacity", "1TiB", "--data-directory"]).arg(directory.path());
         command.args(flags).args(&options.server_flag);
         if let Some(store) = &options.store {

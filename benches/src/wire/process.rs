@@ -92,12 +92,12 @@ impl Launcher {
         let mut command = self.end(link, LinkEnd::Server);
         command.args(["flightcache", "--listen", host(link)]);
         command.args(tables.iter().map(|table| &table.directory));
-        serving(command)
+        start_server(command)
     }
 
     /// Starts the external server `program` over `table`.
     pub(super) fn server_program(program: &ServerProgram, table: &Table) -> Result<(Process, ServerReady)> {
-        let mut command = program.serving(Reuse::Off)?;
+        let mut command = program.loopback_command(Reuse::Off)?;
         command.arg(format!("--capacity={}B", CAPACITY.as_u64())).arg("--source").arg(&table.directory);
         let (process, location) = program.until_ready(command)?;
         Ok((process, ServerReady { address: location.rsplit('/').next().unwrap_or_default().to_owned() }))
@@ -108,21 +108,21 @@ impl Launcher {
         let mut command = self.end(None, LinkEnd::Server);
         command.args(["flightcache", "--listen", host(None), "--tls"]).arg(certificate.directory());
         command.args(tables.iter().map(|table| &table.directory));
-        serving(command)
+        start_server(command)
     }
 
     /// Starts a tonic server that sends Arrow IPC files with `FlightDataEncoder`.
     pub(super) fn arrow_rs(&self, files: &[(usize, PathBuf)], link: Option<&Link>) -> Result<(Process, ServerReady)> {
         let mut command = self.end(link, LinkEnd::Server);
         command.args(["arrow-rs", "--listen", host(link)]).args(files.iter().map(|(_, path)| path));
-        serving(command)
+        start_server(command)
     }
 
     /// Starts a server that sends raw bytes over TCP, from a buffer of `bytes` bytes.
     pub(super) fn raw(&self, bytes: u64, link: Option<&Link>) -> Result<(Process, ServerReady)> {
         let mut command = self.end(link, LinkEnd::Server);
         command.args(["raw", "--listen", host(link), "--bytes", &bytes.to_string()]);
-        serving(command)
+        start_server(command)
     }
 
     /// Starts pyarrow's Flight server over Arrow IPC files, or returns `None` if pyarrow is not available.
@@ -130,7 +130,7 @@ impl Launcher {
         let Ok(python) = &self.python else { return Ok(None) };
         let mut command = Link::command(link, LinkEnd::Server, python);
         command.args(["-c", PYTHON, "server", host(link)]).args(files.iter().map(|(_, path)| path));
-        serving(command).map(Some)
+        start_server(command).map(Some)
     }
 
     /// Starts a Rust reader of the given kind: `flightcache`, `exchange`, `receiver`, `arrow-rs` or `raw`.
@@ -159,7 +159,7 @@ fn host(link: Option<&Link>) -> &'static str {
     if link.is_some() { Link::HOST } else { "127.0.0.1" }
 }
 
-fn serving(command: Command) -> Result<(Process, ServerReady)> {
+fn start_server(command: Command) -> Result<(Process, ServerReady)> {
     let mut process = Process::start(command)?;
     let ready = process.receive()?;
     Ok((process, ready))

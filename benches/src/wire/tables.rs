@@ -97,7 +97,7 @@ pub(super) fn settings(directories: &[PathBuf]) -> Result<Settings, String> {
 }
 
 /// Writes the tables that `options` selects into directories under `place`.
-pub(super) fn make(options: &Options, place: &Path) -> Result<Vec<Table>, Box<dyn std::error::Error>> {
+pub(super) fn write_selected(options: &Options, place: &Path) -> Result<Vec<Table>, Box<dyn std::error::Error>> {
     let mut tables = Vec::new();
     for kind in &options.data {
         let table = Table::at(place, kind.name())?;

@@ -215,7 +215,7 @@ fn caller<T>(request: &Request<T>) -> Result<Caller> {
 }
 
 /// Returns the request's memory reservation, if the port made one.
-fn counted<T>(request: &Request<T>) -> Option<Arc<RequestBytes>> {
+fn memory_reservation<T>(request: &Request<T>) -> Option<Arc<RequestBytes>> {
     request.extensions().get().cloned()
 }
 
@@ -240,7 +240,7 @@ impl FlightService for FlightcacheService {
 
     async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> TonicResult<FlightInfo> {
         let is_local = request.extensions().get::<LocalClient>().is_some();
-        let (caller, bytes, meter) = (caller(&request), counted(&request), meter(&request));
+        let (caller, bytes, meter) = (caller(&request), memory_reservation(&request), meter(&request));
         let accepted = sql::Accepted::by(request.metadata());
         let info =
             async { self.flight_info(request.into_inner(), &caller?, is_local, accepted, bytes.as_deref(), &meter).await }.await;
@@ -248,7 +248,7 @@ impl FlightService for FlightcacheService {
     }
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> TonicResult<SchemaResult> {
-        let (bytes, meter) = (counted(&request), meter(&request));
+        let (bytes, meter) = (memory_reservation(&request), meter(&request));
         let types = sql::Accepted::by(request.metadata()).types;
         let schema = async { self.schema(request.get_ref(), &caller(&request)?, types, bytes.as_deref(), &meter).await }.await;
         self.count("get_schema", schema).map(Response::new)
@@ -274,7 +274,7 @@ impl FlightService for FlightcacheService {
             return Ok(Response::new(futures::stream::iter(results).map(Ok).boxed()));
         }
         let (caller, meter) = (self.count("do_action", caller(&request))?, meter(&request));
-        let admitted = request.extensions().get::<crate::request::Request>().cloned().zip(counted(&request));
+        let admitted = request.extensions().get::<crate::request::Request>().cloned().zip(memory_reservation(&request));
         let Action { r#type, body } = request.into_inner();
         meter.describe("flightcache.action", &r#type);
         caller.asks(&r#type, "");

@@ -42,7 +42,7 @@ impl WantedCopies {
     pub(super) fn of(scanner: &Scanner, plan: &Arc<ScanPlan>) -> Option<Self> {
         (scanner.keeps_copies(plan) && plan.request.rows.is_none()).then_some(())?;
         let units: Vec<Unit> = plan.units().collect();
-        let finer = if plan.aggregate.is_some() { scanner.layouts.serving(plan) } else { Vec::new() };
+        let finer = if plan.aggregate.is_some() { scanner.layouts.usable_for(plan) } else { Vec::new() };
         let mut wanted: Vec<WantedResults> = Vec::new();
         let mut places: HashMap<Digest, usize> = HashMap::new();
         let mut position = 0;

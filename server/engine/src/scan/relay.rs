@@ -51,7 +51,7 @@ impl Scanner {
             // The client has chosen this server for the first row group only, so the other row groups are read at their owners.
             Some(ShareOptions { top: Some(top), .. }) => {
                 let rows = self.top_rows(plan, Arc::new(Top::from_request(top)), Arc::clone(&meter));
-                counted(rows.map_ok(|batch| ResponsePart::Answer(AnswerPart::Batch(batch))), meter, delivery)
+                meter_top_rows(rows.map_ok(|batch| ResponsePart::Answer(AnswerPart::Batch(batch))), meter, delivery)
             }
             _ => self.deliver(plan, meter, delivery, read_at).map(|event| event?.into_part().map(ResponsePart::Answer)).boxed(),
         })
@@ -71,7 +71,7 @@ impl Scanner {
         let copies = stream::iter(copies).map(|copy| Ok(ResponsePart::Note(Note::Copy(copy))));
         if let Some(top) = options.top {
             let rows = self.relayed_top_rows(plan, Top::from_request(top), relay, positions, Arc::clone(&meter));
-            return counted(copies.chain(rows), meter, delivery);
+            return meter_top_rows(copies.chain(rows), meter, delivery);
         }
         let positions: HashMap<_, u32> = positions.into_iter().map(|(position, unit)| (unit.plan_order(), position)).collect();
         let events = self.deliver(plan, meter, Delivery { reports_units: relay.reports_progress, ..delivery }, ReadAt::Here);
@@ -86,7 +86,7 @@ impl Scanner {
 }
 
 /// Counts the top rows of a response in `meter`, as [`Scanner::deliver`] counts other rows.
-fn counted(
+fn meter_top_rows(
     parts: impl Stream<Item = Result<ResponsePart>> + Send + 'static,
     meter: Arc<ScanMeter>,
     delivery: Delivery,

@@ -135,8 +135,8 @@ impl UnitReader {
 
     /// Returns the states of a unit if they can be derived from the cached states of a similar statement.
     pub(super) fn derived_states(&self, unit: Unit, finer: &mut FinerStates) -> Option<Vec<RecordBatch>> {
-        let finer =
-            finer.get_or_insert_with(|| if self.reuses_states() { self.scanner.layouts.serving(&self.plan) } else { Vec::new() });
+        let finer = finer
+            .get_or_insert_with(|| if self.reuses_states() { self.scanner.layouts.usable_for(&self.plan) } else { Vec::new() });
         let derived = self.scanner.derived_states(self.planned(unit), finer, self.request, &self.meter)?;
         self.count_unopened(unit, &derived.demand);
         Some(derived.states)

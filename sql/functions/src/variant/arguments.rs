@@ -7,7 +7,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
 use flightcache_variant::{Target, has_variant_layout};
 
 use super::calls::{as_call, extraction, is_function, json_steps, merged, normalized};
-use super::expressions::{Rewriter, make, refuse};
+use super::expressions::{Rewriter, refuse, wrap_in_extraction};
 use crate::json;
 
 /// The scalar functions that accept a VARIANT unchanged, mostly because they pass values on without inspecting them. `corrected`
@@ -96,7 +96,7 @@ impl Rewriter<'_> {
             (_, args) if !args.iter().any(|arg| self.holds_variant(arg)) => Ok(()),
             ("count", [value]) if !is_distinct => {
                 if self.is_variant(value) {
-                    make(value, Target::Present)
+                    wrap_in_extraction(value, Target::Present)
                 } else {
                     Ok(())
                 }

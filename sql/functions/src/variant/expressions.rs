@@ -52,7 +52,7 @@ pub(super) struct Rewriter<'a> {
 }
 
 /// Wraps `expr` in an extraction that treats the whole value as a variant, and converts it to `target`.
-pub(super) fn make(expr: &mut Expr, target: Target) -> Result<()> {
+pub(super) fn wrap_in_extraction(expr: &mut Expr, target: Target) -> Result<()> {
     *expr = merged_call(std::mem::take(expr).unalias(), &extraction(Vec::new(), target)?);
     Ok(())
 }
@@ -103,7 +103,7 @@ impl Rewriter<'_> {
         let Some(field) = is_value.then(|| self.field(expr)).flatten() else { return Ok(()) };
         let restored = self.types.restored(&field);
         if is_variant(&restored) && !is_variant(&field) {
-            make(expr, Target::VARIANT)?;
+            wrap_in_extraction(expr, Target::VARIANT)?;
         } else if restored.data_type() != field.data_type() {
             *expr = cast(std::mem::take(expr), restored.data_type().clone());
         }
@@ -134,7 +134,7 @@ impl Rewriter<'_> {
                 return plan_err!("a list, a struct or a map that holds a VARIANT cannot be compared, sorted or grouped");
             }
             **operand = exact_number(std::mem::take(*operand));
-            make(operand, Target::SortKey)?;
+            wrap_in_extraction(operand, Target::SortKey)?;
         }
         let ranked = |key: &Expr| ranked_constant(&as_call(key)?.0.as_literal()?.to_array().ok()?);
         let constants: Vec<_> = operands.iter().map(|key| ranked(key)).collect();
@@ -161,7 +161,7 @@ impl Rewriter<'_> {
         if values.iter().any(|value| self.is_variant(value)) {
             for value in &mut values {
                 **value = exact_number(std::mem::take(*value));
-                make(value, Target::VARIANT)?;
+                wrap_in_extraction(value, Target::VARIANT)?;
             }
         }
         Ok(())
@@ -177,7 +177,7 @@ impl Rewriter<'_> {
     }
 
     fn cast_if_variant(&self, expr: &mut Expr, to: DataType) -> Result<()> {
-        if self.is_variant(expr) { make(expr, self.in_zone(Target::cast(CastType::Flat(to)))) } else { Ok(()) }
+        if self.is_variant(expr) { wrap_in_extraction(expr, self.in_zone(Target::cast(CastType::Flat(to)))) } else { Ok(()) }
     }
 
     /// Rewrites the use of variants in one expression node. Its operands must have been rewritten already.
@@ -197,14 +197,14 @@ impl Rewriter<'_> {
                 let result = to.field("");
                 let is_alike = result.data_type() == field.data_type() || field.data_type().is_string();
                 let is_done = is_alike && result.extension_type_name() == field.extension_type_name();
-                make(value, self.in_zone(Target::Cast { to, is_try, zone: None }))?;
+                wrap_in_extraction(value, self.in_zone(Target::Cast { to, is_try, zone: None }))?;
                 if is_done {
                     *expr = std::mem::take(value);
                 }
                 return Ok(());
             }
             Expr::IsNull(value) | Expr::IsNotNull(value) => {
-                return if self.is_variant(value) { make(value, Target::Present) } else { Ok(()) };
+                return if self.is_variant(value) { wrap_in_extraction(value, Target::Present) } else { Ok(()) };
             }
             Expr::BinaryExpr(BinaryExpr {
                 left,

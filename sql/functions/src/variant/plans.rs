@@ -19,7 +19,7 @@ use flightcache_piece::map_children;
 use flightcache_variant::{Target, holds_variant, is_variant};
 
 use super::calls::has_call;
-use super::expressions::{Rewriter, make};
+use super::expressions::{Rewriter, wrap_in_extraction};
 use super::marks::VariantTypes;
 use crate::json::{self, Mark};
 use crate::time::zone::DECLARED_INSTANTS;
@@ -170,7 +170,7 @@ fn unify(union: Union, types: &VariantTypes) -> Result<LogicalPlan> {
         let mut values = columns(input.schema());
         for &at in &differing {
             let (table, name) = values[at].qualified_name();
-            make(&mut values[at], Target::VARIANT)?;
+            wrap_in_extraction(&mut values[at], Target::VARIANT)?;
             values[at] = std::mem::take(&mut values[at]).alias_qualified(table, name);
         }
         Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(values, Arc::clone(input))?)))

@@ -74,7 +74,7 @@ impl Layouts {
 
     /// Returns the layouts from which a plan's states can be derived. Layouts that can apply the most conjuncts of the filter
     /// come first, and among them the layouts with the fewest keys.
-    pub(super) fn serving(&self, plan: &ScanPlan) -> Vec<(Arc<Published>, Rollup)> {
+    pub(super) fn usable_for(&self, plan: &ScanPlan) -> Vec<(Arc<Published>, Rollup)> {
         let list: Vec<_> = self.of(plan).iter().cloned().collect();
         let with_rollup = |published: Arc<Published>| Rollup::new(plan, &published.layout).map(|rollup| (published, rollup));
         let mut serving: Vec<_> = list.into_iter().filter_map(with_rollup).collect();
