@@ -45,14 +45,14 @@ pub type SetAside = BTreeMap<String, Sickness>;
 /// The health of the nodes of one cluster, as this process sees it.
 #[derive(Debug)]
 pub struct PeerHealth {
-    state: Arc<HealthState>,
+    state: Arc<PeerHealthState>,
     /// The runtime on which this record was created. Probes run there, and never as a part of a request.
     runtime: Option<Handle>,
     prober: OnceLock<AbortOnDropHandle<()>>,
 }
 
 #[derive(Debug)]
-struct HealthState {
+struct PeerHealthState {
     options: ConnectOptions,
     records: Mutex<HashMap<Location, Record>>,
     wanted: Notify,
@@ -67,7 +67,7 @@ fn location_of(node: &Node) -> Option<Location> {
 impl PeerHealth {
     /// Creates a record without any nodes. Probes connect with `options`.
     pub fn new(options: &ConnectOptions) -> Arc<Self> {
-        let state = HealthState {
+        let state = PeerHealthState {
             options: options.clone(),
             records: Mutex::default(),
             wanted: Notify::new(),
@@ -209,7 +209,7 @@ impl PeerHealth {
     }
 }
 
-impl HealthState {
+impl PeerHealthState {
     fn records(&self) -> MutexGuard<'_, HashMap<Location, Record>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
