@@ -31,7 +31,8 @@ use crate::connect::{AuthorizedChannel, CONNECT_TIMEOUT, ConnectOptions, Locatio
 use crate::connection::flight;
 use crate::retry::from_status;
 
-/// Interval between two judgements. It is also the time that a request waits before its peer is watched.
+/// Interval between two evaluations of the peers' health. It is also how long a request waits before health probes of its peer
+/// begin.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of padding in a probe request, which reveal a link that is slow only towards the peer.
@@ -39,7 +40,7 @@ const REQUEST_PADDING_BYTES: usize = 32 << 10;
 /// Time after its last use at which the record of an address is removed, if no slot map names the address.
 const UNNAMED_TTL: Duration = Duration::from_secs(15);
 
-/// The nodes that are set aside, by id.
+/// The nodes that requests avoid because they are unhealthy, by id, each with the reason.
 pub type SetAside = BTreeMap<String, Sickness>;
 
 /// The health of the nodes of one cluster, as this process sees it.
@@ -95,7 +96,7 @@ impl PeerHealth {
         self.state.publish(&records);
     }
 
-    /// Returns the nodes that are currently set aside.
+    /// Returns the nodes that requests currently avoid because they are unhealthy.
     pub fn set_aside(&self) -> Arc<SetAside> {
         Arc::clone(&self.state.set_aside.borrow())
     }
@@ -105,7 +106,7 @@ impl PeerHealth {
         self.state.set_aside.subscribe()
     }
 
-    /// Marks a node as watched, so that it is probed for the next few seconds.
+    /// Schedules health probes of `node` for the next few seconds.
     pub fn watch(&self, node: &Node) {
         if let Some(location) = location_of(node) {
             self.watch_at(&location);

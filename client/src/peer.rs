@@ -59,7 +59,7 @@ impl Peer {
         PeerChannel::new(self.connection.any_channel().within(&self.context))
     }
 
-    /// Requests the column chunks of a share of one row group, in the encoding in which the peer caches them.
+    /// Requests the column chunks that `ticket` names within one row group, in the encoding in which the peer caches them.
     pub async fn chunks(&self, ticket: Bytes, kind: PeerRequestKind) -> Result<PeerChunkStream> {
         receive::pull(&self.connection, &self.context, ticket, kind).await
     }
@@ -97,7 +97,7 @@ impl Peer {
     }
 }
 
-/// Reads shares from their owners, for a server that does not own the shares itself. Cheap to clone.
+/// Reads parts of a scan from the nodes that own them, on behalf of a server that does not own them. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct OwnerReader(Client);
 

@@ -91,7 +91,8 @@ pub(crate) fn shares(client: &Client, info: &FlightInfo, is_of_rows: bool) -> Re
     info.endpoint.iter().enumerate().map(share).collect()
 }
 
-/// Reads all shares in order. Plans the scan again if an object turns out to be overwritten before any batch was delivered.
+/// Reads all parts of the planned scan in order. Plans the scan again if an object turns out to be overwritten before any batch
+/// was delivered.
 pub(crate) fn read(
     client: Client,
     request: ScanRequest,

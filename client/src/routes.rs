@@ -398,7 +398,7 @@ impl Routes {
     }
 
     /// Returns a fallback server: a node that takes over `slot` if its owners are gone, or else any server. Skips `failed` and
-    /// the servers that are set aside.
+    /// the servers that are marked unhealthy.
     pub(crate) fn next(&self, slot: Option<Slot>, failed: Option<&Connection>) -> Option<Connection> {
         let map = lock(&self.map).as_ref().map(|known| Arc::clone(&known.map));
         let successors = slot.zip(map).map(|(slot, map)| {

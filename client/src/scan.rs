@@ -34,7 +34,7 @@ pub struct ScanStream {
     pub(crate) schema: SchemaRef,
     pub(crate) stats: Arc<Mutex<Vec<ScanStats>>>,
     pub(crate) batches: BoxStream<'static, Result<RecordBatch>>,
-    /// Whether the flight's metadata reports `stale`. The statistics of the shares may not repeat that flag.
+    /// Whether the flight's metadata reports `stale`. The statistics of the flight's endpoints may not repeat that flag.
     pub(crate) is_planned_stale: bool,
     pub(crate) warnings: Warnings,
 }
@@ -158,7 +158,7 @@ impl ScanStream {
         Arc::clone(&self.schema)
     }
 
-    /// Returns the server's statistics of the scan so far, summed over all shares.
+    /// Returns the server's statistics of the scan so far, summed over all of its Flight endpoints.
     pub fn stats(&self) -> ScanStats {
         let shares: ScanStats = self.stats.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().sum();
         ScanStats { stale: shares.stale || self.is_planned_stale, ..shares }

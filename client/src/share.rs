@@ -27,24 +27,25 @@ use crate::receive::{self, AnswerStream, Frame, Payload, Transfer};
 use crate::retry::{MAX_ATTEMPTS, OutageDeadline, back_off};
 use crate::routes::Owners;
 
-/// Number of shares that are read concurrently for each node. If one node owns many of the next shares, the other nodes can then
-/// work on later shares.
+/// Number of a scan's parts that are read concurrently for each node. If one node owns many of the next parts, the other nodes
+/// can then work on later parts.
 const SHARES_AN_OWNER: usize = 3;
-/// Minimum and maximum total number of shares that are read concurrently.
+/// Minimum and maximum total number of a scan's parts that are read concurrently.
 const SHARES_AT_A_TIME: std::ops::RangeInclusive<usize> = 4..=12;
 /// Maximum number of batches of one share that wait for the reader.
 const BATCHES_BUFFERED: usize = 4;
-/// Time for which a share is retried while the cluster notices that a server is gone. Noticing usually takes a fraction of this
-/// time.
+/// Time for which a part of a scan is retried while the cluster notices that a server is gone. Noticing usually takes a
+/// fraction of this time.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Maximum number of `Moved` redirects that a share follows. After that, any server may serve the share.
+/// Maximum number of `Moved` redirects that the request for one part of a scan follows. After that, any server may serve the
+/// part.
 const MAX_MOVES: u32 = 2;
 
 /// A request for one share of a scan.
 #[derive(Clone, Debug)]
 pub(crate) struct ShareRequest {
     pub(crate) ticket: Bytes,
-    /// The slot of the share's first row group. If `None`, any server may serve the share.
+    /// The hash slot of the first row group to read. If `None`, any server may serve this part of the scan.
     pub(crate) slot: Option<Slot>,
     /// Whether the response consists of rows in a deterministic order, so that it can be resumed.
     pub(crate) is_of_rows: bool,
@@ -59,7 +60,7 @@ impl ShareRequest {
     }
 }
 
-/// The statistics of each share of a scan, by the share's index.
+/// The statistics of each part of a scan, by the part's index.
 pub(crate) type StatsByShare = Arc<Mutex<Vec<ScanStats>>>;
 
 /// A response whose first frames have been received.
@@ -70,7 +71,7 @@ struct StartedAnswer {
     has_ended: bool,
 }
 
-/// The rows of a share that have been delivered so far.
+/// The rows of one part of a scan that have been delivered so far.
 #[derive(Default)]
 struct DeliveredRows {
     rows: u64,
@@ -171,7 +172,8 @@ impl From<Error> for FailedAttempt {
     }
 }
 
-/// Returns the frames of a share, each with the owner's note if it has one. A response that is resumed repeats its notes.
+/// Returns the frames of one part of a scan, each with the owner's note if it has one. A response that is resumed repeats its
+/// notes.
 pub(crate) fn read(
     client: Client,
     share: ShareRequest,
@@ -277,7 +279,7 @@ pub(crate) fn read(
     }
 }
 
-/// Requests the share from the least busy owner, and hedges the request to a second owner if the first is slow.
+/// Requests a part of a scan from the least busy owner, and hedges the request to a second owner if the first is slow.
 async fn open(
     client: &Client,
     share: &ShareRequest,

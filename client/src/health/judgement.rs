@@ -16,25 +16,28 @@ use flightcache_proto::Node;
 use flightcache_proto::action::Sickness;
 use tokio::time::Instant;
 
-/// A peer whose pace is at most this long is never an outlier for its pace.
+/// Probe latency up to which a peer never counts as slow, however fast the other peers are.
 const FLOOR: Duration = Duration::from_millis(100);
 const FACTOR: u32 = 5;
-/// Lag at which a peer is set aside. With the wait before the first probe, that takes about 3 s.
+/// Accumulated time for which a peer must be much slower than the others before requests avoid it. With the wait before the
+/// first probe, detection takes about 3 s.
 const MAX_LAG: Duration = Duration::from_millis(2_500);
-/// The lag of a peer that is not set aside shrinks this many times more slowly than it grows, so repeated stalls add up.
+/// For a peer that is still in use, accumulated slow time decays this many times more slowly than it grows, so repeated stalls
+/// add up.
 const DOUBT_DIVISOR: u32 = 2;
-/// A peer that is set aside again within this time after its return has relapsed.
+/// A peer that is marked unhealthy again within this time after its recovery has relapsed, and takes longer to recover again.
 const RELAPSE_WITHIN: Duration = Duration::from_mins(2);
-/// The lag of a peer that has relapsed shrinks this many times more slowly than it grows.
+/// For a peer that became unhealthy again soon after recovering, accumulated slow time decays this many times more slowly than
+/// it grows.
 const RELAPSE_DIVISOR: u32 = 8;
-/// Time for which the result of a probe stays valid, and for which a peer stays watched.
+/// Time for which the result of a probe stays valid, and for which probes of a peer continue after a request has waited for it.
 const FRESH: Duration = Duration::from_secs(3);
 /// A peer that has sent no byte of a probe for this long is silent, and not just slow.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
-/// Number of siblings that are probed for comparison with a peer that seems slow.
+/// Number of other peers that are probed for comparison with a peer that seems slow.
 const REFERENCES: usize = 3;
-/// Pause between two probes of a peer whose lag is changing. The next two pauses apply while other peers are compared with the
-/// peer, and while a request waits for the peer.
+/// Pause between two probes of a peer that is becoming slow or recovering. The next two pauses apply while other peers are
+/// compared with the peer, and while a request waits for the peer.
 const LAGGING_PAUSE: Duration = Duration::from_millis(200);
 const REFERENCE_PAUSE: Duration = Duration::from_secs(1);
 const WATCHED_PAUSE: Duration = Duration::from_secs(2);
@@ -59,12 +62,12 @@ pub(super) struct Record {
     lacks_store: bool,
     has_slow_store: bool,
     lag: Duration,
-    /// When the peer last returned after it was set aside for its lag.
+    /// When the peer last recovered after it was marked unhealthy for being slow.
     returned_at: Option<Instant>,
-    /// Whether the peer is an outlier. `None` while the pace of the peer, or of its siblings, is unknown.
+    /// Whether the peer is much slower than the other peers. `None` while its probe latency, or theirs, is unknown.
     is_outlier: Option<bool>,
     is_reference: bool,
-    /// Why the peer is set aside, and since when.
+    /// Why the peer is marked unhealthy, and since when.
     aside: Option<(Sickness, Instant)>,
 }
 
@@ -125,7 +128,7 @@ impl Record {
         waiting.max(self.last.filter(|(ended_at, _)| now - *ended_at < FRESH).map(|(_, took)| took))
     }
 
-    /// Returns how many times more slowly the lag shrinks than it grows.
+    /// Returns how many times more slowly the peer's accumulated slow time decays than it grows.
     fn recovery_divisor(&self) -> u32 {
         match self.aside {
             None => DOUBT_DIVISOR,
@@ -134,7 +137,7 @@ impl Record {
         }
     }
 
-    /// Returns whether the peer seems slow, but is not set aside yet.
+    /// Returns whether the peer seems slow, but is not marked unhealthy yet.
     pub(super) fn is_doubted(&self) -> bool {
         self.aside.is_none() && self.lag < MAX_LAG && self.is_outlier == Some(true)
     }

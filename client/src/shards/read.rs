@@ -28,8 +28,8 @@ use crate::client::Client;
 use crate::receive::{Payload, Transfer};
 use crate::share::{self, ShareRequest};
 
-/// Lower bound on the number of shares that are read concurrently. Between this bound and the next, the number is as many shares
-/// as a buffer holds.
+/// Minimum number of row group requests that a shard's reader keeps in flight. Above this minimum, the number is as many as
+/// fill the row buffer, up to a maximum.
 const MIN_SHARES_AHEAD: u64 = 4;
 const MAX_SHARES_AHEAD: u64 = 32;
 const MAX_BATCHES_AHEAD: u64 = 1_024;

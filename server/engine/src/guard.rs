@@ -120,7 +120,8 @@ pub fn stopped(what: &str, cause: Stop) -> CausedError {
     }
 }
 
-/// Evaluates open-ended expressions as a job on the request's own threads. Dropping the future stops the job.
+/// Evaluates expressions that may take unbounded time or memory, as a job on the request's own threads. Dropping the future
+/// stops the job.
 pub(crate) async fn offload<T: Send + 'static>(
     meter: &Arc<ScanMeter>,
     what: &str,

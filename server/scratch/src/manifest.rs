@@ -139,7 +139,7 @@ impl Manifest {
         self.parts = parts.split_off(&self.floor).into_values().collect();
     }
 
-    /// Merges `layout` into the layout of the given part. Does nothing if the manifest no longer has that part.
+    /// Merges `layout` into the shard placement of the given part. Does nothing if the manifest no longer has that part.
     pub(crate) fn merge_layout(&mut self, part: Id, layout: &ShardPlacement) {
         if let Ok(at) = self.parts.binary_search_by_key(&part, |part| part.id) {
             self.parts[at].layout.merge(layout);

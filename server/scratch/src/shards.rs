@@ -43,7 +43,7 @@ pub(crate) struct ShardHeader {
 
 pub(crate) struct StoredShard {
     pub(crate) header: ShardHeader,
-    /// Length of the header record in bytes, which is also the offset of the first frame in the shard's file.
+    /// Length of the header record in bytes, which is also the offset of the first block in the shard's file.
     header_bytes: u64,
     content: Mutex<Content>,
     is_sealed: AtomicBool,
@@ -202,8 +202,8 @@ impl ShardStore {
         Ok(())
     }
 
-    /// Reads frames of a sealed shard without verifying their checksums. Returns fewer than `bytes` bytes if the shard's
-    /// file is truncated, unreadable or missing.
+    /// Reads blocks of a completely written shard with their checksums, which it does not verify. Returns fewer than `bytes`
+    /// bytes if the shard's file is truncated, unreadable or missing.
     pub(crate) fn read(&self, shard: &StoredShard, stripe: u64, bytes: usize) -> Result<Bytes> {
         let mut frames = Vec::with_capacity(bytes);
         let Some(path) = self.path(&shard.header) else {

@@ -20,9 +20,10 @@ pub(crate) const BLOCK_BYTES: usize = 64 << 10;
 const CHECKSUM_BYTES: usize = 8;
 /// Size in bytes of a full *frame*, which is a block followed by its checksum.
 pub(crate) const FRAME_BYTES: usize = BLOCK_BYTES + CHECKSUM_BYTES;
-/// Maximum number of stripes in a window, and thus of blocks of one shard in a single request between nodes.
+/// Maximum number of stripes that are read or written in one batch, and thus of blocks of one shard in a single request between
+/// nodes.
 pub(crate) const MAX_WINDOW_STRIPES: usize = 16;
-/// Maximum number of data blocks in a window, summed over all shards.
+/// Maximum number of data blocks that are read or written in one batch, summed over all shards.
 const MAX_WINDOW_BLOCKS: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
@@ -82,7 +83,7 @@ impl Geometry {
         bytes.start / full_bytes..bytes.end.div_ceil(full_bytes)
     }
 
-    /// Splits a byte range of the part into consecutive ranges that each span at most one window of stripes.
+    /// Splits a byte range of the part into consecutive ranges that each span at most as many stripes as are read in one batch.
     pub(crate) fn windows(self, bytes: Range<u64>) -> impl Iterator<Item = Range<u64>> {
         let window_bytes = window_stripes(self.redundancy) * stripe_bytes(self.redundancy);
         let first = bytes.start - bytes.start % stripe_bytes(self.redundancy) as u64;
@@ -166,7 +167,8 @@ impl Framing {
         frames.extend_from_slice(&self.checksum(stripe, block));
     }
 
-    /// Splits consecutive frames into blocks and verifies their checksums. Yields `None` for each damaged block.
+    /// Splits `frames`, in which each block is followed by its checksum, into verified blocks. Yields `None` for each damaged
+    /// block.
     pub(crate) fn blocks(self, first_stripe: u64, frames: &Bytes) -> impl Iterator<Item = Option<Bytes>> {
         frames.chunks(FRAME_BYTES).zip(first_stripe..).map(move |(frame, stripe)| {
             let (block, checksum) = frame.split_last_chunk()?;

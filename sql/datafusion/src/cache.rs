@@ -59,13 +59,13 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    /// Returns whether every share is evaluated in this process. A predicate may then refer to a key set instead of holding its
-    /// bytes.
+    /// Returns whether every part of a scan is evaluated in this process. A predicate may then refer to a key set instead of
+    /// holding its bytes.
     fn is_in_process(&self) -> bool {
         false
     }
 
-    /// Returns whether [`Cache::read_typed`] takes shares of many objects, and passes its `top` on to the server.
+    /// Returns whether [`Cache::read_typed`] takes requests that cover many objects, and passes its `top` on to the server.
     #[doc(hidden)]
     fn finds_top_rows(&self) -> bool {
         false
@@ -105,7 +105,7 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// A shared handle to the statistics of reading a share, updated as the read proceeds.
+/// A shared handle to the statistics of reading one part of a scan, updated as the read proceeds.
 #[derive(Clone, Debug, Default)]
 pub struct SharedScanStats {
     stats: Arc<Mutex<ScanStats>>,

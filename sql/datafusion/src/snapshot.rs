@@ -42,7 +42,7 @@ pub struct TableSnapshot {
     pub(crate) aggregation_version: u32,
     /// The version of ticket options that the server reads, or zero if it reads none.
     pub(crate) options_version: u32,
-    /// The schema to send with each share, as an IPC message, if the objects do not determine it.
+    /// The schema to send with each request for a part of the scan, as an IPC message, if the objects do not determine it.
     pub(crate) ipc_schema: Option<Vec<u8>>,
     pub(crate) objects: Arc<Objects>,
     /// The column statistics that are loaded, by column index.

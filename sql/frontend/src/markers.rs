@@ -56,7 +56,7 @@ pub enum Marker {
 }
 
 impl Marker {
-    /// All markers, in the order of their declaration.
+    /// All marker functions, in the order of their declaration.
     const ALL: [Self; 5] = [Self::Opaque, Self::Canonical, Self::Dividend, Self::Shield, Self::ConstantShield];
 
     /// Returns the name of the marker's function. The leading underscore hides it from function listings.
@@ -86,12 +86,12 @@ impl Marker {
         Arc::clone(&FUNCTIONS[self as usize])
     }
 
-    /// Wraps `expr` in this marker.
+    /// Wraps `expr` in this marker function, which does not change its value.
     pub fn put(self, expr: &mut Expr) {
         *expr = Expr::ScalarFunction(ScalarFunction::new_udf(self.function(), vec![std::mem::take(expr)]));
     }
 
-    /// Unwraps `expr` if its outermost node is this marker. Returns whether it did.
+    /// Unwraps `expr` if its outermost node is a call of this marker function. Returns whether it did.
     pub fn remove(self, expr: &mut Expr) -> bool {
         let is_marked = Self::of(expr).is_some_and(|(marker, _)| marker == self);
         if is_marked && let Expr::ScalarFunction(call) = expr {

@@ -111,7 +111,7 @@ impl Fsst {
         symbols
     }
 
-    /// Returns the concatenated codes of a step's rows, or `None` if their offsets are out of range.
+    /// Returns the concatenated codes of the rows in `step`, or `None` if their offsets are out of range.
     fn codes<'a>(&'a self, step: RowBlock<'_>, gathered: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         let all = self.array.codes_bytes().as_slice();
         let rows = match step {

@@ -16,7 +16,7 @@ pub(super) struct Patches {
 }
 
 impl Patches {
-    /// Overwrites the value in `out` of each patched row of the step with the patch's value plus `add`.
+    /// Overwrites the value in `out` of each patched row in `step` with the patch's value plus `add`.
     pub(super) fn apply<T: Lane>(&self, step: RowBlock<'_>, add: u64, out: &mut [T]) {
         match step {
             RowBlock::Range { start, len } => {

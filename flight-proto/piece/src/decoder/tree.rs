@@ -82,7 +82,7 @@ impl Tree {
         }
     }
 
-    /// Writes the values of a step's rows to `out`, with `add` added to each. `out` must have the step's length.
+    /// Writes the values of the rows in `step` to `out`, with `add` added to each. `out` must have one element for each row.
     pub(crate) fn fill<T: Lane>(&self, step: RowBlock<'_>, add: u64, out: &mut [T]) {
         match step {
             RowBlock::Ascending(rows) if self.is_dense(rows) => self.fill_by_windows(rows, add, out),
@@ -154,7 +154,7 @@ impl Tree {
         }
     }
 
-    /// Decodes exactly the rows of a step into `out`, with `add` added to each value.
+    /// Decodes exactly the rows in `step` into `out`, with `add` added to each value.
     fn evaluate<T: Lane>(&self, step: RowBlock<'_>, add: u64, out: &mut [T]) {
         let added = T::truncate(add);
         match (&self.0, step) {

@@ -22,9 +22,10 @@ const MAX_COMPARED_RANGES: usize = 6;
 /// Maximum size of the bitmap that is built from a list of keys. Building a larger bitmap for each chunk costs more than it
 /// saves.
 const MAX_LIST_BITMAP_BYTES: usize = 256 << 10;
-/// If fewer than one in this many rows are candidates, a comparison decodes only the candidates instead of whole steps.
+/// If fewer than one in this many rows are candidates, a comparison decodes only the candidates instead of whole blocks of
+/// rows.
 const SPARSE_FOR_COMPARING: usize = 24;
-/// If fewer than one in this many rows are candidates, a lookup decodes only the candidates instead of whole steps.
+/// If fewer than one in this many rows are candidates, a lookup decodes only the candidates instead of whole blocks of rows.
 const SPARSE_FOR_LOOKUPS: usize = 3;
 /// Maximum number of runs per candidate row at which the runs are tested. With more runs, the rows are tested instead.
 const MAX_RUNS_PER_ROW: usize = 48;

@@ -12,7 +12,7 @@ use crate::blocks::{self, ALIGN, INTERVAL_BYTES};
 use crate::{Guard, exempt, initializer, pause, scheduler};
 
 /// Bytes by which a stopped job may grow to finish its poll before large blocks are refused. The next two constants are the
-/// thresholds for plain blocks and for all blocks.
+/// thresholds for text and small boxes, and for all blocks.
 const LARGE_BLOCKS_GROWTH: usize = 4 << 20;
 const PLAIN_BLOCKS_GROWTH: usize = 8 << 20;
 const ALL_BLOCKS_GROWTH: usize = 32 << 20;

@@ -11,7 +11,8 @@ use crate::guard::Guard;
 type Slot = Cell<*const Arc<Guard>>;
 
 thread_local! {
-    /// The guard that this thread is armed for, or null. A frame of [`arm`] further up the stack keeps the guard alive.
+    /// The guard of the job that this thread's allocations are charged to, or null. A frame of [`arm`] further up the stack
+    /// keeps the guard alive.
     static ARMED: Slot = const { Cell::new(ptr::null()) };
     /// The guard of the job that this thread works for, or null. Unlike `ARMED`, it stays set while the thread is exempt.
     static WORKS_FOR: Slot = const { Cell::new(ptr::null()) };
@@ -59,13 +60,14 @@ pub async fn exempt_future<T>(work: impl Future<Output = T>) -> T {
     std::future::poll_fn(|cx| exempt(|| work.as_mut().poll(cx))).await
 }
 
-/// Calls `look` with the guard that the thread is armed for. Returns `None` if the thread is not armed.
+/// Calls `look` with the guard of the job that this thread's allocations are charged to. Returns `None` if there is no such
+/// job.
 #[inline]
 pub(crate) fn with_armed<T>(look: impl FnOnce(&Arc<Guard>) -> T) -> Option<T> {
     with(ARMED.get(), look)
 }
 
-/// Returns the guard of the job that the thread works for, whether the thread is armed or exempt.
+/// Returns the guard of the job that the thread works for, even while its allocations are exempt from the job's limits.
 pub(crate) fn works_for() -> Option<Arc<Guard>> {
     with(WORKS_FOR.get(), Arc::clone)
 }

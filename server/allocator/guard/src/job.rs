@@ -83,7 +83,8 @@ impl<T> Future for GuardedTask<T> {
     }
 }
 
-/// Makes a task that is about to be spawned a part of the job that the current thread is armed for, if there is one.
+/// Makes a task that is about to be spawned a part of the job that the current thread's allocations are charged to, if there is
+/// one.
 pub fn inherit<T: 'static>(work: BoxFuture<T>) -> BoxFuture<T> {
     match with_armed(Arc::clone) {
         Some(guard) => Box::pin(GuardedTask::new(work, guard)),

@@ -158,7 +158,8 @@ impl Bill {
         header + "-"
     }
 
-    /// Returns the table that usage of `url` is attributed to, or `url` itself if the bill has no forwarded tables.
+    /// Returns the table that usage of `url` is attributed to, or `url` itself if no other node forwarded table names with the
+    /// request.
     pub(super) fn table_of<'a>(&'a self, url: &'a str) -> &'a str {
         let holds = |table: &&Arc<str>| url.strip_prefix(&***table).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         // Fall back to the first table, because the files of an Iceberg table may be outside its location.

@@ -129,7 +129,8 @@ macro_rules! meter {
             threads: Mutex<Weak<Threads>>,
             bill: OnceLock<Arc<Bill>>,
             account: Arc<Account>,
-            /// The request's tables, demand and warnings. The lock guards only this field.
+            /// The request's tables, its warnings, and the store reads that it would need without a cache. The lock guards only
+            /// this field.
             charges: Mutex<Charges>,
             /// The counts of named events for `EXPLAIN ANALYZE`. The lock guards only this field.
             events: Mutex<BTreeMap<&'static str, u64>>,

@@ -27,7 +27,8 @@ const NAMED_FOR: Duration = Duration::from_hours(1);
 pub(super) type OtherReleases = BTreeMap<String, Option<Instant>>;
 
 impl Engine {
-    /// Updates the witnesses whenever the nodes change. Runs for as long as it is polled.
+    /// Updates the set of peer processes that this node has known without interruption, whenever the nodes change. Runs for as
+    /// long as it is polled.
     pub(super) async fn follow_witnesses(&self) {
         let process = |node: &Node| (node.id.clone(), node.incarnation);
         let mut witnesses = HashSet::new();

@@ -28,10 +28,11 @@ const SHALLOW_BYTES: usize = 4 << 10;
 
 const MAX_CACHED: usize = 256;
 
-/// Maximum number of columns of an aggregate that has a layout. The limit keeps the cached layouts small.
+/// Maximum number of columns of an aggregate whose partial states similar aggregates can reuse. The limit keeps the cached
+/// descriptions of those columns small.
 const MAX_LAYOUT_COLUMNS: usize = 64;
 
-/// The layout of an aggregate's states, and the formula of each key.
+/// The description of the columns of an aggregate's partial states, and the formula of each group key.
 type LaidOut = (Arc<StateLayout>, Vec<Option<KeyFormula>>);
 
 /// A partial aggregate over a scan's columns.
@@ -45,7 +46,8 @@ pub(crate) struct Aggregate {
     pub(crate) schema: SchemaRef,
     /// Whether the aggregation may nest too deeply for a thread's regular stack.
     pub(crate) is_deep: bool,
-    /// Whether one of the expressions is open-ended, so that the aggregate must run under a guard.
+    /// Whether one of the expressions may take unbounded time or memory, so that the aggregate must run as a job that can be
+    /// stopped.
     pub(crate) is_open_ended: bool,
 }
 
@@ -115,7 +117,8 @@ impl Aggregate {
         self.canonical.get_or_init(|| self.plan.is_immutable().then(|| canonical(&self.aggregation, &self.columns))?).as_deref()
     }
 
-    /// Returns the layout of the states, or `None` if they cannot be compared with the states of other aggregates.
+    /// Returns the description of the columns of the partial states, or `None` if they cannot be compared with the states of
+    /// other aggregates.
     pub(crate) fn layout(&self) -> Option<&LaidOut> {
         let lay_out = || {
             let fields = self.columns.fields();

@@ -42,7 +42,7 @@ pub(crate) struct ColumnUse {
     pub(crate) grain: Option<Grain>,
 }
 
-/// A key as an expression that can be evaluated on the keys of finer states.
+/// A group key as an expression that can be evaluated on the group keys of a more finely grouped aggregate.
 pub(crate) struct KeyFormula {
     pub(crate) expr: Expr,
     pub(crate) columns: SchemaRef,

@@ -257,8 +257,8 @@ impl Catalog {
         }
     }
 
-    /// Returns a function that requests an object's footer from other servers. For a share, it requests the share's version from
-    /// the owners of the share's first row group.
+    /// Returns a function that requests an object's footer from other servers. If the ticket names a version and row groups,
+    /// the function requests that version from the owners of the first row group.
     fn footer_of_peers<'a>(
         &'a self,
         object: &'a ObjectRef,

@@ -97,7 +97,7 @@ impl PlanCache {
             .then(|| Arc::clone(&kept.plan))
     }
 
-    /// Caches a plan, unless it is too large, has hints, or depends on the time of its request.
+    /// Caches a plan, unless it is too large, has dynamic filters of joins or top-k, or depends on the time of its request.
     pub(super) fn keep(&self, ticket: &Ticket, kind: PlanKind, request: u64, plan: &Arc<ScanPlan>) {
         // A share's ticket states the time that `now()` means; a scan's does not.
         let is_of_now = match ticket {

@@ -24,13 +24,13 @@ const SHELTER_DIVISOR: u64 = 32;
 const RESULT_DIVISOR: u64 = 16;
 /// Maximum size of one result in bytes, regardless of the capacity.
 const MAX_RESULT_BYTES: u64 = 4 << 20;
-/// Maximum total size of the copies in one response of another node, in bytes.
+/// Maximum total size of the cached results that another node may send in one response, in bytes.
 const MAX_COPY_BYTES: u64 = 4 * MAX_RESULT_BYTES;
 /// Approximate bytes that an entry takes in addition to its value: its key, list links and headers.
 const ENTRY_OVERHEAD_BYTES: u64 = 512;
 const PARTITIONS: usize = 8;
-/// While the copies are at their limit, only one request in this many may fetch more. Copies that do not fit then cost little,
-/// and unused copies are still replaced.
+/// While the copies of other nodes' results are at their memory limit, only one request in this many may fetch more. Copies
+/// that do not fit then cost little, and unused copies are still replaced.
 const REQUESTS_PER_REPLACEMENT: u64 = 64;
 
 /// The outcome of looking up a result.
@@ -101,9 +101,9 @@ pub struct ResultCache {
     /// Copies of results that other nodes own. They have their own eviction order, so they never evict this node's results.
     copies: Arc<Cache<ResultKey, Stored, Infallible>>,
     is_on: bool,
-    /// The number of invalidations so far. The lock is held from making room in the share until a result is inserted.
+    /// The number of invalidations so far. The lock is held from making room in the result cache until a result is inserted.
     admission: Mutex<u64>,
-    /// Number of requests that wanted copies while the copies were at their limit.
+    /// Number of requests that wanted to copy other nodes' results while such copies were at their memory limit.
     crowded_requests: AtomicU64,
     sightings: Sightings,
     counters: [ResultCounters; ResultKind::ALL.len()],
@@ -193,14 +193,15 @@ impl ResultCache {
         (self.copies.resident_bytes() > 0).then_some(&self.copies)
     }
 
-    /// Returns the bytes that copies may take if this node's own results grow by `more_bytes`. That is the rest of the share, but
-    /// at least half of it.
+    /// Returns the bytes that copies of other nodes' results may take if this node's own results grow by `more_bytes`. That is
+    /// the rest of the result cache's capacity, but at least half of it.
     fn copy_limit_bytes(&self, more_bytes: u64) -> u64 {
         let share_bytes = self.capacity_bytes();
         share_bytes.saturating_sub(self.entries.resident_bytes() + more_bytes).max(share_bytes / 2)
     }
 
-    /// Returns a permit to fetch copies with one request to another node, or `None` if there is no room for them now.
+    /// Returns a permit to fetch copies of another node's cached results with one request, or `None` if there is no room for
+    /// them now.
     pub(crate) fn copy_permit(&self) -> Option<CopyPermit> {
         let room_bytes = self.copy_limit_bytes(0).saturating_sub(self.copies.resident_bytes());
         let is_turn = || self.crowded_requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(REQUESTS_PER_REPLACEMENT);
@@ -288,19 +289,19 @@ impl ResultCache {
         }
     }
 
-    /// Evicts what exceeds the share, after the capacity has changed.
+    /// Evicts the results that exceed the result cache's part of the memory, after the capacity has changed.
     pub(crate) fn shrink_to_share(&self) {
         let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
         self.make_room(0);
     }
 
-    /// Evicts results until a new result of `bytes` bytes fits the share. The caller must hold the admission lock.
+    /// Evicts results until a new result of `bytes` bytes fits the result cache. The caller must hold the admission lock.
     fn make_room(&self, bytes: u64) {
         self.copies.make_room_in_share(self.copy_limit_bytes(bytes), 0);
         self.entries.make_room_in_share(self.capacity_bytes().saturating_sub(self.copies.resident_bytes()), bytes);
     }
 
-    /// Hands an entry to the waiters, and inserts it if the share can hold it.
+    /// Hands an entry to the waiters, and inserts it if the result cache can hold it.
     fn admit(&self, permit: ResultPermit, stored: Stored, value_bytes: u64) {
         let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
         let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
@@ -315,7 +316,7 @@ impl ResultCache {
 /// The right to fetch copies of another node's results with one request.
 #[derive(Clone, Copy)]
 pub(crate) struct CopyPermit {
-    /// Maximum total size of the copies, in bytes.
+    /// Maximum total size of the results to copy from the other node, in bytes.
     pub(crate) max_bytes: u64,
     /// The number of invalidations before the request.
     invalidations: u64,

@@ -28,7 +28,7 @@ use crate::plan::{ScanPlan, Unit};
 use crate::reuse::{CopyPermit, Digest, ResultKey, ResultKind, compacted};
 use crate::store::Demand;
 
-/// The copies that one request wants from its owner.
+/// The cached results (indexes and partial aggregates) that one request wants to copy from the node that owns the data.
 pub(super) struct WantedCopies {
     plan: Arc<ScanPlan>,
     units: Vec<Unit>,
@@ -37,8 +37,8 @@ pub(super) struct WantedCopies {
 }
 
 impl WantedCopies {
-    /// Notes the results that would spare this node the units of `plan`. Returns those that were noted before, or `None` if there
-    /// are none.
+    /// Records the cached results that would let this node run `plan` without a request to its owner. Returns the results that
+    /// an earlier scan also wanted, or `None` if there are none.
     pub(super) fn of(scanner: &Scanner, plan: &Arc<ScanPlan>) -> Option<Self> {
         (scanner.keeps_copies(plan) && plan.request.rows.is_none()).then_some(())?;
         let units: Vec<Unit> = plan.units().collect();
@@ -97,7 +97,7 @@ impl WantedCopies {
 }
 
 impl Scanner {
-    /// Returns whether a scan may fetch copies.
+    /// Returns whether a scan may copy cached results from other nodes.
     pub(super) fn keeps_copies(&self, plan: &ScanPlan) -> bool {
         self.results.is_on() && plan.request.populate == Populate::Auto && self.may_relay()
     }

@@ -57,7 +57,8 @@ impl Scanner {
         })
     }
 
-    /// Reads all units of `plan` here, for a node that relays them. `positions` has each unit with its position in the ticket.
+    /// Reads all row groups of `plan` here, for a node that relays them. `positions` has each unit with its position in the
+    /// ticket.
     pub(super) fn relayed(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,

@@ -42,7 +42,7 @@ impl<'a> PlannedUnit<'a> {
         self.numbered_conjuncts().map(|(_, conjunct)| conjunct)
     }
 
-    /// Returns the conjuncts that must be evaluated, without the hints.
+    /// Returns the conjuncts that must be evaluated, without the optional dynamic filters.
     pub(super) fn exact_conjuncts(self) -> Vec<Arc<Conjunct>> {
         self.conjuncts().filter(|conjunct| !conjunct.is_hint()).cloned().collect()
     }
@@ -51,7 +51,7 @@ impl<'a> PlannedUnit<'a> {
         self.conjuncts().any(|conjunct| conjunct.is_hint())
     }
 
-    /// Returns the unit's hints as a bit mask, numbered like [`RowGroupPlan::proven`].
+    /// Returns the unit's optional dynamic filters as a bit mask, numbered like [`RowGroupPlan::proven`].
     pub(super) fn hints(self) -> u64 {
         let hints = self.numbered_conjuncts().filter(|(_, conjunct)| conjunct.is_hint());
         hints.filter_map(|(at, _)| 1_u64.checked_shl(at as u32)).sum()
@@ -70,8 +70,8 @@ impl<'a> PlannedUnit<'a> {
         self.key(ResultKind::Mask, KeyWriter::default())
     }
 
-    /// Returns the key of the states over the rows that match the filter without its hints. Returns `None` if the aggregate or an
-    /// exact conjunct has no canonical form.
+    /// Returns the key of the states over the rows that match the filter without its optional dynamic filters. Returns `None`
+    /// if the aggregate or an exact conjunct has no canonical form.
     pub(super) fn states_key(self) -> Option<ResultKey> {
         self.states_key_of(self.aggregate_digest()?, self.plan.output.iter().map(|&column| self.source(column)), 0)
     }
@@ -111,7 +111,7 @@ impl<'a> PlannedUnit<'a> {
         Some(ResultKey::of_row_group(ResultKind::Index, self.object.footer.id.as_ref()?, self.row_group.number, &key))
     }
 
-    /// Returns the key of the top rows by `columns`, among the rows that match the filter without its hints.
+    /// Returns the key of the top rows by `columns`, among the rows that match the filter without its optional dynamic filters.
     pub(super) fn top_key(self, order: &Digest, columns: &[usize]) -> Option<ResultKey> {
         self.conjuncts().all(|conjunct| conjunct.is_hint() || conjunct.canonical().is_some()).then_some(())?;
         self.key(ResultKind::TopRows, self.with_sources(order, columns)?)

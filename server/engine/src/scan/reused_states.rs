@@ -33,9 +33,10 @@ use crate::store::{Demand, RowGroupRef, Tally};
 pub(super) const ROWS_PER_STATE: usize = 8;
 /// Number of states that may be cached regardless of the number of rows in the row group.
 pub(super) const FEW_STATES: usize = 1_024;
-/// Minimum number of rows per state for wider states. They may be more numerous, because a filter leaves few of them to merge.
+/// Minimum number of rows per group for caching a partial aggregate that is also grouped by filter columns. It may have more
+/// groups than usual, because a filter leaves few of them to merge.
 const ROWS_PER_WIDER_STATE: usize = 3;
-/// Minimum number of rows per state for a scan to ignore its hints.
+/// Minimum number of rows per state for a scan to ignore its optional dynamic filters.
 const HINTED_ROWS_PER_STATE: usize = 16;
 
 /// All states of one row group.
@@ -86,8 +87,8 @@ enum PublishMode {
 }
 
 impl StatesPublisher {
-    /// Configures the publisher for the wider states of a row group with `rows` rows. It then accepts more states, and packs
-    /// their strings.
+    /// Configures the publisher for a row group with `rows` rows that is also grouped by filter columns. It then accepts more
+    /// states, and packs their strings.
     pub(super) fn for_wider_states(self, rows: usize) -> Self {
         Self { packs: true, max_rows: self.max_rows.max(rows / ROWS_PER_WIDER_STATE), ..self }
     }
@@ -102,7 +103,7 @@ impl StatesPublisher {
         self.max_rows
     }
 
-    /// Returns whether [`Scanner::rows_to_aggregate`] selects rows without the scan's hints.
+    /// Returns whether [`Scanner::rows_to_aggregate`] selects rows without the scan's optional dynamic filters.
     pub(super) fn ignores_hints(&self) -> bool {
         matches!(self.step, PublishMode::Publish(_))
     }
@@ -138,12 +139,13 @@ impl StatesPublisher {
 }
 
 impl Scanner {
-    /// Returns whether the states of a unit are cached and a scan would use them. Does not count as a cache access.
+    /// Returns whether the partial aggregates of a row group are cached and a scan would use them. Does not count as a cache
+    /// access.
     pub(crate) fn has_states(&self, unit: PlannedUnit<'_>) -> bool {
         unit.plan.aggregate.is_some() && !unit.has_hints() && self.states_key(unit).is_some_and(|key| self.results.contains(&key))
     }
 
-    /// Returns the states of a unit if they are cached, and then counts the row group as read.
+    /// Returns the partial aggregates of a row group if they are cached, and then counts the row group as read.
     pub(super) fn cached_states(
         &self,
         unit: PlannedUnit<'_>,
@@ -154,7 +156,7 @@ impl Scanner {
         Some((self.reuse(unit, &kept, meter)?, kept))
     }
 
-    /// Returns the size in bytes of a unit's cached states, or 0 if there are none.
+    /// Returns the size in bytes of a unit's cached partial aggregates, or 0 if there are none.
     pub(super) fn states_bytes(&self, unit: PlannedUnit<'_>) -> u64 {
         self.states_key(unit).and_then(|key| self.results.weight_bytes(&key)).unwrap_or(0)
     }
@@ -226,8 +228,8 @@ impl Scanner {
         self.results.is_on().then(|| unit.states_key()).flatten()
     }
 
-    /// Returns cached states with the column names of the unit's plan, or `None` if the unit's hints are likely to leave far
-    /// fewer states.
+    /// Returns cached partial aggregates with the column names of the plan, or `None` if the scan's dynamic filters are likely
+    /// to leave far fewer groups.
     fn reuse(&self, unit: PlannedUnit<'_>, kept: &Kept<KeptStates>, meter: &ScanMeter) -> Option<States> {
         let schema = unit.plan.answer_schema();
         let renamed = |batch: &RecordBatch| {
@@ -249,7 +251,8 @@ impl Scanner {
     }
 }
 
-/// Returns whether states that ignore a unit's hints are few enough to be cheaper than aggregating the unit's rows.
+/// Returns whether partial aggregates that ignore the scan's dynamic filters have so few groups that reusing them is cheaper
+/// than aggregating the row group.
 pub(super) fn suits_hints(unit: PlannedUnit<'_>, states: &[RecordBatch]) -> bool {
     !unit.has_hints() || count_rows(states) <= unit.row_group.rows as usize / HINTED_ROWS_PER_STATE
 }

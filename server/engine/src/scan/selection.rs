@@ -67,7 +67,8 @@ impl Scanner {
         self.rows_matching(unit, unit.conjuncts().cloned().collect(), group).await
     }
 
-    /// Returns the rows that match `conjuncts`, which must be the unit's own conjuncts, with or without its hints.
+    /// Returns the rows that match `conjuncts`, which must be the unit's own conjuncts, with or without its optional dynamic
+    /// filters.
     pub(super) async fn rows_matching(
         &self,
         unit: PlannedUnit<'_>,
@@ -101,7 +102,8 @@ impl Scanner {
         Ok(())
     }
 
-    /// Returns the cached mask of a unit if the mask is empty. The unit is then counted as pruned, and need not be opened.
+    /// Returns the cached filter mask of a row group if it selects no row. The unit is then counted as pruned, and need not be
+    /// opened.
     pub(super) fn empty_mask(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> Option<Kept<KeptMask>> {
         let key = self.results.is_on().then(|| unit.mask_key()).flatten()?;
         let mask = self.results.get::<KeptMask>(&key, request).filter(|mask| mask.0.is_empty())?;

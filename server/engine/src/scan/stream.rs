@@ -90,7 +90,7 @@ impl Driver {
         Self { reader, queue: queue.into(), running: VecDeque::new(), requests, ahead, max_ahead, current_run: None, delivery }
     }
 
-    /// Opens units until there are as many as may be ahead.
+    /// Starts opening row groups until the read-ahead limit is reached.
     fn fill(&mut self) {
         while self.running.len() < self.ahead
             && let Some((unit, remote)) = self.queue.pop_front()

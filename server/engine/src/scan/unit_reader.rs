@@ -21,14 +21,16 @@ const MAX_AHEAD: usize = 8;
 /// One scan reads ahead at most the memory limit divided by this number.
 const AHEAD_SHARE: u64 = 8;
 
-/// The run of the most recently started unit, with its object and its positions among that object's planned row groups, counted
-/// from the end.
+/// The most recently started run (consecutive small row groups that one store request reads), with its object and its positions
+/// among that object's planned row groups, counted from the end.
 pub(super) type CurrentRun = Option<(usize, Range<usize>, Arc<Run>)>;
 
-/// The layouts from which a plan's states can be derived. They are looked up when a unit first misses its own states.
+/// The more finely grouped aggregates from which a plan's partial states can be derived. They are looked up when a row group's
+/// own states first miss the cache.
 pub(super) type FinerStates = Option<Vec<(Arc<Published>, Rollup)>>;
 
-/// A unit's line in the trace and its run. Both are assigned in the order in which units are read, before its task begins.
+/// A row group's line in the access trace, and the coalesced store read that covers it. Both are assigned in reading order,
+/// before the row group's task begins.
 pub(super) struct BegunUnit {
     pub(super) record: Option<Arc<RowGroupRecord>>,
     run: Option<Arc<Run>>,
@@ -89,7 +91,8 @@ impl UnitReader {
         cached
     }
 
-    /// Begins a unit's line in the access trace, and finds its run. Call it in the order of reading.
+    /// Begins a unit's line in the access trace, and finds the coalesced store read that covers it. Call it in the order of
+    /// reading.
     pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
         self.scanner.idle.note_unit();
         let left = self.plan.row_groups_from(unit);
@@ -126,14 +129,14 @@ impl UnitReader {
         self.scanner.results.is_on() && self.plan.aggregate.as_ref().is_some_and(|aggregate| aggregate.canonical().is_some())
     }
 
-    /// Returns the states of a unit if they are cached. Needs neither the unit's footer nor a task.
+    /// Returns the partial aggregates of a row group if they are cached. Needs neither the unit's footer nor a task.
     pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
         let (states, kept) = self.scanner.cached_states(self.planned(unit), self.request, &self.meter)?;
         self.count_unopened(unit, &kept.demand);
         Some(states)
     }
 
-    /// Returns the states of a unit if they can be derived from the cached states of a similar statement.
+    /// Returns the partial aggregates of a row group if they can be derived from the cached states of a similar statement.
     pub(super) fn derived_states(&self, unit: Unit, finer: &mut FinerStates) -> Option<Vec<RecordBatch>> {
         let finer = finer
             .get_or_insert_with(|| if self.reuses_states() { self.scanner.layouts.usable_for(&self.plan) } else { Vec::new() });
@@ -148,7 +151,7 @@ impl UnitReader {
         mask.inspect(|mask| self.count_unopened(unit, &mask.1)).is_some()
     }
 
-    /// Counts the reads that a reused result has saved a unit.
+    /// Counts the store reads that were saved because a row group's result was reused.
     pub(super) fn count_unopened(&self, unit: Unit, demand: &Demand) {
         self.scanner.store.count_unopened(&self.meter, std::iter::once((self.line(unit), demand)));
     }

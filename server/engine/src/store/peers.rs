@@ -162,7 +162,8 @@ impl PeerPool {
         Ok(self.connection(node, &map)?.tasks.within(span).channel())
     }
 
-    /// Fails with `Moved` if a share was routed by an older slot map, and this node's newer map assigns it to other nodes.
+    /// Fails with `Moved` if the ticket of a partial scan was routed by an older slot map, and this node's newer map assigns it
+    /// to other nodes.
     pub fn check_route(&self, ticket: &Ticket, epoch: u64) -> Result<()> {
         let Ticket::Share(share) = ticket else { return Ok(()) };
         let (map, me) = (self.cluster.slot_map(), self.cluster.node_id());
@@ -235,7 +236,7 @@ impl PeerPool {
     }
 }
 
-/// Returns the slot of the first row group of a share, if the share names row groups.
+/// Returns the hash slot of the first row group that `object` names, if it names any.
 fn slot_of(object: &ObjectShare) -> Option<Slot> {
     let first = object.row_groups.as_ref().and_then(|groups| groups.first());
     first.map(|&group| Slot::of(&object.url, Part::RowGroup(group)))

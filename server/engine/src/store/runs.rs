@@ -37,7 +37,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Returns the run that starts with `unit`, or `None` if the unit is read alone.
+    /// Returns the consecutive small row groups, starting with `unit`, that one store request reads. Returns `None` if `unit`
+    /// is read alone.
     pub(crate) fn starting(plan: &ScanPlan, unit: Unit, is_cluster: bool) -> Option<Self> {
         let row_groups = plan.row_groups_from(unit);
         let start = row_groups.first()?.bytes().start;

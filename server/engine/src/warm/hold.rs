@@ -72,7 +72,7 @@ impl Holding {
         self.wake.notify_one();
     }
 
-    /// Returns the last turn, with the age that its listing has now.
+    /// Returns the latest listing result from the warm rule's leader, with its age brought up to date.
     pub(super) fn turn(&self) -> Turn {
         let state = self.state();
         Turn { age_ms: age_ms((state.turn.age_ms, state.received_at)), ..state.turn.clone() }

@@ -14,13 +14,14 @@ use super::listing::Turn;
 use super::{PeerMessage, Warmer, is_refusal};
 use crate::store::peers::STALL;
 
-/// Time after which a turn is sent again if a node did not receive it.
+/// Time after which the listing of a warm rule's table is sent again if a node did not receive it.
 const RESEND: Duration = Duration::from_secs(2);
 /// Maximum time until a failed listing is retried.
 const RETRY: Duration = Duration::from_mins(1);
 
 impl Warmer {
-    /// Takes a rule's turns whenever this node leads it, until the rule is removed.
+    /// Periodically lists a warm rule's table and sends the result to all nodes, whenever this node is the rule's leader. Runs
+    /// until the rule is removed.
     pub(super) async fn lead(self: Arc<Self>, name: String) {
         let mut configured = self.configured.subscribe();
         let mut created = self.names().version();
@@ -87,7 +88,7 @@ impl Warmer {
         true
     }
 
-    /// Returns the turn with the newest listing of a rule's table that any other node has.
+    /// Returns the newest listing of a warm rule's table that any other node has.
     async fn last_turn_elsewhere(&self, rule: &WarmRule) -> Option<Turn> {
         let body = PeerMessage::LastTurn(rule.name.clone()).body();
         let responses = self.store.peers().act_on_all(action::WARMING, &body, STALL).await;

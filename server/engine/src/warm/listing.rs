@@ -21,10 +21,11 @@ use crate::store::ChunkKey;
 /// Maximum size of a listing, beyond which older files are left out. A listing is sent in one request, and servers accept at most
 /// 16 MiB.
 const MAX_LISTING_BYTES: usize = 12 << 20;
-/// Maximum number of chunks in a listing, beyond which older files are left out. Every node walks all chunks in each turn.
+/// Maximum number of chunks in a listing, beyond which older files are left out. Every node walks all chunks each time that the
+/// table is listed.
 const MAX_CHUNKS: usize = 1 << 20;
 
-/// What a leader has found in one turn.
+/// The result of one periodic listing of a warm rule's table, which the rule's leader sends to all nodes.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Turn {
     pub(super) rule: WarmRule,
@@ -43,7 +44,7 @@ pub(super) struct Listing {
     pub(super) id: u64,
     /// The URL of the table's files.
     pub(super) location: String,
-    /// For an Iceberg or Delta table, the ticket of a share without objects, by which a node opens the same snapshot.
+    /// For an Iceberg or Delta table, a ticket that names no objects, by which a node opens the same snapshot.
     pub(super) share: Option<Vec<u8>>,
     pub(super) files: Vec<ListedFile>,
     /// A directory's files that partition values rule out. The rule loads nothing of them, but SQL reads their footers for the

@@ -77,13 +77,13 @@ struct Throttle {
 enum PeerMessage {
     /// Asks whether the node knows a rule of this name.
     Knows(String),
-    /// The result of a leader's turn.
+    /// The leader's latest listing of a warm rule's table, of which the receiver keeps its part cached.
     Hold(Box<Turn>),
     /// The leader no longer has the rule of this name.
     Release(String),
     /// Requests the node's statistics for each rule.
     Figures,
-    /// Requests the node's last turn of the rule of this name.
+    /// Requests the node's latest listing for the warm rule of this name.
     LastTurn(String),
 }
 
@@ -116,7 +116,8 @@ impl Warmer {
         })
     }
 
-    /// Returns a meter for the cost of one turn or one pass of a rule. Neither counts as a response to a user.
+    /// Returns a meter for the cost of listing a warm rule's table once, or of loading its data once. Neither counts as a
+    /// response to a user.
     fn meter(&self) -> Arc<ScanMeter> {
         ScanMeter::charged_to(&self.ledger, &caller())
     }

@@ -15,7 +15,8 @@ use object_store::list::PaginatedListResult;
 const PART_QUARTERS: usize = 15;
 /// Number of pages within one directory after which a range counts as long.
 const LONG_PAGES: usize = 3;
-/// Maximum number of directories per page for which a survey is useful. With more, one survey would not reach the next part.
+/// Maximum number of directories per page of keys for which listing the directories with a delimiter helps to split a key
+/// range. With more, one such request would not reach the next split point.
 const MAX_DIRECTORIES_PER_PAGE: usize = 200;
 /// The digit sets for interpreting names as numbers, each in ascending order. The first set that covers the names is used.
 const ALPHABETS: [&[u8]; 5] = [
@@ -41,13 +42,13 @@ pub(super) struct Outlook {
     level: usize,
     /// The known directories after `last`, in ascending order, each with its trailing slash.
     directories: Vec<String>,
-    /// Whether the last survey was truncated, so that more directories may follow at this level.
+    /// Whether the last listing of subdirectories was truncated, so that more directories may follow at this level.
     has_more: bool,
     /// Moving average of the number of directories at `level` that begin in one page, multiplied by four.
     quarters_per_page: usize,
     /// Number of consecutive pages in which no directory at `level` began.
     long_pages: usize,
-    /// Whether the last page has subdirectories that are worth a survey.
+    /// Whether the last page has subdirectories that are worth listing with a delimiter, to find split points.
     has_subdirectories: bool,
     /// The keys of the last page, interpreted as numbers.
     numbers: Option<Numbers>,
@@ -62,7 +63,8 @@ impl Outlook {
         &self.last
     }
 
-    /// Returns the prefix and the start key of the next survey request, or `None` if no survey is needed.
+    /// Returns the prefix and the start key of the next request that lists subdirectories to find split points, or `None` if
+    /// none is needed.
     pub(super) fn survey(&self) -> Option<(&str, &str)> {
         Some((self.directory(&self.last, self.surveyed_level()? - 1)?, &self.last))
     }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 /// Maximum total time that one request waits for its revalidations.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// How long an origin counts as down after the last sign of an outage.
+/// How long an object store or catalog counts as down after the last sign of an outage.
 pub(super) const QUIET: Duration = Duration::from_secs(3);
 /// The least time between the starts of two probes.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,10 +39,10 @@ pub enum Subject {
 
 /// The outcome of a request's wait for a revalidation.
 pub enum Outcome<T> {
-    /// The origin responded: with a value, or with an error other than `Unavailable`.
+    /// The store or catalog responded: with a value, or with an error other than `Unavailable`.
     Responded(Result<T>),
-    /// The origin failed, is late, or is known to be down. A request without a cached value can await the future for the
-    /// result.
+    /// The store or catalog failed, is late, or is known to be down. A request without a cached value can await the future for
+    /// the result.
     Unavailable(BoxFuture<'static, Result<T>>),
 }
 
@@ -114,7 +114,7 @@ impl Origin {
         }
     }
 
-    /// Registers a revalidation. Also returns whether the origin is down.
+    /// Registers a revalidation. Also returns whether the store or catalog is down.
     fn begin(self: &Arc<Self>, subject: Subject) -> (Attempt, bool) {
         let now = Instant::now();
         let mut state = self.state();

@@ -44,7 +44,8 @@ struct RetiredVersion {
 }
 
 impl Retired {
-    /// Returns the first retired part of `name` that matches `is_wanted`, and postpones the removal of that part's version.
+    /// Returns the first replaced but still readable part of `name` that matches `is_wanted`, and postpones the removal of that
+    /// part's version.
     pub(super) fn read(&self, name: &DatasetName, now_ms: u64, is_wanted: impl Fn(&Part) -> bool) -> Option<Part> {
         lock(&self.0).get_mut(name)?.iter_mut().find_map(|version| {
             let part = version.parts.iter().find(|part| is_wanted(part))?;
@@ -143,7 +144,7 @@ impl Scratch {
         }
     }
 
-    /// Removes the retired versions whose deadline is at or before `by_ms`. Blocks on file I/O.
+    /// Removes the replaced dataset versions whose deadline is at or before `by_ms`. Blocks on file I/O.
     pub(super) fn remove_retired(&self, by_ms: u64) {
         let mut due = Vec::new();
         lock(&self.retired.0).retain(|name, versions| {
@@ -157,8 +158,7 @@ impl Scratch {
         }
     }
 
-    /// Removes the datasets, tombstones and retired versions whose deadline has passed. Failures are logged where they
-    /// happen.
+    /// Removes the datasets, tombstones and replaced versions whose deadline has passed. Failures are logged where they happen.
     pub(super) async fn expire(self: &Arc<Self>) {
         // An outdated manifest may lack an append that extended the TTL.
         self.catch_up().await;

@@ -35,14 +35,14 @@ use crate::manifest::Manifest;
 use crate::name::DatasetName;
 
 const LOG_TARGET: &str = "flightcache_scratch::commit";
-/// Time after which a claim expires if its writer has not released it.
+/// Time after which the exclusive lock on a dataset's name expires if its writer has not released it.
 const CLAIM_TIME: Duration = Duration::from_secs(15);
-/// Maximum time that one `Claim` request waits at the arbiter for another writer to release the name.
+/// Maximum time that one `Claim` request waits for another writer to release the lock on a dataset's name.
 const CLAIM_WAIT: Duration = Duration::from_secs(2);
-/// Maximum number of `Claim` requests that a commit sends to an arbiter before it fails.
+/// Maximum number of attempts to lock a dataset's name before a commit fails.
 const CLAIM_ATTEMPTS: usize = 30;
 
-/// The claims (exclusive locks on dataset names) that this node has granted as an arbiter, each with its expiry time.
+/// The claims (exclusive locks on dataset names) that this node has granted to writers, each with its expiry time.
 #[derive(Default)]
 pub(super) struct Claims {
     granted: Mutex<HashMap<DatasetName, (Id, Instant)>>,
@@ -85,8 +85,8 @@ struct Edited<T> {
 }
 
 impl Scratch {
-    /// Applies `edit` to the manifest of `name` under a claim, and replicates the result to all nodes. The shards of
-    /// `upload` are discarded unless the edit adds their part.
+    /// Applies `edit` to the manifest of `name` while holding the cluster-wide lock on that name, and replicates the result to
+    /// all nodes. The shards of `upload` are discarded unless the edit adds their part.
     pub(super) async fn commit<T: Send + 'static>(
         self: &Arc<Self>,
         name: DatasetName,
@@ -129,8 +129,8 @@ impl Scratch {
         tokio::spawn(commit).await.map_err(|e| Error::internal(format!("committing a scratch dataset: {e}")))?
     }
 
-    /// Acquires the claim on `name`, merges the arbiter's manifest into the local manifest, and returns the arbiter's node
-    /// id.
+    /// Locks `name` at the node that serializes its commits, merges that node's manifest into the local manifest, and returns
+    /// that node's id.
     async fn claim(self: &Arc<Self>, name: &DatasetName, claim: Id) -> Result<String> {
         let mut arbiters: Vec<String> = self.members().ids().map(str::to_owned).collect();
         arbiters.sort_by_key(|node| xxh3_64_with_seed(node.as_bytes(), name.stable_hash() as u64));
@@ -169,7 +169,8 @@ impl Scratch {
         async { task.await.map_err(|e| Error::internal(format!("sending a manifest: {e}")))? }
     }
 
-    /// Sends the manifest to all members and releases the claim. Fails if one of `holders` may not have stored the manifest.
+    /// Sends the manifest to all members and releases the lock on `name`. Fails if one of `holders` may not have stored the
+    /// manifest.
     async fn replicate(self: &Arc<Self>, name: &DatasetName, holders: &BTreeSet<String>, arbiter: &str, claim: Id) -> Result<()> {
         let mut nodes = holders.clone();
         nodes.extend(self.members().ids().chain([arbiter]).map(str::to_owned));

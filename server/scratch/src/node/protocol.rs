@@ -35,7 +35,8 @@ pub(super) enum Request {
         stripe: u64,
         seal: bool,
     },
-    /// Returns frames of a shard. They may be damaged, so the caller must verify their checksums.
+    /// Returns blocks of a shard, each followed by its checksum. They may be damaged, so the caller must verify their
+    /// checksums.
     Read {
         key: ShardKey,
         stripe: u64,
@@ -154,7 +155,8 @@ impl Scratch {
         [MANIFESTS, SHARDS].iter().try_fold(quota, |free, name| Ok(free.min(files::room_in(&directory.join(name))?)))
     }
 
-    /// Removes all retired versions if fewer than `bytes` bytes of the quota are free. Returns the free bytes afterwards.
+    /// Removes all replaced dataset versions if fewer than `bytes` bytes of the quota are free. Returns the free bytes
+    /// afterwards.
     fn make_room(&self, bytes: usize) -> u64 {
         if self.shards.free_bytes() < bytes as u64 {
             self.remove_retired(u64::MAX);

@@ -25,7 +25,7 @@ use crate::manifest::Part;
 use crate::name::DatasetName;
 use crate::stripe::{self, Framing};
 
-/// The blocks of a window, indexed by stripe and then by shard. A block that was not read is `None`.
+/// The blocks of a batch of stripes, indexed by stripe and then by shard. A block that was not read is `None`.
 pub(super) type Blocks = Vec<Vec<Option<Bytes>>>;
 
 struct WindowRead<'a> {

@@ -237,8 +237,8 @@ impl Scratch {
         }
     }
 
-    /// Merges new layouts of parts into the local manifest, and sends the manifest to all members. A member that misses the
-    /// update gets it from the periodic comparison of manifests.
+    /// Merges new shard placements of parts into the local manifest, and sends the manifest to all members. A member that
+    /// misses the update gets it from the periodic comparison of manifests.
     pub(super) async fn publish_layouts(self: &Arc<Self>, name: &DatasetName, layouts: Vec<(Id, ShardPlacement)>) {
         if layouts.is_empty() {
             return;

@@ -35,12 +35,12 @@ pub(super) struct Upload {
     scratch: Arc<Scratch>,
     name: DatasetName,
     pub(super) content: Id,
-    /// The part's layout, including the placements of the shards that are being uploaded.
+    /// The part's redundancy scheme and shard locations, including those of the shards that are being uploaded.
     pub(super) layout: ShardPlacement,
     /// The indexes in `layout` of the shards that are being uploaded.
     indexes: Vec<usize>,
     next_stripe: u64,
-    /// Bytes that were written but not yet sent. They are sent as soon as they fill a window.
+    /// Bytes that were written but not yet sent. They are sent as soon as they fill a batch of stripes.
     pending: BytesMut,
     discards_on_drop: bool,
 }
@@ -120,8 +120,7 @@ impl Upload {
         Self::new(scratch, name, content, ShardPlacement { id, redundancy, shards }, (0..redundancy.shards()).collect())
     }
 
-    /// Starts an upload that replaces some shards of an existing layout. `holders` gives each shard's index and its new
-    /// node.
+    /// Starts an upload that replaces some shards of a stored part. `holders` gives each shard's index and its new node.
     pub(super) fn of_shards(
         scratch: &Arc<Scratch>,
         name: &DatasetName,
@@ -149,7 +148,7 @@ impl Upload {
         }
     }
 
-    /// Buffers the next bytes of the part, and sends each complete window to the holders.
+    /// Buffers the next bytes of the part, and sends each complete batch of stripes to the nodes that store its shards.
     pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         let window_bytes = stripe::window_stripes(self.layout.redundancy) * stripe::stripe_bytes(self.layout.redundancy);
         while let Some((head, rest)) = bytes.split_at_checked(window_bytes - self.pending.len()) {

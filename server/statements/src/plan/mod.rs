@@ -99,7 +99,8 @@ pub(crate) enum Asked {
 
 pub(crate) enum Query {
     Parsed(Box<Parsed>, Text, Option<StatementShape>),
-    /// An earlier query had the same shape. The text is parsed only if no template is valid for this query.
+    /// An earlier query differed only in its filter constants. The text is parsed only if no cached plan template is valid for
+    /// this query.
     Shaped(Syntax, Text, StatementShape),
     /// An earlier request had the same text and parameters. The text is tokenised only if it has to be analysed again.
     Analysed(CachedStatement, Text),
@@ -149,7 +150,8 @@ impl Planner {
         })
     }
 
-    /// Parses a request's text, unless its plan or its shape is cached. Long lists of rows are folded in the request itself.
+    /// Parses a request's text, unless the same statement, or one that differs only in filter constants, is cached. Long lists
+    /// of rows are folded in the request itself.
     pub(crate) fn read(&self, request: &mut StatementRequest) -> Result<Asked> {
         request.handle.sql = fold_long_values(std::mem::take(&mut request.handle.sql));
         if let Some(parameters) = request.handle.parameters.take_if(|_| request.caller.postgres().is_some()) {

@@ -82,7 +82,7 @@ pub(crate) struct OpenDirectory {
     pub(crate) texts: BTreeSet<String>,
     /// The names of the partition columns, in lower case.
     pub(crate) partitions: BTreeSet<String>,
-    /// The files that the directory was opened with, or `None` if the directory is undecided.
+    /// The files that the directory was opened with, or `None` if planning has not yet chosen its files.
     need: Option<Need>,
 }
 
@@ -172,7 +172,8 @@ impl OpenFiles {
         lock(&self.state).directories.values().any(|directory| directory.need.is_none())
     }
 
-    /// Returns the files that each directory was opened with. An undecided directory gets `undecided`, or else no files.
+    /// Returns the files that each directory was opened with. A directory whose files are not chosen yet gets `undecided`, or
+    /// else no files.
     pub(crate) fn needs(&self, undecided: Option<&Need>) -> Needs {
         let need = |directory: &OpenDirectory| directory.need.as_ref().or(undecided).cloned().unwrap_or(Need::NONE);
         lock(&self.state).directories.iter().map(|(id, directory)| (id.clone(), need(directory))).collect()

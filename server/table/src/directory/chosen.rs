@@ -21,8 +21,8 @@ const MAX_NAMED: usize = 5;
 #[derive(Clone)]
 pub(super) struct FileRules {
     pub(super) exclude: NamePatterns,
-    /// For a large table, the id and the shape of its sample. `None` for a small table, whose shape is inferred from its only
-    /// listing.
+    /// For a table that is too large to list at once, the id of its sample and the folder structure inferred from it. `None`
+    /// for a small table, whose structure is inferred from its only listing.
     pub(super) sampled: Option<(u64, Arc<PathShape>)>,
 }
 
@@ -37,7 +37,8 @@ pub(crate) struct Chosen {
     pub(super) telling_paths: Vec<String>,
     /// The partition keys that have values with leading zeros. See [`padded_keys`].
     pub(super) padded_keys: PaddedKeys,
-    /// The folders to warn about, in this order: excluded folders, folders that do not fit the shape, and runs of a job.
+    /// The folders to warn about, in this order: excluded folders, folders that do not fit the table's usual folder structure,
+    /// and outputs of repeated runs of a job.
     remarks: [Remark; 3],
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum FolderKind {
     Plain,
 }
 
-/// One level of a shape.
+/// One level of folders between a table's root and its files.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     Key(String),
@@ -44,7 +44,7 @@ enum Level {
 pub(super) struct PathShape {
     levels: Vec<Level>,
     pub(super) time: Option<TimeLevels>,
-    /// Whether most folders that have this shape encode a time.
+    /// Whether most folders that have this path structure encode a time.
     has_usual_time: bool,
 }
 
@@ -118,8 +118,8 @@ impl PathShape {
         Self { levels, time: usual.or_else(|| TimeLevels::infer(dated, source, table)), has_usual_time: usual.is_some() }
     }
 
-    /// Returns the outermost folders at which the paths of files deviate from the shape. For files that lie higher than the shape
-    /// requires, this is the files' own folder.
+    /// Returns the outermost folders at which the paths of files deviate from the table's usual folder structure. For files
+    /// that are nested less deeply than usual, this is the files' own folder.
     pub(super) fn strays(&self, folders: &[Folder]) -> BTreeSet<String> {
         let usual_time = self.time.filter(|_| self.has_usual_time);
         let stray = |folder: &Folder| {

@@ -25,8 +25,8 @@ use crate::{DataFile, FooterReader, LeftOut, Tables};
 /// The result of opening a URL.
 pub(crate) enum Found {
     Directory(Directory),
-    /// The store is unavailable, and the directory last held a table of this format. The table's cached head decides whether it
-    /// may be served stale.
+    /// The store is unavailable, and the directory last held a table of this format. The table's cached pointer to its newest
+    /// metadata decides whether it may be served stale.
     StaleFormat(Format),
 }
 

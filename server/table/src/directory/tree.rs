@@ -287,14 +287,14 @@ impl Walk<'_> {
 }
 
 impl FolderSize {
-    /// Returns whether the folder has subfolders, and its flat listing fits in one page. A folder without subfolders needs only
-    /// the listing of its own level.
+    /// Returns whether the folder has subfolders, and its recursive listing fits in one page. A folder without subfolders needs
+    /// only the listing of its own level.
     fn is_one_page(self) -> bool {
         self.folders > 0 && self.files <= PAGE_KEYS
     }
 
-    /// Returns whether a flat listing takes fewer requests than listing `entered` subfolders. `files` is the number of files that
-    /// the walk needs, if it does not need all.
+    /// Returns whether a recursive listing takes fewer requests than listing `entered` subfolders. `files` is the number of
+    /// files that the walk needs, if it does not need all.
     fn is_cheaper_flat(self, entered: usize, files: Option<usize>) -> bool {
         let needed = files.map_or(entered, |files| entered.min((files * self.folders).div_ceil(self.files.max(1))));
         self.folders > 0 && needed > self.files.div_ceil(PAGE_KEYS)

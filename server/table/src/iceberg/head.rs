@@ -43,10 +43,10 @@ const MAX_UNORDERED_KEYS: usize = 500_000;
 const KEYS_AHEAD: usize = 25;
 /// Maximum number of remembered files that have the numbers 0 to 9.
 const MAX_FIRST_FILES: usize = 100;
-/// Number of versions in a window. The numbers in a window differ only in their last two digits.
+/// Number of metadata versions that one listing request covers. Their numbers differ only in the last two digits.
 const WINDOW: u64 = 100;
-/// Maximum number of windows in a search. A search that needs more windows, or finds more than `MAX_WINDOW_KEYS` keys in one
-/// window, is abandoned.
+/// Maximum number of version ranges that a search for the newest metadata file lists. A search that needs more, or finds more
+/// than `MAX_WINDOW_KEYS` keys in one range, is abandoned.
 const MAX_WINDOWS: usize = 32;
 const MAX_WINDOW_KEYS: usize = 999;
 /// Maximum number of metadata files that are held while a whole folder is listed. At this number, irrelevant files are discarded.
@@ -66,7 +66,8 @@ pub(super) struct Head {
 
 /// What the last search found in `metadata/`, apart from the newest file.
 enum Seen {
-    /// A hash of the complete listing of the metadata files and the hint. While this hash is unchanged, so is the newest file.
+    /// A hash of the complete listing of the metadata files and `version-hint.text`. While this hash is unchanged, so is the
+    /// newest file.
     All(u64),
     /// For a long history, the `hint`, and the `first` files with the numbers 0 to 9 that were already considered. `began_at` is
     /// when the last search without a known file began.
@@ -207,7 +208,8 @@ async fn windows(reader: &MetadataReader, start: u64, looks_ahead: bool) -> Resu
     Ok(None)
 }
 
-/// Lists the metadata files from `name` to the end of its window. With `looks_ahead`, the same request also returns later files.
+/// Lists the metadata files from `name` to the end of its range of 100 version numbers. With `looks_ahead`, the same request
+/// also returns later files.
 async fn window(reader: &MetadataReader, name: &str, looks_ahead: bool) -> Result<Option<Vec<ListedName>>> {
     let beginning = &name[..name.len() - 2];
     // The first window is listed from the start of all names that begin with `v`, because `v10` sorts before `v9`.
@@ -245,8 +247,8 @@ async fn in_whole_folder(reader: &MetadataReader, hint: Option<String>) -> Resul
     Ok((newest, Seen::Part { hint, first, began_at: Instant::now() }))
 }
 
-/// Lists the metadata files and the hint among the keys that start with `beginning` and sort after `after`. The result is sorted
-/// by name, and is `None` if there are more than `max_keys` keys.
+/// Lists the metadata files and `version-hint.text` among the keys that start with `beginning` and sort after `after`. The
+/// result is sorted by name, and is `None` if there are more than `max_keys` keys.
 async fn list(reader: &MetadataReader, beginning: &str, after: &str, max_keys: usize) -> Result<Option<Vec<ListedName>>> {
     let mut files = Vec::new();
     reader.visit(FOLDER, NameRange { beginning, after, limit: max_keys + 1 }, |file| files.push(file)).await?;
@@ -260,7 +262,7 @@ fn is_commit(file: &ListedName) -> bool {
     is_metadata_file(&file.name) && !file.name.contains('/') && !file.name.starts_with('.')
 }
 
-/// Returns the version number or file name in the hint file, or `None` if there is no hint.
+/// Returns the version number or file name in `version-hint.text`, or `None` if there is none.
 async fn read_hint(reader: &MetadataReader) -> Result<Option<String>> {
     let hint = match reader.read(&reader.object(&format!("{}{FOLDER}/{HINT}", reader.location()))?).await {
         // Hadoop's writer deletes the hint before it writes the next.

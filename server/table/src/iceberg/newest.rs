@@ -28,7 +28,7 @@ pub(super) struct Newest {
     pub(super) object: ObjectRef,
     /// A hash of the file's bytes.
     pub(super) hash: u64,
-    /// Whether a hint led to this file, in which case other files cannot make the choice ambiguous.
+    /// Whether `version-hint.text` led to this file, in which case other files cannot make the choice ambiguous.
     pub(super) is_hinted: bool,
 }
 
@@ -86,8 +86,8 @@ async fn read(reader: &MetadataReader, listed: &ListedName, may_be_cached: bool)
     Ok((object, file))
 }
 
-/// Returns the file that `hint` leads to. Returns `None` if the hint does not match exactly one file, or if two files have the
-/// same following number.
+/// Returns the file that `hint`, the content of `version-hint.text`, leads to. Returns `None` if the hint does not match
+/// exactly one file, or if two files have the same following number.
 pub(super) fn hinted<'a>(hint: &str, files: &'a [ListedName]) -> Option<&'a ListedName> {
     let matching = |is_it: &dyn Fn(&str) -> bool| files.iter().filter(|file| is_it(&file.name)).collect::<Vec<_>>();
     let mut found = match hint.parse::<u64>() {

@@ -37,7 +37,8 @@ pub(super) const MAX_CREATED: usize = 1_000;
 /// Maximum number of tables after merging the records of nodes that were partitioned from each other.
 pub(super) const MAX_REPLICATED: usize = 4 * MAX_CREATED;
 pub(super) const MAX_TOMBSTONES: usize = 10_000;
-/// Maximum number of grant ledgers. Each view has a ledger, and so do some dropped views.
+/// Maximum number of records that hold a view's grants and revocations. Each view has such a record, and so do some dropped
+/// views.
 const MAX_LEDGERS: usize = 2 * MAX_REPLICATED;
 /// Minimum time in milliseconds between a view's record and its next change. Each correction of the view's grants advances the
 /// record by 1 ms, so a change wins over this many concurrent corrections.
@@ -61,7 +62,7 @@ pub(super) struct Records {
     by_name: BTreeMap<String, Record>,
     /// Number of live records, which excludes tombstones.
     count: usize,
-    /// Number of live records that are grant ledgers.
+    /// Number of live records that hold a view's grants and revocations.
     ledgers: usize,
     /// The time of the latest evicted tombstone. It is `None` until the first merge, because a node that has never met another
     /// node lacks the cluster's tables without having dropped them.
@@ -104,7 +105,8 @@ impl Records {
         self.by_name.keys()
     }
 
-    /// Returns the names and definitions of tables and views. Tombstones, warm rules, erasures and ledgers are skipped.
+    /// Returns the names and definitions of tables and views. Tombstones, warm rules, erasures and records of grants are
+    /// skipped.
     pub(super) fn tables(&self) -> impl Iterator<Item = (&String, &String)> {
         self.live().filter(|(name, _)| is_table(name))
     }
@@ -256,8 +258,8 @@ fn is_table(record: &str) -> bool {
     !warm_rules::is_rule(record) && !record.starts_with(erasures::PREFIX) && !is_ledger(record)
 }
 
-/// Returns whether a tombstone for a record with the time `at` may have been evicted. A horizon of 0 means that no tombstone was
-/// evicted.
+/// Returns whether a tombstone for a record with the time `at` may have been evicted. `horizon` is the time of the latest
+/// evicted tombstone, or 0 if none was evicted.
 fn is_before(at: u64, horizon: Option<u64>) -> bool {
     horizon.is_some_and(|horizon| horizon > 0 && at <= horizon)
 }

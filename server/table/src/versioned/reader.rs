@@ -55,9 +55,11 @@ pub(crate) struct MetadataReader {
     location: Arc<str>,
     /// The source of the location.
     source: Arc<Source>,
-    /// Whether the store must confirm the table's head, so that no cached head is used even during an outage.
+    /// Whether the store must confirm which metadata of the table is the newest, so that no cached response is used even during
+    /// an outage.
     is_of_now: bool,
-    /// Whether the head was confirmed after the request arrived, so that a retry would find no newer state.
+    /// Whether the table's newest metadata version was confirmed after the request arrived, so that a retry would find no newer
+    /// state.
     is_current: bool,
 }
 
@@ -69,8 +71,8 @@ pub(crate) struct MetadataBytes {
 }
 
 impl MetadataReader {
-    /// Creates a reader for the table at `location`. Fails with `Denied` unless the location lies in a source and the caller may
-    /// read all of it. If `now` is set, the store must confirm the head.
+    /// Creates a reader for the table at `location`. Fails with `Denied` unless the location lies in a source and the caller
+    /// may read all of it. If `now` is set, the store must confirm which metadata is the newest.
     pub(crate) fn new(context: &Arc<ReadContext>, format: Format, location: &str, now: bool) -> Result<Self> {
         let inside = context.sources.object(&format!("{location}metadata"), &context.caller)?;
         context.caller.check_read(location)?;
@@ -96,7 +98,7 @@ impl MetadataReader {
         }
     }
 
-    /// Returns this reader, updated for a state whose head the store confirmed at the time `at`.
+    /// Returns this reader, updated for a state that the store confirmed as the newest at the time `at`.
     pub(crate) fn confirmed_at(self, at: Instant) -> Self {
         Self { is_current: at >= self.context.arrived_at, ..self }
     }

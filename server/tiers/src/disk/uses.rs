@@ -95,7 +95,7 @@ impl SegmentUses {
         self.order.iter().map(|((_, number), bytes)| (*number, *bytes))
     }
 
-    /// Returns the tick after which a record must have been read to be worth copying out of an evicted segment.
+    /// Returns the logical time after which a record must have been read to be worth copying out of an evicted segment.
     pub(crate) fn stale_at(&self) -> u64 {
         self.order.keys().nth(self.order.len() / STALE_DIVISOR).map_or(0, |(used_at, _)| *used_at)
     }

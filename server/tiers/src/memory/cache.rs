@@ -18,8 +18,8 @@ use super::reserve::Reservation;
 use super::stats::{CacheStats, Counters};
 
 const METADATA_SHELTER_DIVISOR: u64 = 128;
-/// The protected entries of a sheltered cache are evicted last, as long as they take at most the capacity divided by
-/// this value.
+/// The protected entries of a cache with a reserved share of the memory are evicted last, as long as they take at most the
+/// capacity divided by this value.
 const FAVOURED_DIVISOR: u64 = 8;
 
 /// A type that can be used as the key of a cache.
@@ -28,7 +28,8 @@ pub trait CacheKey: Clone + Eq + Hash + Send + Sync + 'static {
     fn partition_hash(&self) -> u64;
 }
 
-/// A partition behind its mutex, and the ticks of its oldest entries, which can be read without locking.
+/// A partition behind its mutex, and the logical times at which its oldest entries were last used, which can be read without
+/// locking.
 type LockedPartition<K, V, E> = (Mutex<Partition<K, V, E>>, OldestTicks);
 
 /// A cache whose entries are weighted by their size in bytes. The module's documentation describes admission and
@@ -39,7 +40,7 @@ pub struct Cache<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync +
     pub(super) counters: Counters,
     /// Bytes of the resident entries in each segment. The counts change under the lock of the entry's partition.
     bytes: [AtomicU64; 2],
-    /// The divisor that was passed to [`Cache::sheltered`], or 0 if the cache is not sheltered.
+    /// The divisor that was passed to [`Cache::sheltered`], or 0 if the cache has no reserved share of the memory.
     shelter_divisor: u64,
 }
 

@@ -8,25 +8,26 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 /// Number of ticks by which the clock advances when entries that fill the whole capacity are each used once.
 pub(super) const CAPACITY_TICKS: u64 = 1 << 24;
-/// Maximum distance in ticks of a quick reuse, which adds one to a key's heat. A loop over more data than the capacity
-/// never produces a quick reuse.
+/// Maximum logical time between two uses of a key for the second use to raise the key's protection from eviction by one level.
+/// A loop over more data than the capacity never reuses a key this soon.
 const QUICK_TICKS: u64 = CAPACITY_TICKS * 3 / 5;
-/// Ticks that each level of heat adds to a key's rank, as if the key had been used that much later.
+/// Logical time that each level of heat (a count of quick reuses) adds to a key's last use when entries are ordered for
+/// eviction.
 const HEAT_TICKS: u64 = 4 * CAPACITY_TICKS;
 pub(super) const MAX_HEAT: u8 = 3;
 
 /// Maximum number of ghosts (histories of evicted keys) per entry of a partition. [`MIN_GHOSTS`] are always allowed.
 const GHOSTS_PER_ENTRY: usize = 6;
 const MIN_GHOSTS: usize = 4_096;
-/// Largest factor by which a ghost's hash scales its age. The longest-lived ghosts last this many times as long as the
-/// shortest-lived.
+/// Largest factor by which the hash of an evicted key scales the age of its access history. The longest-lived histories last
+/// this many times as long as the shortest-lived.
 const MAX_LUCK: u32 = 32;
 
 /// The access history of a key, packed into 12 bytes.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed(4))]
 pub(super) struct History {
-    /// The tick of the key's last use.
+    /// The logical time of the key's last use.
     pub(super) tick: u64,
     /// A fingerprint of the request that last used the key.
     request: u16,

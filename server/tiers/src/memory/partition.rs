@@ -14,8 +14,8 @@ use super::flight::InFlightLoad;
 use super::history::{Ghosts, History, MAX_HEAT, rank};
 use super::policy::Segment;
 
-/// Number of LRU lists in a partition. Protected entries have one list per level of heat, so that each list is ordered
-/// by rank. The last list holds the entries on probation.
+/// Number of LRU lists in a partition. Protected entries have one list per level of heat (a count of quick reuses), so that
+/// each list is in eviction order. The last list holds the entries on probation.
 const LISTS: usize = MAX_HEAT as usize + 2;
 const PROBATION: usize = LISTS - 1;
 
@@ -36,7 +36,7 @@ pub(super) struct Victim {
     pub(super) list: usize,
 }
 
-/// The oldest tick of each LRU list, readable without the partition's lock. An empty list has `u64::MAX`.
+/// The logical time of the oldest entry in each LRU list, readable without the partition's lock. An empty list has `u64::MAX`.
 #[derive(Debug)]
 pub(super) struct OldestTicks([AtomicU64; LISTS]);
 
@@ -181,7 +181,7 @@ impl<K: Hash + Eq + Clone, V, E> Partition<K, V, E> {
         removed.or_else(|| Some((self.pinned.remove(key)?.entry, None)))
     }
 
-    /// Removes the least recently used entry of a list, and keeps its history as a ghost.
+    /// Removes the least recently used entry of a list, and remembers its key's access history.
     pub(super) fn evict(&mut self, list: usize, now: u64) -> Option<Pinned<V>> {
         let (key, CachedEntry { entry, history, .. }) = self.lists[list].pop_lru()?;
         self.ghosts.put(&key, history, self.len(), now);

@@ -18,9 +18,9 @@ impl Segment {
 /// The state of the two segments, from which a policy chooses the segment to evict from.
 #[derive(Clone, Copy, Debug)]
 pub struct EvictionCandidates {
-    /// The tick at which the coldest entry on probation was last used, or `None` if that segment is empty.
+    /// The logical time at which the coldest entry on probation was last used, or `None` if that segment is empty.
     pub on_probation: Option<u64>,
-    /// The tick at which the coldest protected entry was last used, or `None` if that segment is empty.
+    /// The logical time at which the coldest protected entry was last used, or `None` if that segment is empty.
     pub protected: Option<u64>,
     /// Bytes of all protected entries.
     pub protected_bytes: u64,
@@ -87,7 +87,7 @@ impl Policy for SegmentedLru {
 /// Entries that a second request uses in memory are written regardless.
 #[derive(Debug)]
 pub struct DiskAdmission {
-    /// Recent loads, indexed by the key's hash. Each slot holds 16 bits of the hash and the tick of the load. A load
+    /// Recent loads, indexed by the key's hash. Each slot holds 16 bits of the hash and the logical time of the load. A load
     /// overwrites any earlier load in its slot.
     loads: Box<[u64]>,
     /// A logical clock. A load advances it in proportion to the load's share of the capacity, and any other event by
@@ -121,7 +121,7 @@ impl DiskAdmission {
         has_room || loaded_at.is_some_and(|loaded_at| self.clock - loaded_at <= Self::CAPACITY_TICKS)
     }
 
-    /// Records a load. Returns the tick of the entry's previous load, if that load is still tracked.
+    /// Records a load. Returns the logical time of the entry's previous load, if that load is still tracked.
     pub(crate) fn note_load(&mut self, key_hash: u64, bytes: u64) -> Option<u64> {
         let share = bytes as f64 / self.capacity_bytes.max(1) as f64;
         self.clock += ((share * Self::CAPACITY_TICKS as f64) as u64).clamp(1, Self::CAPACITY_TICKS);

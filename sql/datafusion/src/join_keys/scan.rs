@@ -16,8 +16,8 @@ use crate::snapshot::TableSnapshot;
 
 /// Fraction of the integers in a column's range at which a key set removes too few rows to be sent.
 const COVERING_SHARE: f64 = 0.9;
-/// Fraction of a column's values below which a scan of aggregate states sends the keys. The limit is low because a hint prevents
-/// the states from being reused.
+/// Fraction of a column's values below which a scan of aggregate states sends the keys. The limit is low because filtering by
+/// them prevents the states from being reused.
 const STATES_SHARE: f64 = 0.125;
 /// Number of keys at which a set may be too large for a request. Its bounds are then sent too, so that they still prune row
 /// groups.

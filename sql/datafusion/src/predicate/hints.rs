@@ -21,7 +21,7 @@ const MAX_LIST_BITMAP_BYTES: usize = 1 << 20;
 /// Bytes of keys that a request may always carry, however few rows it reads.
 const FREE_KEY_BYTES: usize = 16 << 10;
 
-/// What a request's hints depend on.
+/// The options that determine which dynamic filters of joins and top-k a request carries, and in which form.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HintOptions {
     pub(crate) server_version: u32,
@@ -76,7 +76,7 @@ struct HintWriter<'a> {
 }
 
 impl HintWriter<'_> {
-    /// Adds a hint for each conjunct that can be encoded.
+    /// Adds an optional filter, which the server may skip, for each conjunct that can be encoded.
     fn add(&mut self, condition: &Arc<dyn PhysicalExpr>, writer: &mut Writer<'_>) {
         for conjunct in split_conjunction(condition) {
             if let Some(dynamic) = conjunct.downcast_ref::<DynamicFilterPhysicalExpr>() {
@@ -91,7 +91,8 @@ impl HintWriter<'_> {
         }
     }
 
-    /// Converts a conjunct to a key set hint, if it tests a column against a key set or a list of integers.
+    /// Converts a conjunct to an optional filter by a set of keys, if it tests a column against a key set or a list of
+    /// integers.
     fn key_set(&mut self, conjunct: &Arc<dyn PhysicalExpr>) -> Option<wire::KeySet> {
         let table = self.table;
         let name =

@@ -29,7 +29,7 @@ pub(super) fn referred_to(reference: &[u8]) -> Option<Arc<KeySet>> {
     references().get(&Reference::try_from(reference).ok()?).cloned()
 }
 
-/// Returns the column and the keys of a hint, if the hint is a key set.
+/// Returns the column and the keys of a dynamic filter, if it tests membership in a set of keys.
 pub fn key_set_of(expr: &Expr) -> Option<(&Column, Arc<KeySet>)> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let [Expr::Column(column)] = &call.args[..] else { return None };

@@ -21,18 +21,20 @@ use crate::markers::Marker;
 
 const MAX_EXPRESSIONS: usize = 100_000;
 
-/// Decodes a predicate's exact part, ignoring its hints. Column names are not checked against the table until the expression is
-/// planned.
+/// Decodes a predicate's exact part, ignoring its optional dynamic filters. Column names are not checked against the table
+/// until the expression is planned.
 pub fn read(predicate: &Predicate) -> Result<Expr> {
     Reader::new(predicate.values.as_ref())?.expr(predicate.expression.as_ref(), 0)
 }
 
-/// Decodes a predicate into its exact part (`None` if that is true for all rows) and its hints, in the sender's order.
+/// Decodes a predicate into its exact part (`None` if that is true for all rows) and its optional dynamic filters, in the
+/// sender's order.
 pub fn read_parts(predicate: &Predicate) -> Result<(Option<Expr>, Vec<Expr>)> {
     Reader::new(predicate.values.as_ref())?.parts(predicate)
 }
 
-/// Decodes a key set hint. Returns `None` if it refers to keys in another process, or has an unknown form.
+/// Decodes an optional filter by a set of join keys. Returns `None` if it refers to keys in another process, or has an unknown
+/// form.
 fn read_key_set(set: &wire::KeySet, bytes_left: &mut usize) -> Result<Option<Expr>> {
     let keys = match &set.keys {
         Some(Keys::Encoded(bytes)) => {

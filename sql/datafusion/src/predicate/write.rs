@@ -140,8 +140,8 @@ impl<'a> Writer<'a> {
         expression
     }
 
-    /// Builds the predicate from encoded conjuncts and hints. Returns `None` if it is too long, and `Some(None)` if it would be
-    /// empty.
+    /// Builds the predicate from encoded conjuncts and optional dynamic filters. Returns `None` if it is too long, and
+    /// `Some(None)` if it would be empty.
     #[allow(clippy::option_option)]
     pub(super) fn predicate(mut self, mut conjuncts: Vec<Expression>, hints: Vec<Hint>) -> Option<Option<TypedPredicate>> {
         if conjuncts.is_empty() {

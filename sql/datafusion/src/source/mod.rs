@@ -65,7 +65,7 @@ pub struct CachedSource {
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
     /// Filters with scalar subqueries. They are treated like `dynamic` once the scan starts and their values are known.
     with_subqueries: Vec<Arc<dyn PhysicalExpr>>,
-    /// The keys of joins above. The scan waits for them, and sends them as hints.
+    /// The keys of joins above. The scan waits for them, and sends them as optional filters.
     pub(crate) join_filters: Vec<ScanFilter>,
     /// The partial aggregate whose states are requested instead of rows.
     pub(crate) aggregate: Option<Arc<PushedAggregate>>,

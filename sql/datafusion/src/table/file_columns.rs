@@ -26,7 +26,7 @@ use super::CachedTable;
 use crate::spread::cached_scan;
 
 const PATH_COLUMN: &str = "__flightcache_file_path";
-/// Name of the column that holds each row's index in its file. A share must request it as its last column. The index counts
+/// Name of the column that holds each row's index in its file. A scan must request it as its last column. The index counts
 /// deleted rows too.
 pub const ROW_INDEX_COLUMN: &str = "__flightcache_row_index";
 /// The functions that only a scan can compute, each with the name of its column.

@@ -64,8 +64,8 @@ pub(super) fn narrow_statement(statement: &mut Statement) -> Vec<Run> {
     runs
 }
 
-/// Replaces the wildcards and plain columns of one query with markers, and appends the replaced items to `runs`. Does nothing if
-/// they could not be restored in the query's plan.
+/// Replaces the wildcards and plain columns of one query with placeholder constants, and appends the replaced items to `runs`.
+/// Does nothing if they could not be restored in the query's plan.
 pub(super) fn narrow(query: &mut Query, runs: &mut Vec<Run>) {
     if let Some((select, order)) = plain_select(query) {
         narrow_select(select, order, runs);

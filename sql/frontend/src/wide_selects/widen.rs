@@ -24,8 +24,8 @@ type Selected = (Expr, (Option<TableReference>, FieldRef));
 /// Restores the select items that were replaced with marker constants, in the plans of one statement and its subqueries.
 #[derive(Debug)]
 pub(super) struct Widener {
-    /// The select items that each marker replaces. One thread plans a statement, and the lock is never held while `DataFusion`'s
-    /// planner is called.
+    /// The select items that each placeholder constant replaces. One thread plans a statement, and the lock is never held while
+    /// `DataFusion`'s planner is called.
     runs: Mutex<Vec<Run>>,
     /// Set when a relation is delegated to `DataFusion`, which then calls this planner again for the same relation. That call
     /// must decline it.
@@ -57,12 +57,13 @@ impl Widener {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether a select item with the alias `name` has been replaced with a marker.
+    /// Returns whether a select item with the alias `name` has been replaced with a placeholder constant.
     pub(super) fn hides_alias(&self, name: &str) -> bool {
         self.runs().iter().flatten().any(|item| matches!(item, PlainItem::Column { alias: Some(alias), .. } if alias == name))
     }
 
-    /// Replaces the markers in a statement's plan with their columns. Fails if a marker is left anywhere in the plan.
+    /// Replaces the placeholder constants in a statement's plan with their columns. Fails if a marker is left anywhere in the
+    /// plan.
     pub(super) fn statement(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let plan = match plan {
             LogicalPlan::Explain(mut explain) => {
@@ -88,8 +89,8 @@ impl Widener {
         Ok(plan)
     }
 
-    /// Replaces the markers in one query's plan, which has the form `[Limit] [Projection] [Sort] Projection`. The upper
-    /// projection drops the sort keys that are not selected.
+    /// Replaces the placeholder constants in one query's plan, which has the form `[Limit] [Projection] [Sort] Projection`. The
+    /// upper projection drops the sort keys that are not selected.
     fn query(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         if !plan.schema().fields().iter().any(|field| field.name().starts_with(MARKER)) {
             return Ok(plan);
@@ -119,8 +120,8 @@ impl Widener {
         }
     }
 
-    /// Replaces the markers in a plan of the form `[Sort] Projection`, whose first `items` expressions are the select list. Also
-    /// returns the number of columns that the list expands to.
+    /// Replaces the placeholder constants in a plan of the form `[Sort] Projection`, whose first `items` expressions are the
+    /// select list. Also returns the number of columns that the list expands to.
     fn sorted(&self, plan: LogicalPlan, items: usize) -> Result<(LogicalPlan, usize)> {
         match plan {
             LogicalPlan::Projection(projection) => self.projection(projection, items),

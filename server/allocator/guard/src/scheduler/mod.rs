@@ -218,7 +218,8 @@ pub(crate) fn hold(payer: &Payer, account: &Account) {
     });
 }
 
-/// Lets other work go first if the slice of a job's thread is over. The allocator calls this, so even one long poll takes turns.
+/// Yields the core to other work if this thread's time slice is over. The allocator calls this, so even one long poll can be
+/// preempted.
 pub(crate) fn preempt(payer: &Payer, account: &Account) {
     if HAS_CORE.get() && HELD.with_borrow(Option::is_some) {
         hold(payer, account);

@@ -19,12 +19,13 @@ use std::time::{Duration, Instant};
 
 use super::Share;
 
-/// Maximum virtual time, in seconds, by which an idle user or lane may lag behind the others.
+/// Maximum scheduling credit that an idle user or priority class can accumulate, in seconds of CPU time divided by its weight.
 const CREDIT: f64 = 0.1;
-/// Lead in virtual time, in seconds, above which the holder of a core is outranked. It is longer than a time slice, so equal
-/// users take turns.
+/// Running work is preempted once its weighted CPU time exceeds that of waiting work by this many seconds. This is longer than
+/// a time slice, so equal users take turns.
 const SLACK: f64 = 0.01;
-/// For each lane, the maximum CPU time that its requests have used, and the lane's weight.
+/// The priority classes (lanes) of requests. Each has the maximum CPU time that its requests have used so far, and its
+/// scheduling weight.
 const LANES: [(Duration, f64); 4] = [
     (Duration::from_millis(10), 1.0),
     (Duration::from_millis(100), 0.5),
@@ -78,7 +79,7 @@ struct User {
     key: u64,
     weight: f64,
     time: f64,
-    /// The greatest virtual time at which one of the lanes got a core.
+    /// The greatest virtual time (CPU time divided by weight) at which one of the user's priority classes got a core.
     clock: f64,
     lanes: [Lane; LANES.len()],
     /// Number of the user's tickets that are waiting for a core or holding a core.
@@ -148,7 +149,7 @@ impl Queue {
         own.filter_map(|(_, waker)| waker.clone()).collect()
     }
 
-    /// Removes a ticket, and charges the CPU time `spent` to its user and its lane.
+    /// Removes a ticket, and charges the CPU time `spent` to its user and its priority class.
     pub(super) fn remove(&mut self, ticket: &Arc<Ticket>, spent: Duration) {
         let Some(user) = self.users.iter_mut().find(|user| user.key == ticket.user) else { return };
         let lane = &mut user.lanes[ticket.lane];
@@ -195,7 +196,8 @@ impl Queue {
         user.time + own.map(|(_, since)| now.duration_since(*since).min(MAX_HOLD)).sum::<Duration>().as_secs_f64() / user.weight
     }
 
-    /// Returns whether the first waiting work in a user's lane may start. Marks the holders of cores that this work outranks.
+    /// Returns whether the first waiting work in a user's priority class `lane` may start. Marks the running work that must
+    /// yield its core to that work.
     fn make_room(&self, user: &User, lane: usize, now: Instant) -> bool {
         if self.holders.len() < self.cores {
             return true;

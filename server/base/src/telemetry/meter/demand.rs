@@ -17,11 +17,11 @@ use crate::telemetry::store_use::StoreUse;
 /// Maximum number of reads that a request keeps for the access trace.
 const MAX_TRACED: usize = 1 << 16;
 
-/// A request's demand so far.
+/// The store reads that a request would have made so far without a cache.
 #[derive(Clone, Debug, Default)]
 pub struct RequestDemand {
-    /// The demand by table URL. The key `None` holds reads whose table is not known here, such as those of a stage on another
-    /// node.
+    /// The store reads needed without a cache, by table URL. The key `None` holds reads whose table is not known here, such as
+    /// those of a stage on another node.
     by_table: BTreeMap<Option<Arc<str>>, StoreReads>,
     /// The reads on this node, kept while an access trace is recorded. They are type-erased because only the engine knows their
     /// type.
@@ -47,7 +47,7 @@ impl ScanMeter {
         self.whole.as_deref().map_or(self, Self::of_request)
     }
 
-    /// Adds to the request's demand.
+    /// Adds to the store reads that the request would have made without a cache.
     pub fn add_demand(&self, reads: StoreReads, traced: impl IntoIterator<Item = Arc<dyn Any + Send + Sync>>) {
         exempt(|| {
             let table = self.whole.as_ref().and_then(|_| self.charges().tables.first().cloned());
@@ -57,13 +57,13 @@ impl ScanMeter {
         });
     }
 
-    /// Returns the demand of the whole request so far.
+    /// Returns the store reads that the whole request would have made so far without a cache.
     pub fn demand(&self) -> RequestDemand {
         exempt(|| self.of_request().charges().demand.clone())
     }
 
-    /// Resets the demand at the start of a statement, so that the statement's cached result does not include the reads of
-    /// earlier statements in the same request.
+    /// Resets the count of store reads needed without a cache. Called at the start of a statement, so that the statement's
+    /// cached result does not include the reads of earlier statements in the same request.
     pub fn clear_demand(&self) {
         exempt(|| self.charges().demand = RequestDemand::default());
     }

@@ -18,7 +18,8 @@ impl ScanMeter {
         self.whole.iter().for_each(|whole| whole.add_since(&added.0, &before.0));
     }
 
-    /// Returns the statistics to send with a response. Only another node receives the unfiltered statistics and the demand.
+    /// Returns the statistics to send with a response. Only another node receives the unfiltered statistics and the store reads
+    /// that would be needed without a cache.
     pub fn for_response(&self) -> NodeScanStats {
         if self.bill().is_some_and(|bill| bill.is_forwarded) {
             NodeScanStats { stats: self.raw().0, demand: Some(self.charges().demand.total()) }

@@ -38,14 +38,16 @@ pub(super) struct SizeHint {
 }
 
 impl SizeHint {
-    /// Returns the directory whose objects share a hint, which is the parent of all `key=value` directories.
+    /// Returns the directory whose objects share an estimate of their footer size, which is the parent of all `key=value`
+    /// directories.
     pub(super) fn directory_of(url: &str) -> &str {
         let directory = url.rsplit_once('/').map_or("", |(directory, _)| directory);
         let table = directory.split_once('=').and_then(|(before, _)| before.rsplit_once('/'));
         table.map_or(directory, |(table, _)| table)
     }
 
-    /// Returns the hint updated with an object of `size` bytes, whose metadata takes the last `tail_bytes`.
+    /// Returns the estimate of the footer size, updated with an object of `size` bytes, whose metadata takes the last
+    /// `tail_bytes`.
     pub(super) fn after(self, tail_bytes: u64, size: u64) -> Self {
         // The effect of one long footer decays over a few dozen short footers.
         let tail_bytes = (tail_bytes + tail_bytes / 8).max(self.tail_bytes - self.tail_bytes / 16).min(MAX_TAIL_BYTES);

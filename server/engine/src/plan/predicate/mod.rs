@@ -66,12 +66,12 @@ const UNGUARDED_OPERATORS: usize = 16;
 /// guard, in the scan's plan.
 const MAX_GROWTH_BYTES: usize = 4 << 20;
 const NODE_BYTES: usize = 512;
-/// Maximum number of hints of a predicate. Further hints are ignored.
+/// Maximum number of hints (optional filters from joins and top-k) in a predicate. Further hints are ignored.
 const MAX_HINTS: usize = 16;
 
 /// A filter that is bound to a table's columns.
 pub(crate) struct Predicate {
-    /// The conjuncts in the order in which they were written, with the hints last.
+    /// The conjuncts in the order in which they were written, with the optional filters from joins and top-k last.
     conjuncts: Vec<Arc<Conjunct>>,
     table: SchemaRef,
     /// The table columns that the filter refers to, in ascending order.
@@ -79,8 +79,8 @@ pub(crate) struct Predicate {
     depends_on_time: bool,
     announced: OnceLock<Arc<dyn PhysicalExpr>>,
     pruning: OnceLock<Option<Pruning>>,
-    /// The family of the states, set by the first scan that computes states. All scans of a statement share their aggregate and
-    /// their filter.
+    /// The state for deciding whether to add filter columns to the group keys. The first scan that computes partial aggregates
+    /// sets it, since all scans of a statement share their aggregate and their filter.
     pub(crate) family: OnceLock<Arc<Family>>,
 }
 
@@ -243,8 +243,8 @@ impl Predicate {
         guarded_if(needs_guard, bytes, || Ok(on_deep_stack(bind))).unwrap_or_default()
     }
 
-    /// Returns the conjunction of a request's filter, which has no hints, and its predicate `other`, which must have been bound
-    /// later.
+    /// Returns the conjunction of a request's filter, which has no optional dynamic filters, and its predicate `other`, which
+    /// must have been bound later.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.conjuncts.extend(other.conjuncts);
         Self::new(self.conjuncts, other.table, self.depends_on_time || other.depends_on_time)

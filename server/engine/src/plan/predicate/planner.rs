@@ -172,8 +172,8 @@ fn is_operator(token: &Token) -> bool {
     )
 }
 
-/// Returns the exact part of a `flightcache.v1.Predicate`, if it has one, and its hints. If `typed` is given, `bytes` is only a
-/// placeholder.
+/// Returns the exact part of a `flightcache.v1.Predicate`, if it has one, and its optional dynamic filters. If `typed` is
+/// given, `bytes` is only a placeholder.
 pub(super) fn read_parts(bytes: &[u8], typed: Option<&TypedPredicate>) -> Result<(Option<Expr>, Vec<Expr>)> {
     let decoded = || predicate::read_parts(&flightcache_proto::predicate::Predicate::parse(bytes)?);
     let (exact, hints) = typed.map_or_else(decoded, TypedPredicate::parts)?;

@@ -136,7 +136,7 @@ impl TableDescription {
         })
     }
 
-    /// Returns whether a share belongs to this snapshot, and names only row groups of the described objects.
+    /// Returns whether the partial scan `share` belongs to this snapshot, and names only row groups of the described objects.
     pub fn covers(&self, share: &Share) -> bool {
         let is_of_snapshot = match &share.schema {
             Some(schema) => schema == self.plan.ticket_schema(),
@@ -216,8 +216,8 @@ impl Catalog {
         self.bind(&Ticket::Scan(scan), typed, Purpose::Read, Arc::clone(&table.plan.snapshot), asked_at_us)
     }
 
-    /// Plans a share that the table [covers](TableDescription::covers). `bound` is from [`Catalog::bind_to`]. The plan holds the
-    /// footers, so the share should be of few objects.
+    /// Plans a part of a scan that the table [covers](TableDescription::covers). `bound` is from [`Catalog::bind_to`]. The plan
+    /// holds the footers, so the share should be of few objects.
     pub async fn plan_described(
         self: &Arc<Self>,
         table: &TableDescription,

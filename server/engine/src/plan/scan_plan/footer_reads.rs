@@ -24,7 +24,7 @@ const PARQUET_MAGIC: &[u8] = b"PAR1";
 pub(super) struct FooterReads {
     pub(super) catalog: Arc<Catalog>,
     meter: Arc<ScanMeter>,
-    /// The objects of a share's ticket, keyed by URL.
+    /// The objects that the ticket of a partial scan names, keyed by URL.
     shares: HashMap<String, ObjectShare>,
     /// Whether the ticket comes from another server. That server has validated the versions, so they are not revalidated with the
     /// store.
@@ -34,8 +34,8 @@ pub(super) struct FooterReads {
     arrived_at: Instant,
     /// The state of the table that a transaction has pinned. Finding another version of one of its files is an error.
     pub(super) kept: Option<Arc<KeptTable>>,
-    /// The text that the table was opened with, and the caller who opened it. `None` for a share, and for a transaction's pinned
-    /// state.
+    /// The text that the table was opened with, and the caller who opened it. `None` for the ticket of a partial scan, and for
+    /// a transaction's pinned state.
     pub(super) asked: Option<(String, Caller)>,
     /// See [`FooterReads::are_as_listed`].
     are_as_listed: AtomicBool,

@@ -47,7 +47,7 @@ pub(super) struct HeldFooter {
 
 pub(super) struct HeldFooters {
     resident: Arc<Cache<DescribedId, HeldFooter, Error>>,
-    /// Number of footers that were offered while the share was full.
+    /// Number of footers that were offered while the memory allowed for parsed footers was full.
     crowded_out: AtomicU64,
 }
 

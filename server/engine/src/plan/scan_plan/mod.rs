@@ -269,7 +269,8 @@ impl ScanPlan {
         Self { is_resumable: true, ..self }
     }
 
-    /// Returns whether a hint that removes few rows may be skipped. That depends on earlier row groups, so it varies between runs.
+    /// Returns whether an optional dynamic filter that removes few rows may be skipped. That depends on earlier row groups, so
+    /// it varies between runs.
     pub(crate) fn may_skip_hints(&self) -> bool {
         !self.is_resumable || self.aggregate.is_some()
     }

@@ -26,7 +26,7 @@ pub struct OpenTable {
 pub(super) struct ScannedObject {
     pub(super) file: DataFile,
     pub(super) footer: FooterRef,
-    /// The version and the row groups that a share's ticket names. `None` if the whole object is scanned.
+    /// The version and the row groups that the ticket of a partial scan names. `None` if the whole object is scanned.
     pub(super) share: Option<ObjectShare>,
 }
 

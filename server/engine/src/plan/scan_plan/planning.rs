@@ -112,7 +112,7 @@ impl Catalog {
         }
     }
 
-    /// Plans a share that another server requests.
+    /// Plans the part of a scan that another server requests.
     pub(crate) async fn plan_for_peer(
         self: &Arc<Self>,
         ticket: &Ticket,

@@ -13,7 +13,8 @@ pub(crate) const MAX_SHARE_OBJECTS: usize = 4_096;
 /// Maximum total size of a scan's shares if it is cut by owner. The shares are sent in one message, and clients accept at most 4
 /// MiB.
 const MAX_SHARES_BYTES: usize = 2 << 20;
-/// Estimated bytes of a share, apart from the request, the schema, the object's URL and the owners' locations.
+/// Estimated bytes of one Flight endpoint of a scan, apart from the request, the schema, the object's URL and the owners'
+/// locations.
 const SHARE_BYTES: usize = 400;
 
 impl ScanPlan {
@@ -125,7 +126,8 @@ impl ScanPlan {
         self.units().map(with_position).collect()
     }
 
-    /// Returns a share of `objects`. It names the table by its canonical URL, and carries the snapshot's schema and id.
+    /// Returns the ticket for the part of the scan that reads `objects`. It names the table by its canonical URL, and carries
+    /// the snapshot's schema and id.
     pub(crate) fn share_of(&self, objects: Vec<ObjectShare>) -> Share {
         let url = self.snapshot.definition.as_ref().map_or(self.request.url.as_str(), |table| table.url()).to_owned();
         Share {

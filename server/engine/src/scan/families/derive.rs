@@ -14,8 +14,8 @@ use crate::scan::reused_states::{FEW_STATES, KeptStates, count_rows, suits_hints
 use crate::scan::{PlannedUnit, Scanner};
 
 impl Scanner {
-    /// Derives the states of a unit from cached states of a `finer` layout, if possible. On success, counts the row group as
-    /// read.
+    /// Derives the partial aggregates of a row group from those cached for a `finer` grouping, if possible. On success, counts
+    /// the row group as read.
     pub(in crate::scan) fn derived_states(
         &self,
         unit: PlannedUnit<'_>,

@@ -26,14 +26,15 @@ use super::PlannedUnit;
 use crate::plan::{ScanPlan, StateLayout};
 use crate::reuse::{Digest, KeyWriter, ResultKey};
 
-/// The number of lists of layouts. A hash assigns each table to one.
+/// Number of hash buckets in which recently cached aggregates are remembered. Each table maps to one bucket.
 const TABLES: usize = 64;
-/// Maximum number of layouts in a list. The least recently used layout is dropped first.
+/// Maximum number of aggregates that one hash bucket remembers. The least recently used is dropped first.
 const LAYOUTS: usize = 64;
-/// Maximum number of layouts whose states a scan looks up.
+/// Maximum number of similar aggregates whose cached partial states a scan looks up.
 const MAX_TRIED: usize = 8;
 
-/// The layouts of published states, the most recently used first. Each lock guards one list, and is never held across an await.
+/// The group keys and functions of the aggregates whose partial states were cached, the most recently used first. Each lock
+/// guards one list, and is never held across an await.
 pub(super) struct Layouts([Mutex<VecDeque<Arc<Published>>>; TABLES]);
 
 /// An aggregate whose states were published.
@@ -53,7 +54,8 @@ impl Layouts {
         self.0[table_hash(plan) as usize % TABLES].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers the layout of a unit's states.
+    /// Remembers the group keys and functions of a row group's partial aggregate, so that similar statements can find its
+    /// cached states.
     pub(super) fn add(&self, unit: PlannedUnit<'_>) -> Option<()> {
         let plan = unit.plan;
         let layout = Arc::clone(&plan.aggregate.as_ref()?.layout()?.0);
@@ -72,8 +74,8 @@ impl Layouts {
         list.push_front(published);
     }
 
-    /// Returns the layouts from which a plan's states can be derived. Layouts that can apply the most conjuncts of the filter
-    /// come first, and among them the layouts with the fewest keys.
+    /// Returns the remembered aggregates from which a plan's partial states can be derived. Those that can apply the most
+    /// conjuncts of the filter come first, and among them those with the fewest group keys.
     pub(super) fn usable_for(&self, plan: &ScanPlan) -> Vec<(Arc<Published>, Rollup)> {
         let list: Vec<_> = self.of(plan).iter().cloned().collect();
         let with_rollup = |published: Arc<Published>| Rollup::new(plan, &published.layout).map(|rollup| (published, rollup));
@@ -97,8 +99,8 @@ impl Published {
     }
 }
 
-/// Hashes the names of a table's columns. The hash identifies the table, because a share names only some files and the snapshot
-/// changes.
+/// Hashes the names of a table's columns. The hash identifies the table, because a partial scan names only some files and the
+/// snapshot changes.
 fn table_hash(plan: &ScanPlan) -> u64 {
     plan.snapshot.schema.fields().iter().fold(0, |hash, field| xxh3_64_with_seed(field.name().as_bytes(), hash))
 }

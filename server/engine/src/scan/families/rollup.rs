@@ -14,7 +14,8 @@ use flightcache_aggregate::{Merger, packing, unpacked};
 use crate::plan::{Aggregate, Conjunct, KeyFormula, ScanPlan, StateLayout};
 use crate::scan::{PlannedUnit, record_batch};
 
-/// Describes how to derive a plan's states from the states of a finer layout. All indices refer to columns of the finer states.
+/// Describes how to roll up the partial states of a more finely grouped aggregate into those that a plan needs. All indices
+/// refer to columns of the finer states.
 pub(in crate::scan) struct Rollup {
     keys: Vec<Key>,
     states: Vec<usize>,
@@ -25,7 +26,7 @@ pub(in crate::scan) struct Rollup {
 
 enum Key {
     Same(usize),
-    /// The key's formula is evaluated on these columns of the finer states.
+    /// The key's formula is evaluated on these columns of the more finely grouped aggregate.
     Computed(Vec<usize>),
 }
 
@@ -63,13 +64,13 @@ impl Rollup {
         Some(Self { keys, states, conjuncts, drops_all_keys: own.keys.is_empty() && !finer.keys.is_empty() })
     }
 
-    /// Returns the number of the plan's conjuncts that can be applied to the finer states.
+    /// Returns the number of the plan's conjuncts that can be applied to the more finely grouped aggregate.
     pub(super) fn filters(&self) -> usize {
         self.conjuncts.iter().flatten().count()
     }
 
-    /// Returns a bit mask of the unit's conjuncts that are applied to the finer states. The finer states must aggregate the rows
-    /// that match the other conjuncts.
+    /// Returns a bit mask of the row group's conjuncts that are evaluated on the keys of the more finely grouped aggregate.
+    /// That aggregate must cover exactly the rows that match the other conjuncts.
     pub(in crate::scan) fn applied(&self, unit: PlannedUnit<'_>) -> u64 {
         // Conjuncts that can fail must keep their order, so one is applied to the states only if all later ones are too.
         let mut is_last = true;

@@ -23,11 +23,12 @@ use crate::scan::{PlannedUnit, Scanner};
 /// Maximum ratio of the product of the keys' distinct counts to the number of rows. It exceeds 1 because most combinations are
 /// rare and the estimates are too high.
 const SPARSENESS: u64 = 2;
-/// The wider states of one statement may take the result cache's capacity divided by this number. Larger states would evict each
-/// other whenever a dashboard's filter changes.
+/// One statement's partial aggregates that are also grouped by filter columns may take the result cache's capacity divided by
+/// this number. Larger states would evict each other whenever a dashboard's filter changes.
 const SHARE_DIVISOR: u64 = 2;
 
-/// The state that the scans of one statement share: the history of its filter, and the counters of its wider states.
+/// The state that the scans of one statement share: the history of its filter, and the counters of the partial aggregates that
+/// it also groups by filter columns.
 #[derive(Default)]
 pub(crate) struct Family {
     /// A hash of the statement without its filter.
@@ -37,11 +38,12 @@ pub(crate) struct Family {
     /// The wider aggregates by the hash of their added columns and remaining conjuncts. `None` marks an aggregate that is not to
     /// be computed. The lock is held during planning, so that a statement records each aggregate once.
     wider: Mutex<Vec<(u64, Option<Arc<Aggregate>>)>>,
-    /// Number of row groups whose wider states were too many to cache, minus the number whose states were cached.
+    /// Number of row groups that had too many groups to cache when also grouped by filter columns, minus the number that were
+    /// cached.
     pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
-    /// The bytes of wider states that were computed or reused.
+    /// Bytes of the computed or reused partial aggregates that are also grouped by filter columns.
     pub(in crate::scan) bytes: AtomicU64,
-    /// Number of rows for which the statement has wanted wider states.
+    /// Number of rows for which the statement has wanted to add filter columns to the group keys.
     pub(in crate::scan) rows: AtomicU64,
 }
 
@@ -52,7 +54,8 @@ struct History {
 }
 
 impl Family {
-    /// Returns the family of a unit's statement. The first call records the statement's filter in the sightings.
+    /// Returns the state that all scans of the statement of `unit` share. The first call records that the statement's filter
+    /// was seen.
     pub(in crate::scan) fn of<'a>(unit: PlannedUnit<'a>, results: &ResultCache) -> Option<&'a Arc<Self>> {
         let plan = unit.plan;
         let predicate = plan.predicate.as_ref()?;
@@ -90,7 +93,7 @@ impl Family {
             && self.bytes.load(Ordering::Relaxed) <= results.capacity_bytes() / SHARE_DIVISOR
     }
 
-    /// Records the wider aggregates that this statement has given up, so that later statements do not attempt them.
+    /// Records the groupings by filter columns that this statement has abandoned, so that later statements do not attempt them.
     pub(in crate::scan) fn note_failures(&self, results: &ResultCache) {
         if self.excess_bypasses.load(Ordering::Relaxed) >= MAX_EXCESS_BYPASSES {
             for (hash, _) in self.wider.lock().unwrap_or_else(PoisonError::into_inner).iter() {
@@ -99,8 +102,8 @@ impl Family {
         }
     }
 
-    /// Returns the wider aggregate for a unit and the table columns that it reads, or `None` if the unit should be aggregated as
-    /// requested.
+    /// Returns a row group's aggregate with filter columns added to its group keys, and the table columns that it reads.
+    /// Returns `None` if the row group should be aggregated as requested.
     pub(in crate::scan) fn widen(
         &self,
         unit: PlannedUnit<'_>,
@@ -177,7 +180,8 @@ fn with_names(plan: &ScanPlan, seed: u64, columns: &[usize]) -> u64 {
     columns.iter().fold(seed, |hash, &column| xxh3_64_with_seed(plan.table.field(column).name().as_bytes(), hash))
 }
 
-/// Returns the sighting which records that a wider aggregate has too many groups.
+/// Returns the hash under which the cache records that the aggregate `wider`, which also groups by filter columns, has too many
+/// groups.
 fn failure(wider: u64) -> u64 {
     xxh3_64_with_seed(b"failed", wider)
 }

@@ -10,9 +10,11 @@ use flightcache_table::ColumnSource;
 
 use crate::plan::{Conjunct, ConjunctShape};
 
-/// Maximum fraction of the rows that a hint may keep. A hint that keeps more rows costs more than it saves.
+/// Maximum fraction of the rows that an optional dynamic filter may keep. A filter that keeps more rows costs more than it
+/// saves.
 const MAX_HINT_SELECTIVITY: f64 = 0.9;
-/// A hint that keeps too many rows is still evaluated in every Nth row group, because the data may change along a file.
+/// An optional dynamic filter that keeps too many rows is still evaluated in every Nth row group, because the data may change
+/// along a file.
 const HINT_PROBE_INTERVAL: u32 = 4;
 /// The cost of searching or comparing text, where a comparison of numbers costs 1.
 const TEXT_COST: f64 = 2.0;

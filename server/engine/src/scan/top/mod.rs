@@ -92,7 +92,7 @@ struct Winners {
     values: Values,
 }
 
-/// The source of the output columns for the winners of a unit.
+/// The source of the output columns for the rows of one row group that are among the top rows.
 enum Values {
     /// The chunks of this node. The demand has the reads that were counted when the winners were found.
     Here(Demand),
@@ -102,7 +102,8 @@ enum Values {
 /// The top rows so far, and the units that they may belong to.
 struct Contest {
     leaders: Leaders,
-    /// The units by their place in the plan, each with the number of its first rows that have competed.
+    /// The units by their place in the plan, each with the number of its first rows that were already compared with the top
+    /// rows.
     entered: BTreeMap<usize, (Winners, usize)>,
     /// Accounts for the memory of `leaders`.
     held: Option<Charge>,
@@ -111,7 +112,7 @@ struct Contest {
 /// A unit whose rows may still enter the top rows.
 #[derive(Clone)]
 struct Candidate {
-    /// A lower bound on the unit's rows that have yet to compete. Its keys are empty if nothing is known.
+    /// A lower bound on the unit's rows that were not yet compared with the top rows. Its keys are empty if nothing is known.
     bound: Leader,
     unit: Unit,
     owner: Option<Owner>,
@@ -120,20 +121,21 @@ struct Candidate {
 /// A step of the search: either one unit of this node, or all candidates of another owner, with the best bound first.
 struct Visit(Vec<Candidate>);
 
-/// The result of a visit.
+/// The result of searching one local row group, or the row groups of another node, for top rows.
 enum Found {
     Here(FirstRows, Charge),
     Owner(Vec<(usize, Unit, Arc<OwnerRows>)>),
 }
 
-/// The winners of a unit, ready to be read.
+/// The rows of one row group that are among the top rows, ready to be read.
 enum OpenWinners {
     Here(Box<RowGroupRows>),
     Received(std::vec::IntoIter<Batch>),
 }
 
 impl Contest {
-    /// Lets the first rows of the unit at place `at` compete. Rows that have competed before are skipped.
+    /// Merges the first rows of the row group at position `at` of the plan into the top rows. Rows that were merged before are
+    /// skipped.
     fn enter(&mut self, scanner: &Scanner, at: usize, unit: Unit, rows: &[Leader], values: impl FnOnce() -> Values) {
         let known = self.entered.get(&at).map_or(0, |(_, known)| *known);
         if rows.iter().skip(known).take_while(|(keys, _, row)| self.leaders.add(keys, at, *row)).count() > 0 {
@@ -265,7 +267,7 @@ impl TopScan {
         Ok(contest.finish())
     }
 
-    /// Starts the search of one of this node's units. `ahead` is the number of visits that may run at the moment.
+    /// Starts the search of one of this node's units. `ahead` is the number of searches that may run at the moment.
     fn search_here(
         self: &Arc<Self>,
         &Candidate { bound: (_, at, _), unit, .. }: &Candidate,

@@ -34,7 +34,8 @@ use crate::scan::unit_reader::UnitReader;
 use crate::scan::{AnswerPart, Batch, PlannedUnit, ReadAt, ResponsePart, Scanner, record_batch};
 use crate::store::Demand;
 
-/// The greatest limit whose rows are copied. An owner sends that many rows for each unit that has a winner.
+/// The greatest `LIMIT` for which top rows from other nodes are cached locally. The owning node sends that many rows for each
+/// row group that contributes to the result.
 const MAX_COPIED_ROWS: usize = 128;
 
 /// The first rows of a unit, as its owner has sent them.
@@ -73,13 +74,13 @@ impl OwnerRows {
     }
 }
 
-/// The copies that one scan uses.
+/// The locally cached copies of other nodes' top rows that one scan uses.
 pub(super) struct Copies<'a> {
     scan: &'a TopScan,
     /// The digest of the order and of the answer's types, and the columns of both. It is computed for the first remote unit.
     identity: Option<(Digest, Vec<usize>)>,
     last_keys: LastKeys,
-    /// The copies that have spared their unit a request so far, by the unit's place in the plan.
+    /// The cached top rows that have saved a request to another node so far, by their row group's position in the plan.
     used: BTreeMap<usize, (Unit, Arc<OwnerRows>)>,
 }
 
@@ -101,7 +102,7 @@ impl TopScan {
 }
 
 impl Copies<'_> {
-    /// Returns the key of a unit's copy, or `None` if the scan keeps no copies.
+    /// Returns the cache key for the local copy of a remote row group's top rows, or `None` if the scan caches no such copies.
     fn key(&mut self, unit: Unit) -> Option<ResultKey> {
         let scan = self.scan;
         (scan.rows <= MAX_COPIED_ROWS && scan.reader.scanner.results.is_on()).then_some(())?;
@@ -115,7 +116,7 @@ impl Copies<'_> {
         scanner.results.get::<Arc<OwnerRows>>(key, *request).map(|kept| Arc::clone(&kept))
     }
 
-    /// Returns the copy of the unit at place `at` of the plan.
+    /// Returns the locally cached top rows of the remote row group at position `at` of the plan.
     pub(super) fn find(&mut self, at: usize, unit: Unit) -> Option<Arc<OwnerRows>> {
         let key = self.key(unit)?;
         self.get(&key).inspect(|copy| _ = self.used.insert(at, (unit, Arc::clone(copy))))
@@ -125,7 +126,7 @@ impl Copies<'_> {
         self.used.contains_key(&at)
     }
 
-    /// Returns the first keys of a unit's copy for no filter. They bound the unit's rows under any filter.
+    /// Returns the first sort keys of a remote row group's cached, unfiltered top rows. They bound its rows under any filter.
     pub(super) fn unfiltered_bound(&self, unit: Unit) -> Option<Box<[u8]>> {
         let planned = self.scan.reader.planned(unit);
         // The cache's state must not decide whether a filter meets the row that it fails on.
@@ -136,7 +137,7 @@ impl Copies<'_> {
         copy.rows.first().or(copy.rest.as_ref()).map(|(keys, ..)| keys.clone())
     }
 
-    /// Counts the copies that have spared their unit a request.
+    /// Counts each cached copy of top rows that has saved a request to another node as a reuse.
     pub(super) fn count_reuses(self) {
         let UnitReader { scanner, meter, .. } = &self.scan.reader;
         let count = self.used.len() as u64;
@@ -147,7 +148,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Requests the first rows of those units of `visit` that may still win. Returns them with each unit's place in the plan.
+    /// Requests the first rows of those units of `visit` that may still contribute to the top rows. Returns them with each
+    /// unit's place in the plan.
     pub(super) fn request(
         &mut self,
         owner: &Owner,

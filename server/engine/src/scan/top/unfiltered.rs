@@ -23,8 +23,8 @@ use crate::reuse::{ResultKey, ResultKind, Reuse};
 use crate::scan::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
 
-/// Minimum number of rows in a unit for this shortcut. A smaller unit is searched as quickly, and its first rows would be a large
-/// part of it.
+/// Minimum number of rows in a unit for testing a filter on only its cached, unfiltered top rows. A smaller unit is searched as
+/// quickly, and its first rows would be a large part of it.
 const MIN_ROWS: u64 = 16 * MAX_TOP_ROWS as u64;
 
 impl TopScan {
@@ -53,7 +53,8 @@ impl TopScan {
         (admitted < rows.len()).then(|| (rows[..admitted].to_vec(), demand.clone()))
     }
 
-    /// Returns the contenders that match the filter. They depend on other units, so they are never published.
+    /// Returns the candidates for the top rows that match the filter. They depend on other row groups, so they are never
+    /// cached.
     pub(super) async fn matching(
         self: Arc<Self>,
         unit: Unit,

@@ -211,7 +211,8 @@ impl Store {
         self.owed_slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the slots that this node owns in `map` to the owed slots.
+    /// Adds the slots that this node owns in `map` to the slots whose cached data it must hand over once another node owns
+    /// them.
     fn owe(&self, map: &SlotMap) {
         self.owed().extend(Slot::all().filter(|&slot| map.owner(slot).id == self.cluster.node_id()));
     }

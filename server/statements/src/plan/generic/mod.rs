@@ -36,12 +36,13 @@ use crate::lock;
 /// Maximum number of rows or aggregate states that the scan of a *small* run returns.
 /// One thread then needs only milliseconds for the rest of the plan.
 const MAX_SMALL_ROWS: usize = 32 << 10;
-/// A run is planned for its specific values if its files are at least this many times as large as those of the largest small run.
+/// A statement is planned for its specific values, instead of reusing its generic plan, if its files are at least this many
+/// times as large as in any earlier execution whose scan returned few rows.
 const MAX_GROWTH: u64 = 8;
 /// Number of row groups, as read by recent runs, for which a scan gets one partition.
 /// The cache reads eight row groups of a partition in parallel.
 const ROW_GROUPS_PER_PARTITION: u64 = 16;
-/// Number of small runs that are planned for their specific values after a large run.
+/// Number of executions with small scan results that must follow a large one before a statement's generic plan is used again.
 const RUNS_AFTER_LARGE: u32 = 8;
 
 pub(super) type GenericPlans = PlanCache<Key, Arc<Mutex<Entry>>>;
@@ -67,7 +68,8 @@ pub(super) struct Entry {
 
 #[derive(Clone, Copy, Default)]
 struct History {
-    /// The largest total file size of a small run, in bytes. It is 0 before the first small run.
+    /// The largest total file size, in bytes, of an execution whose scan returned few rows. It is 0 before the first such
+    /// execution.
     small_bytes: u64,
     runs_to_wait: u32,
     /// The largest number of row groups that a run has read. The number is halved with each later run.

@@ -13,7 +13,8 @@ use uuid::Uuid;
 /// Analysis treats times outside the nanosecond range differently.
 const MAX_NANOS: i64 = 8_000_000_000_000_000_000;
 
-/// The class of a constant. Constants of one class are analysed in the same way, so the class is part of a statement's shape.
+/// The class of a constant. Constants of one class are analysed in the same way, so statements share a plan template only if
+/// their constants have the same classes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Class {
     Integer,
@@ -31,7 +32,7 @@ pub(super) enum Class {
 pub(super) struct Constant {
     /// A parameter's value, or the text of a token.
     pub(super) value: ScalarValue,
-    /// The constant's class, or `None` if the value itself is part of the shape.
+    /// The constant's class, or `None` if only statements with this exact value can share a plan template.
     pub(super) class: Option<Class>,
     /// The name of the type to which the statement casts the constant, in lower case.
     pub(super) type_name: Option<&'static str>,
@@ -59,7 +60,8 @@ impl Constant {
         Self { class: class.filter(fits_type), value, type_name }
     }
 
-    /// Returns a marker: an unusual constant of the same class and type. Each `number` gives a different marker.
+    /// Returns a marker: an unusual constant of the same class and type, which can be recognised in the analysed plan. Each
+    /// `number` gives a different marker.
     pub(super) fn marker(&self, number: usize) -> Option<Self> {
         let day = NaiveDate::from_ymd_opt(2101, 3, 15)?.checked_add_days(Days::new(number as u64))?;
         let text = match self.class.as_ref()? {

@@ -36,14 +36,14 @@ use crate::parse::{Grammar, Statement};
 use crate::request::StatementRequest;
 use crate::resolve::{FileChoice, Syntax};
 
-/// The shapes of recent queries, and their templates.
+/// A cache of plan templates for recent queries, keyed by their tokens without the filter constants.
 #[derive(Default)]
 pub(super) struct StatementShapes {
     known: PlanCache<Arc<[u8]>, KnownShape>,
     templates: PlanCache<TemplateKey, Progress>,
 }
 
-/// A shape's syntax, and for each constant whether its value may still vary between statements that share a template.
+/// A query's syntax, and for each constant whether its value may still vary between statements that share a plan template.
 type KnownShape = (Syntax, Arc<[bool]>);
 
 #[derive(PartialEq, Eq, Hash)]
@@ -66,19 +66,20 @@ enum Progress {
 
 struct Template {
     statement: CachedStatement,
-    /// The literals of the markers in the plan, each with the index of its constant.
+    /// The placeholder literals in the plan, each with the index of the statement's constant that replaces it.
     markers: Vec<(ScalarValue, usize)>,
     expects_folder_time: bool,
 }
 
 impl StatementShapes {
-    /// Returns the syntax of a shape, or `None` unless statements of this shape are known to be queries.
+    /// Returns the syntax of the statements that match `shape` apart from their filter constants, or `None` unless they are
+    /// known to be queries.
     pub(super) fn syntax(&self, shape: &StatementShape) -> Option<Syntax> {
         Some(self.known.get(&shape.key)?.0)
     }
 }
 
-/// One analysis of a statement that has a shape.
+/// The analysis of a statement that may share a plan template with statements that differ only in filter constants.
 pub(super) struct ShapedAnalysis<'a> {
     pub(super) shape: &'a StatementShape,
     pub(super) syntax: Syntax,
@@ -88,8 +89,8 @@ pub(super) struct ShapedAnalysis<'a> {
 }
 
 impl ShapedAnalysis<'_> {
-    /// Builds the statement from its template, and opens its tables in `scope`.
-    /// If the result is `None`, `scope` has resolved no name.
+    /// Builds the statement from a cached plan template, and opens its tables in `scope`. If the result is `None`, `scope` has
+    /// resolved no name.
     pub(super) async fn reuse(&self, scope: &mut Arc<StatementScope>) -> Result<Option<CachedStatement>> {
         let key = self.key(scope);
         let Some(Progress::Ready(template)) = scope.planner.shapes.templates.get(&key) else { return Ok(None) };
@@ -107,7 +108,8 @@ impl ShapedAnalysis<'_> {
         Ok(Some(CachedStatement { analysed, ..template.statement.clone() }))
     }
 
-    /// Advances the shape one step towards a template, after the statement `real` was analysed in `scope`.
+    /// Takes the next step towards a plan template for statements that differ from `real` only in filter constants. `real` was
+    /// analysed in `scope`.
     pub(super) async fn learn(&self, real: &CachedStatement, scope: &Arc<StatementScope>) {
         if !real.is_shared_in(scope) || scope.tables.cache.files().lacks_files() {
             return;
@@ -123,7 +125,8 @@ impl ShapedAnalysis<'_> {
         self.put(key, progress, scope);
     }
 
-    /// Analyses the statement with markers. Constants that turn out to be part of the shape are added to `key`.
+    /// Analyses the statement with placeholder values for its constants. Constants that turn out not to be replaceable in the
+    /// plan are added to `key`.
     async fn try_markers(&self, key: &mut TemplateKey, real: &CachedStatement, scope: &Arc<StatementScope>) -> Option<Progress> {
         let constants = &self.shape.constants;
         let marker = |(at, constant): (usize, &Constant)| constant.marker(at).filter(|_| key.fixed[at].is_none());
@@ -156,7 +159,8 @@ impl ShapedAnalysis<'_> {
         is_same.then(|| Progress::Ready(Arc::new(template)))
     }
 
-    /// Returns a template's plan with this statement's values, or `None` if a value has no exact literal of its marker's type.
+    /// Returns a template's plan with this statement's values, or `None` if a value has no exact literal of its placeholder's
+    /// type.
     fn plan_from(&self, template: &Template) -> Option<LogicalPlan> {
         let literals = template.markers.iter().map(|(marker, at)| Some((marker, self.literal(*at, marker)?)));
         let literals: Vec<(&ScalarValue, ScalarValue)> = literals.collect::<Option<_>>()?;
@@ -212,7 +216,8 @@ impl ShapedAnalysis<'_> {
     }
 }
 
-/// Returns the markers among the literals that a plan's filters compare with columns, each with its index in `markers`.
+/// Returns the placeholder values among the literals that a plan's filters compare with columns, each with its index in
+/// `markers`.
 fn find_markers(plan: &LogicalPlan, markers: &[Option<Constant>], is_in_utc: bool) -> Vec<(ScalarValue, usize)> {
     let mut found = Vec::new();
     for_each_node(plan, |node| {

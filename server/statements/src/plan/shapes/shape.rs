@@ -17,7 +17,8 @@ use crate::parse::EXECUTABLE_COMMENT;
 use crate::plan::key::KeyWriter;
 use crate::request::{Handle, Parameters};
 
-/// Maximum bytes of a statement that gets a shape. A statement with more than `MAX_CONSTANTS` constants gets none either.
+/// Maximum bytes of a statement whose plan may be reused with other filter constants. It must also have at most `MAX_CONSTANTS`
+/// constants.
 const MAX_BYTES: usize = 32 << 10;
 const MAX_CONSTANTS: usize = 256;
 /// A constant may be cast to one of these types, none of which cuts a value silently.
@@ -40,7 +41,8 @@ pub(crate) struct StatementShape {
 }
 
 impl StatementShape {
-    /// Returns the shape of a statement, or `None` if no constant can vary. `context` is the session's planning context.
+    /// Returns a statement's tokens and parameter types without its filter constants, or `None` if no constant can vary.
+    /// `context` is the session's planning context.
     pub(crate) fn of(handle: &Handle, text: &Text, context: &str) -> Option<Self> {
         (handle.encoded_len() <= MAX_BYTES && !handle.sql.contains(EXECUTABLE_COMMENT)).then_some(())?;
         let (names, values): (Vec<String>, Vec<ScalarValue>) = match handle.values().ok()? {
@@ -93,7 +95,7 @@ impl StatementShape {
         may_change.then(|| Self { key: bytes.into(), constants, tokens })
     }
 
-    /// Returns the shape's original statement with some constants replaced by `others`. The new values must need no escaping.
+    /// Returns the original statement with some constants replaced by `others`. The new values must need no escaping.
     pub(super) fn statement_with(&self, handle: &Handle, text: &Text, others: &[Option<Constant>]) -> Option<Handle> {
         let (of_parameters, of_tokens) = others.split_at(others.len() - self.tokens.len());
         let mut handle = handle.clone();

@@ -24,11 +24,11 @@ use super::{MAX_AT, MAX_NAME_BYTES, Records};
 
 const PREFIX: &str = "grants://";
 const MARK: char = '\n';
-/// Maximum number of ledgers that are kept for dropped views. Legacy nodes count these ledgers as tables.
+/// Maximum number of grant records that are kept for dropped views. Nodes of older releases count these records as tables.
 pub(super) const MAX_DROPPED: usize = 128;
 
-/// A random id that distinguishes the tags of this server process from all other tags. It is not stored, because a data directory
-/// may be copied or restored.
+/// A random id that distinguishes the grants and revocations made by this server process from all others. It is not stored,
+/// because a data directory may be copied or restored.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Run(pub(super) u64);
 
@@ -42,8 +42,8 @@ pub(super) fn is_ledger(record: &str) -> bool {
     record.starts_with(PREFIX)
 }
 
-/// Returns the name of a view's ledger record. A name that would be too long is truncated, and ends with a hash of the view's
-/// name.
+/// Returns the name of the record that holds a view's grants. A name that would be too long is truncated, and ends with a hash
+/// of the view's name.
 fn ledger_name(view: &str) -> String {
     let name = format!("{PREFIX}{view}");
     if name.len() < MAX_NAME_BYTES {
@@ -95,8 +95,8 @@ impl Records {
         }
     }
 
-    /// Records the difference between a view's current grants and `wanted` in its ledger, plus a revocation for each role in
-    /// `revoked`.
+    /// Records the difference between a view's current grants and `wanted` in its replicated set of grants, plus a revocation
+    /// for each role in `revoked`.
     pub(in super::super) fn set_grants(&mut self, name: &str, wanted: Option<&Grants>, revoked: &[String]) -> Result<()> {
         let (mut ledger, tag) = self.ledger_to_change(name);
         let known = ledger.grants();
@@ -150,7 +150,7 @@ impl Records {
         }
     }
 
-    /// Updates the copy of the grants in a view's record to match the view's ledger.
+    /// Updates the copy of the grants in a view's record to match the view's replicated set of grants.
     pub(super) fn settle(&mut self, name: &str) {
         let Some(record) = self.by_name.get(name).cloned() else { return };
         self.adopt(name, record.text.as_deref(), record.at, false);
@@ -169,7 +169,8 @@ impl Records {
         }
     }
 
-    /// Updates a view's ledger from a record without the mark. A tombstone or a table counts as a view without grants.
+    /// Updates a view's replicated set of grants from a definition that an older release wrote. A tombstone or a table counts
+    /// as a view without grants.
     fn adopt(&mut self, name: &str, text: Option<&str>, at: u64, is_current: bool) {
         let grants = match text.filter(|text| ViewDefinition::is_view(text)) {
             Some(text) if unmarked(text).is_some() => return,
@@ -190,8 +191,8 @@ impl Records {
         }
     }
 
-    /// Returns a view's ledger, or an empty ledger if there is none. In place of an expired ledger, the empty ledger counts all
-    /// tags up to the time of the tombstone as seen.
+    /// Returns a view's replicated set of grants, or an empty set if there is none. If the set has expired, the empty set
+    /// counts all changes up to the time of its tombstone as seen.
     fn ledger(&self, view: &str) -> Ledger {
         let record = self.by_name.get(&ledger_name(view));
         let parsed = record.and_then(|record| Ledger::parse(record.text.as_ref()?)).filter(|ledger| ledger.of == view);
@@ -213,7 +214,7 @@ impl Records {
         self.write(&ledger_name(name), Some(&ledger.bounded_text()));
     }
 
-    /// Turns the oldest ledgers of dropped views into tombstones.
+    /// Turns the oldest grant records of dropped views into tombstones.
     fn expire_ledgers(&mut self) {
         let in_use: HashSet<String> =
             self.tables().filter(|(_, text)| ViewDefinition::is_view(text)).map(|(name, _)| ledger_name(name)).collect();

@@ -20,14 +20,14 @@ use super::super::super::definition::MAX_DEFINITION_BYTES;
 use super::super::super::view::Grants;
 
 const VERSION: u64 = 1;
-/// The run that is assigned to all changes by legacy nodes, which have no ledgers and so write no tags.
+/// The writer id that is assigned to all changes by nodes of older releases, which do not identify their changes.
 const RELEASED: u64 = 0;
 pub(super) const MAX_RUNS: usize = 128;
-/// Maximum number of revocations in a ledger. Evicting a revocation never restores a grant that it removed, because rule 1 does
-/// not need the revocation.
+/// Maximum number of revocations that are kept for one view. Evicting a revocation never restores a grant, because a merge also
+/// drops the grants that one replica has seen and no longer has.
 pub(super) const MAX_REVOCATIONS: usize = 256;
-/// Maximum size in bytes of the grants that statements may add to a ledger. The rest of a record is left for revocations and
-/// joins.
+/// Maximum size in bytes of the grants that statements may add to one view. The rest of its record is left for revocations and
+/// for merges with other replicas.
 const MAX_GRANT_BYTES: usize = MAX_DEFINITION_BYTES / 4 * 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,8 +39,8 @@ pub(super) enum Kind {
     Owner,
     /// A revocation of all grants, caused by `DROP VIEW`.
     Drop,
-    /// A revocation of all grants, caused by a new query that a writer may have supplied. Unlike `Drop`, it does not block later
-    /// grants from legacy nodes.
+    /// A revocation of all grants, caused by a new query that a writer may have supplied. Unlike `Drop`, it does not block
+    /// later grants from nodes of older releases.
     Rewrite,
 }
 
@@ -71,7 +71,8 @@ pub(super) struct Ledger {
     version: u64,
     /// The view's name.
     pub(super) of: String,
-    /// All tags up to this time count as seen. The floor replaces evicted runs, and an expired ledger.
+    /// All changes up to this time count as seen, whichever process made them. This stands in for evicted per-process times,
+    /// and for an expired record of grants.
     pub(super) floor: u64,
     seen: BTreeMap<u64, u64>,
     granted: BTreeSet<Entry>,
@@ -84,13 +85,14 @@ impl Ledger {
         Self { version: VERSION, of, floor, seen: BTreeMap::new(), granted: BTreeSet::new(), revoked: BTreeSet::new() }
     }
 
-    /// Parses a ledger. Returns `None` for another format version, so such a ledger grants nothing on this node.
+    /// Parses a view's record of grants. Returns `None` for another format version, so such a record grants nothing on this
+    /// node.
     pub(super) fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok().filter(|ledger: &Self| ledger.version == VERSION)
     }
 
-    /// Evicts the entries that exceed the size limits, and returns the ledger's text. Grants are evicted last, and can exceed the
-    /// limit only after a join.
+    /// Evicts the entries that exceed the size limits, and returns the ledger's text. Grants are evicted last, and can exceed
+    /// the limit only after a merge with another replica.
     pub(super) fn bounded_text(mut self) -> String {
         let mut times: Vec<u64> = self.seen.values().copied().collect();
         times.sort_unstable_by(|a, b| b.cmp(a));

@@ -10,7 +10,8 @@ use super::{Estimate, MAX_ROWS, Values};
 
 /// Minimum fraction of rows that an anti join is assumed to keep, since statements seldom look for rows that cannot exist.
 const MIN_UNMATCHED: f64 = 0.1;
-/// Factor by which a key's distinct count may exceed the domain that a join's keys share, and still be assumed to lie within it.
+/// Factor by which a key's distinct count may exceed the number of values that a join's keys are drawn from, while its values
+/// are still assumed to be among them.
 const CONTAINMENT_SLACK: f64 = 1.5;
 /// Minimum ratio of distinct values to table rows at which a column is treated as a unique key.
 pub(in crate::rules) const UNIQUE: f64 = 0.95;

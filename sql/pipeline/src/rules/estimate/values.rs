@@ -69,7 +69,8 @@ impl Values {
         values
     }
 
-    /// Estimates the union of two columns. They are assumed to share a domain, unless one is a constant that tags its rows.
+    /// Estimates the union of two columns. They are assumed to draw from the same set of values, unless one is a constant that
+    /// tags its rows.
     pub(super) fn union(self, other: Self) -> Self {
         let is_tag = self.domain.min(other.domain) <= 1.0;
         let domain = if is_tag { self.domain + other.domain } else { self.domain.max(other.domain) };

@@ -111,7 +111,8 @@ impl Class {
         Self { relations: keys.iter().fold(0, |all, key| all | (1 << key.relation)), keys: sizes.collect() }
     }
 
-    /// Returns the logarithm of the probability that all keys of this class in `set` equal the key with the smallest domain.
+    /// Returns the logarithm of the probability that all keys of this class in `set` equal the key with the fewest possible
+    /// values.
     fn selectivity(&self, set: Set) -> f64 {
         if (self.relations & set).count_ones() < 2 {
             return 0.0;
