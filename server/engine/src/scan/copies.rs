@@ -108,10 +108,11 @@ impl Scanner {
         self.results.sightings().note(!u64::from(key)) && self.store.peers().may_copy(object.footer.object.url())
     }
 
-    /// Returns the cached results that another node wants. `positions` has each unit of `plan` with its position in the ticket.
+    /// Returns the cached results that another node wants. `positions` has each row group of `plan` with its position in the
+    /// ticket.
     ///
-    /// An index is sent only if it rules its unit out, because otherwise the node needs this owner anyway. Each unit gets only the
-    /// most preferred of its states.
+    /// An index is sent only if it rules its row group out, because otherwise the node needs this owner anyway. Each row group
+    /// gets only the most preferred of its states.
     pub(super) fn copies(
         &self,
         plan: &ScanPlan,

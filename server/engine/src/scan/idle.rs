@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-/// The server is idle once no scan has started a unit for this long. The statements of one dashboard refresh follow each other
-/// more closely.
+/// The server is idle once no scan has started a row group for this long. The statements of one dashboard refresh follow each
+/// other more closely.
 const QUIET: Duration = Duration::from_millis(50);
 /// Maximum time that work waits for the server to become idle before the work is dropped.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const MAX_WAITING: usize = 8 << 10;
 
 pub(super) struct IdleWork {
-    /// Number of units that scans have started. `idle_at` holds this number as it was when the server was last found idle.
+    /// Number of row groups that scans have started. `idle_at` holds this number as it was when the server was last found idle.
     units: AtomicU64,
     idle_at: AtomicU64,
     waiting: Arc<Semaphore>,

@@ -151,14 +151,14 @@ impl ObjectLookups<'_> {
 }
 
 impl PlannedUnit<'_> {
-    /// Returns whether an index has left few rows to test in an earlier unit of the same plan.
+    /// Returns whether an index has left few rows to test in an earlier row group of the same plan.
     pub(super) fn has_few_candidates(self) -> bool {
         self.conjuncts().any(|conjunct| !conjunct.is_hint() && conjunct.has_few_candidates.load(Ordering::Relaxed))
     }
 }
 
 impl UnitReader {
-    /// Returns the plan's units that no index rules out, and counts the other units as pruned.
+    /// Returns the plan's row groups that no index rules out, and counts the other row groups as pruned.
     pub(super) fn possible_units(&self) -> Vec<Unit> {
         let Self { scanner, plan, meter, .. } = self;
         let mut units = Vec::new();
@@ -200,7 +200,7 @@ impl Scanner {
         }
     }
 
-    /// Returns the `live` rows of a unit without the rows that indexes rule out.
+    /// Returns the `live` rows of a row group without the rows that indexes rule out.
     pub(super) fn rows_by_indexes(
         &self,
         conjuncts: &[Arc<Conjunct>],

@@ -83,7 +83,7 @@ struct Delivery {
     /// Whether the reader accepts slices of cached arrays. Slices suit a reader that sends each batch and drops it, but not a
     /// reader that keeps batches.
     takes_slices: bool,
-    /// Whether a [`ScanEvent::Unit`] precedes the rows of each unit.
+    /// Whether a [`ScanEvent::Unit`] precedes the rows of each row group.
     reports_units: bool,
     /// Whether the reader is another scan of the same request, which counts the rows itself.
     is_inner: bool,
@@ -92,7 +92,7 @@ struct Delivery {
 /// An item of a running scan.
 enum ScanEvent {
     Part(AnswerPart),
-    /// All earlier units are finished, and the next rows belong to this unit.
+    /// All earlier row groups are finished, and the next rows belong to this row group.
     Unit(Unit),
 }
 

@@ -25,30 +25,30 @@ use crate::store::peers::{OwnerAnswer, Received, UNREAD_BYTES};
 /// The bytes of a response that wait in the network are charged up to the memory's limit divided by this.
 const UNREAD_DIVISOR: u64 = 64;
 
-/// Another server that owns some units.
+/// Another server that owns some row groups.
 #[derive(Clone)]
 pub(super) struct Owner {
     node: String,
-    /// The slot of the first unit.
+    /// The slot of the first row group.
     slot: Slot,
 }
 
 /// A part of a scan that its owner reads. If no owner can, it is read here.
 ///
 /// Between two calls, a response of rows is held in a lease. If the reader pauses and others need the memory, the response is
-/// dropped. The unfinished units are then requested again, and the rows that the reader has are skipped. States and top rows
-/// depend on what the owner has cached, so they cannot be resumed.
+/// dropped. The unfinished row groups are then requested again, and the rows that the reader has are skipped. States and top
+/// rows depend on what the owner has cached, so they cannot be resumed.
 pub(super) struct OwnerRead {
     scanner: Arc<Scanner>,
     part: Arc<ScanPlan>,
-    /// The units of `part`. Their indexes are called positions.
+    /// The row groups of `part`. Their indexes are called positions.
     units: Vec<Unit>,
     owner: Owner,
     meter: Arc<ScanMeter>,
     options: ShareOptions,
     /// The positions of the last request.
     requested: Range<usize>,
-    /// Whether each request names only one unit, so that an error surfaces only when its unit is reached.
+    /// Whether each request names only one row group, so that an error surfaces only when its row group is reached.
     requests_singly: bool,
     /// The position whose rows come next. It stays 0 if the response does not report its progress.
     position: usize,
@@ -139,7 +139,7 @@ impl OwnerRead {
         }
     }
 
-    /// Has the rows of each unit delivered under that unit's position.
+    /// Has the rows of each row group delivered under that row group's position.
     pub(super) fn unit_by_unit(self) -> Self {
         let relay = (self.units.len() > 1).then(|| RelayOptions { reports_progress: true, ..RelayOptions::default() });
         self.with_options(ShareOptions::new(None, relay))
@@ -149,14 +149,15 @@ impl OwnerRead {
         Self { options, ..self }
     }
 
-    /// Returns the next rows of the unit at `position`, or `None` if that unit is finished. Positions must not decrease.
+    /// Returns the next rows of the row group at `position`, or `None` if that row group is finished. Positions must not
+    /// decrease.
     pub(super) async fn next_of(&mut self, position: usize) -> Result<Option<Batch>> {
         let batch = self.receive(position).await?;
         self.delivered_rows += batch.as_ref().map_or(0, |batch| batch.rows.num_rows());
         Ok(batch)
     }
 
-    /// Receives the first rows of the unit at `position` ahead of the reader.
+    /// Receives the first rows of the row group at `position` ahead of the reader.
     pub(super) async fn prefetch(mut self: Box<Self>, position: usize) -> Result<Box<Self>> {
         // If the lease was revoked meanwhile, the batch is dropped with it, and its rows are requested again.
         if let Some(batch) = self.receive(position).await?
@@ -256,12 +257,13 @@ impl OwnerRead {
         self.part.aggregate.is_none() && self.options.top.is_none()
     }
 
-    /// Returns whether an error may be about a later unit. An owner checks the versions of all objects before it sends any row.
+    /// Returns whether an error may be about a later row group. An owner checks the versions of all objects before it sends any
+    /// row.
     fn is_of_later_unit(&self, error: &CausedError) -> bool {
         matches!(error.kind, ErrorKind::Changed | ErrorKind::NotFound) && !self.is_acknowledged && self.reports_progress()
     }
 
-    /// Returns the plan of the next request, which begins with the first unfinished unit.
+    /// Returns the plan of the next request, which begins with the first unfinished row group.
     fn next_part(&mut self) -> Arc<ScanPlan> {
         self.requested = self.position..if self.requests_singly { self.position + 1 } else { self.units.len() };
         self.rows_to_skip = self.delivered_rows;

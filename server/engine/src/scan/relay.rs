@@ -57,7 +57,7 @@ impl Scanner {
         })
     }
 
-    /// Reads all row groups of `plan` here, for a node that relays them. `positions` has each unit with its position in the
+    /// Reads all row groups of `plan` here, for a node that relays them. `positions` has each of them with its position in the
     /// ticket.
     pub(super) fn relayed(
         self: &Arc<Self>,

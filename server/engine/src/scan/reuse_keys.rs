@@ -51,7 +51,7 @@ impl<'a> PlannedUnit<'a> {
         self.conjuncts().any(|conjunct| conjunct.is_hint())
     }
 
-    /// Returns the unit's optional dynamic filters as a bit mask, numbered like [`RowGroupPlan::proven`].
+    /// Returns the row group's optional dynamic filters as a bit mask, numbered like [`RowGroupPlan::proven`].
     pub(super) fn hints(self) -> u64 {
         let hints = self.numbered_conjuncts().filter(|(_, conjunct)| conjunct.is_hint());
         hints.filter_map(|(at, _)| 1_u64.checked_shl(at as u32)).sum()

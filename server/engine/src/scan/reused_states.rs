@@ -156,7 +156,7 @@ impl Scanner {
         Some((self.reuse(unit, &kept, meter)?, kept))
     }
 
-    /// Returns the size in bytes of a unit's cached partial aggregates, or 0 if there are none.
+    /// Returns the size in bytes of a row group's cached partial aggregates, or 0 if there are none.
     pub(super) fn states_bytes(&self, unit: PlannedUnit<'_>) -> u64 {
         self.states_key(unit).and_then(|key| self.results.weight_bytes(&key)).unwrap_or(0)
     }

@@ -48,7 +48,7 @@ impl Selected {
 }
 
 impl<'a> PlannedUnit<'a> {
-    /// Finds the unit of `group` in the plan's object with the index `object`.
+    /// Finds the row group `group` in the plan's object with the index `object`.
     pub(super) fn find(plan: &'a ScanPlan, object: usize, group: &RowGroupRef) -> Result<Self> {
         let object = &plan.objects[object];
         let planned = &object.row_groups;
@@ -67,8 +67,8 @@ impl Scanner {
         self.rows_matching(unit, unit.conjuncts().cloned().collect(), group).await
     }
 
-    /// Returns the rows that match `conjuncts`, which must be the unit's own conjuncts, with or without its optional dynamic
-    /// filters.
+    /// Returns the rows that match `conjuncts`, which must be the row group's own conjuncts, with or without its optional
+    /// dynamic filters.
     pub(super) async fn rows_matching(
         &self,
         unit: PlannedUnit<'_>,
@@ -102,7 +102,7 @@ impl Scanner {
         Ok(())
     }
 
-    /// Returns the cached filter mask of a row group if it selects no row. The unit is then counted as pruned, and need not be
+    /// Returns the cached filter mask of a row group if it selects no row. The row group is then counted as pruned, and need not be
     /// opened.
     pub(super) fn empty_mask(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> Option<Kept<KeptMask>> {
         let key = self.results.is_on().then(|| unit.mask_key()).flatten()?;

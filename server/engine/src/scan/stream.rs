@@ -25,10 +25,10 @@ use super::unit_reader::{CurrentRun, UnitReader};
 use super::{AnswerPart, Batch, Delivery, ReadAt, ScanEvent, Scanner};
 use crate::plan::{MAX_SHARE_OBJECTS, ScanPlan, Unit, task_panicked};
 
-/// Maximum number of units in one request of a scan with a limit. The owner plans all of them before it sends a row.
+/// Maximum number of row groups in one request of a scan with a limit. The owner plans all of them before it sends a row.
 const MAX_LIMITED_UNITS: usize = 256;
 
-/// The place of a unit in a request to another owner.
+/// The place of a row group in a request to another owner.
 #[derive(Clone, Copy)]
 struct Remote {
     /// An index into [`Driver::requests`].
@@ -40,17 +40,18 @@ struct Remote {
 struct OwnerUnits {
     owner: Owner,
     units: Vec<Unit>,
-    /// The task that prefetches the next unit. It is `None` before the request is sent, and while the reader reads a unit.
+    /// The task that prefetches the next row group. It is `None` before the request is sent, and while the reader reads a row
+    /// group.
     response: Option<EagerTask<Result<Box<OwnerRead>>>>,
 }
 
-/// A unit that is being opened. Dropping it stops that; a load goes on if other requests wait for it.
+/// A row group that is being opened. Dropping it stops that; a load goes on if other requests wait for it.
 enum Opening {
     Here(EagerTask<Result<OpenRowGroup>>, Option<Arc<RowGroupRecord>>),
     Elsewhere(Remote),
 }
 
-/// The unit that the reader reads.
+/// The row group that the reader reads.
 enum OpenUnit {
     Here(OpenRowGroup),
     Elsewhere(Box<OwnerRead>, Remote),
@@ -62,7 +63,7 @@ struct Driver {
     queue: VecDeque<(Unit, Option<Remote>)>,
     running: VecDeque<(Unit, Opening)>,
     requests: Vec<OwnerUnits>,
-    /// Number of units that may be running at the moment.
+    /// Number of row groups that may be running at the moment.
     ahead: usize,
     max_ahead: usize,
     current_run: CurrentRun,
@@ -113,7 +114,7 @@ impl Driver {
             let group = reader.open(unit, begun).await?;
             reader.scanner.open_row_group(reader.plan, unit.object, group, delivery).await
         });
-        // Only the unit that the reader needs next is opened in the current task, and those of few rows.
+        // Only the row group that the reader needs next is opened in the current task, and those of few rows.
         let begins_here = self.running.is_empty() || self.reader.planned(unit).has_few_candidates();
         Opening::Here(if begins_here { eager_task::begin(opening) } else { eager_task::spawn(opening) }, record)
     }
@@ -128,13 +129,13 @@ impl Driver {
         Opening::Elsewhere(remote)
     }
 
-    /// Starts to receive a unit, if its request has such a position.
+    /// Starts to receive a row group, if its request has such a position.
     fn prefetch(&mut self, read: Box<OwnerRead>, Remote { request, position }: Remote) {
         let request = &mut self.requests[request];
         request.response = (position < request.units.len()).then(|| eager_task::begin(read.prefetch(position)));
     }
 
-    /// Waits until a unit is open.
+    /// Waits until a row group is open.
     async fn opened(&mut self, opening: Opening) -> Result<OpenUnit> {
         let url = &self.reader.plan.request.url;
         let panicked = |panic: JoinError| task_panicked(url, "reading a row group", panic);
@@ -161,7 +162,7 @@ impl OpenUnit {
 }
 
 impl Scanner {
-    /// Returns the rows of a plan's units, each part with the index of its object. The stream ends with its first error.
+    /// Returns the rows of a plan's row groups, each part with the index of its object. The stream ends with its first error.
     pub(super) fn units(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -220,7 +221,7 @@ impl Scanner {
                     }
                     left -= batch.rows.num_rows() as u64;
                     count(batch.rows.num_rows());
-                    // The next units are opened while this batch is encoded and sent.
+                    // The next row groups are opened while this batch is encoded and sent.
                     if left > 0 {
                         driver.fill();
                     }

@@ -16,7 +16,7 @@ use super::reuse_keys::PlannedUnit;
 use crate::plan::{ScanPlan, Unit};
 use crate::store::{Demand, RowGroupRef, Run};
 
-/// Maximum number of units that one scan opens ahead of its reader.
+/// Maximum number of row groups that one scan opens ahead of its reader.
 const MAX_AHEAD: usize = 8;
 /// One scan reads ahead at most the memory limit divided by this number.
 const AHEAD_SHARE: u64 = 8;
@@ -36,7 +36,7 @@ pub(super) struct BegunUnit {
     run: Option<Arc<Run>>,
 }
 
-/// Opens the units of a plan that are read on this server.
+/// Opens the row groups of a plan that are read on this server.
 #[derive(Clone)]
 pub(super) struct UnitReader {
     pub(super) scanner: Arc<Scanner>,
@@ -62,7 +62,7 @@ impl UnitReader {
         Self { meter: Arc::default(), record: None, ..self.clone() }
     }
 
-    /// Returns the maximum number of units that may be open at a time.
+    /// Returns the maximum number of row groups that may be open at a time.
     pub(super) fn max_ahead(&self) -> usize {
         let bytes = self.plan.row_groups().map(|group| group.compressed_bytes).fold(0, u64::saturating_add);
         let mean_bytes = bytes / (self.plan.row_groups().count() as u64).max(1);
@@ -70,7 +70,8 @@ impl UnitReader {
         (ahead_bytes / mean_bytes.max(1)).clamp(1, MAX_AHEAD as u64) as usize
     }
 
-    /// Orders units for a reader that takes them in any order. Cached units come first, before loading the others can evict them.
+    /// Orders row groups for a reader that takes them in any order. Cached row groups come first, before loading the others can
+    /// evict them.
     pub(super) fn cached_first(&self, units: Vec<Unit>) -> VecDeque<Unit> {
         let Self { scanner, plan, .. } = self;
         let memory = scanner.store.memory();
@@ -91,8 +92,8 @@ impl UnitReader {
         cached
     }
 
-    /// Begins a unit's line in the access trace, and finds the coalesced store read that covers it. Call it in the order of
-    /// reading.
+    /// Begins a row group's line in the access trace, and finds the coalesced store read that covers it. Call it in the order
+    /// of reading.
     pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
         self.scanner.idle.note_unit();
         let left = self.plan.row_groups_from(unit);
@@ -103,7 +104,7 @@ impl UnitReader {
         BegunUnit { record: self.line(unit), run: current.as_ref().map(|(.., run)| Arc::clone(run)) }
     }
 
-    /// Begins a unit whose neighbours are not read.
+    /// Begins a row group whose neighbours are not read.
     pub(super) fn begin_alone(&self, unit: Unit) -> BegunUnit {
         BegunUnit { record: self.line(unit), run: None }
     }
@@ -112,14 +113,14 @@ impl UnitReader {
         self.record.as_ref().map(|record| record.row_group(&self.plan.objects[unit.object].footer.traced(unit.row_group)))
     }
 
-    /// Opens the footer of a unit. Loads no chunk.
+    /// Opens the footer of a row group. Loads no chunk.
     pub(super) async fn open(&self, unit: Unit, BegunUnit { record, run }: BegunUnit) -> Result<RowGroupRef> {
         let footer = self.scanner.catalog.open(&self.plan.objects[unit.object].footer, &self.meter).await?;
         let group = RowGroupRef::new(footer, unit.row_group, self.request, Arc::clone(&self.meter));
         Ok(RowGroupRef { populate: self.plan.request.populate, record, run, ..group.keeping(self.scanner.store.memory()) })
     }
 
-    /// Invalidates what a unit's error shows to be outdated, and returns the error.
+    /// Invalidates what a row group's error shows to be outdated, and returns the error.
     pub(super) fn failed(&self, unit: Unit, error: CausedError) -> CausedError {
         self.scanner.catalog.invalidate_after(error, &self.plan.objects[unit.object].footer)
     }
@@ -129,7 +130,7 @@ impl UnitReader {
         self.scanner.results.is_on() && self.plan.aggregate.as_ref().is_some_and(|aggregate| aggregate.canonical().is_some())
     }
 
-    /// Returns the partial aggregates of a row group if they are cached. Needs neither the unit's footer nor a task.
+    /// Returns the partial aggregates of a row group if they are cached. Needs neither a footer nor a task.
     pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
         let (states, kept) = self.scanner.cached_states(self.planned(unit), self.request, &self.meter)?;
         self.count_unopened(unit, &kept.demand);
@@ -145,7 +146,8 @@ impl UnitReader {
         Some(derived.states)
     }
 
-    /// Returns whether a cached mask shows that a unit has no matching row. Needs neither the unit's footer nor a task.
+    /// Returns whether a cached mask shows that a row group has no matching row. Needs neither the row group's footer nor a
+    /// task.
     pub(super) fn skips(&self, unit: Unit) -> bool {
         let mask = self.scanner.empty_mask(self.planned(unit), self.request, &self.meter);
         mask.inspect(|mask| self.count_unopened(unit, &mask.1)).is_some()

@@ -168,7 +168,7 @@ pub struct Unit {
 }
 
 impl Unit {
-    /// Returns a key that identifies the unit in its plan, and sorts in the plan's order.
+    /// Returns a key that identifies the row group in its plan, and sorts in the plan's order.
     pub(crate) fn plan_order(self) -> (usize, usize) {
         (self.object, self.at)
     }
@@ -227,7 +227,7 @@ impl ScanPlan {
         self.read_columns().into_iter().any(|column| columns[root(column)].name() == name)
     }
 
-    /// Returns the plan's units, in the order of their rows.
+    /// Returns the plan's row groups, in the order of their rows.
     pub(crate) fn units(&self) -> impl Iterator<Item = Unit> {
         let of_object = |(object, plan): (usize, &ObjectPlan)| {
             plan.row_groups
@@ -243,7 +243,7 @@ impl ScanPlan {
         &self.objects[unit.object].row_groups[unit.at]
     }
 
-    /// Returns a unit's row group, and the later planned row groups of its object.
+    /// Returns the row group `unit`, and the later planned row groups of its object.
     pub(crate) fn row_groups_from(&self, unit: Unit) -> &[RowGroupPlan] {
         &self.objects[unit.object].row_groups[unit.at..]
     }
@@ -275,15 +275,15 @@ impl ScanPlan {
         !self.is_resumable || self.aggregate.is_some()
     }
 
-    /// Returns a plan of one unit for another aggregate over `columns`, without the conjuncts in the bit set `left_out`.
+    /// Returns a plan of one row group for another aggregate over `columns`, without the conjuncts in the bit set `left_out`.
     pub(crate) fn regrouped(&self, unit: Unit, aggregate: Arc<Aggregate>, columns: Vec<usize>, left_out: u64) -> Result<Self> {
         let mut plan = Self { aggregate: Some(aggregate), ..self.of_units(&[unit]).of_columns(columns)? };
         plan.objects[0].row_groups = vec![self.row_group(unit).without(left_out)];
         Ok(plan)
     }
 
-    /// Returns a plan that looks up single `rows`, which lie in these units of one object. It has no filter, and outputs all
-    /// columns that this plan reads.
+    /// Returns a plan that looks up single `rows`, which lie in these row groups of one object. It has no filter, and outputs
+    /// all columns that this plan reads.
     pub fn of_rows(&self, units: &[Unit], rows: Vec<u64>) -> Result<Self> {
         let part = self.of_units(units).of_columns(self.read_columns())?;
         // If all columns are read, omit the list of names, because two columns may have the same name.

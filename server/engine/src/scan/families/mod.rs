@@ -87,7 +87,7 @@ impl Layouts {
 }
 
 impl Published {
-    /// Returns the cache key of this aggregate's states for `unit`, ignoring the unit's conjuncts whose bits are set in
+    /// Returns the cache key of this aggregate's states for `unit`, ignoring the row group's conjuncts whose bits are set in
     /// `left_out`.
     pub(super) fn key(&self, unit: PlannedUnit<'_>, left_out: u64) -> Option<ResultKey> {
         // A plan has only the fields that it reads itself. Any other field is likely to be where it was in the earlier file.

@@ -11,8 +11,8 @@ use super::TopScan;
 use crate::plan::{Footer, Unit};
 
 impl TopScan {
-    /// Returns for each unit a lower bound on the encoded keys of its rows. A bound ends before the first key that has no known
-    /// bound.
+    /// Returns for each row group a lower bound on the encoded keys of its rows. A bound ends before the first key that has no
+    /// known bound.
     pub(super) async fn bounds(&self, units: &[Unit]) -> Result<Vec<Vec<u8>>> {
         let plan = &self.reader.plan;
         let mut files = Vec::new();

@@ -84,7 +84,7 @@ impl Scanner {
     }
 }
 
-/// The rows of one unit that are among the top rows.
+/// The rows of one row group that are among the top rows.
 struct Winners {
     unit: Unit,
     /// The rows in their sort order.
@@ -99,26 +99,27 @@ enum Values {
     Owner(Arc<OwnerRows>),
 }
 
-/// The top rows so far, and the units that they may belong to.
+/// The top rows so far, and the row groups that they may belong to.
 struct Contest {
     leaders: Leaders,
-    /// The units by their place in the plan, each with the number of its first rows that were already compared with the top
-    /// rows.
+    /// The row groups by their place in the plan, each with the number of its first rows that were already compared with the
+    /// top rows.
     entered: BTreeMap<usize, (Winners, usize)>,
     /// Accounts for the memory of `leaders`.
     held: Option<Charge>,
 }
 
-/// A unit whose rows may still enter the top rows.
+/// A row group whose rows may still enter the top rows.
 #[derive(Clone)]
 struct Candidate {
-    /// A lower bound on the unit's rows that were not yet compared with the top rows. Its keys are empty if nothing is known.
+    /// A lower bound on the row group's rows that were not yet compared with the top rows. Its keys are empty if nothing is
+    /// known.
     bound: Leader,
     unit: Unit,
     owner: Option<Owner>,
 }
 
-/// A step of the search: either one unit of this node, or all candidates of another owner, with the best bound first.
+/// A step of the search: either one row group of this node, or all candidates of another owner, with the best bound first.
 struct Visit(Vec<Candidate>);
 
 /// The result of searching one local row group, or the row groups of another node, for top rows.
@@ -233,13 +234,15 @@ impl TopScan {
         let mut current_run = None;
         let max_ahead = self.reader.max_ahead();
         for (visited, Visit(candidates)) in visits.iter().enumerate() {
-            // This also drops the errors of later units that were begun, so that timing does not decide whether the scan fails.
+            // This also drops the errors of later row groups that were begun, so that timing does not decide whether the scan
+            // fails.
             if !contest.admits(&candidates[0]) {
                 let unvisited = visits[visited + running.len()..].iter().flat_map(|visit| &visit.0);
                 scanner.catalog.count_pruned(unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
                 break;
             }
-            // The first units may be enough, so few units are started at first. A unit without a bound is needed in any case.
+            // The first row groups may be enough, so few row groups are started at first. A row group without a bound is needed
+            // in any case.
             for visit in &visits[visited + running.len()..] {
                 let ahead = if visit.0[0].bound.0.is_empty() { max_ahead } else { max_ahead.min(visited + 1) };
                 if running.len() >= ahead || !contest.admits(&visit.0[0]) {
@@ -267,7 +270,7 @@ impl TopScan {
         Ok(contest.finish())
     }
 
-    /// Starts the search of one of this node's units. `ahead` is the number of searches that may run at the moment.
+    /// Starts the search of one of this node's row groups. `ahead` is the number of searches that may run at the moment.
     fn search_here(
         self: &Arc<Self>,
         &Candidate { bound: (_, at, _), unit, .. }: &Candidate,
@@ -288,7 +291,7 @@ impl TopScan {
         }
     }
 
-    /// Returns the output columns for `winners`. The rows of each unit come in the order of their row numbers.
+    /// Returns the output columns for `winners`. The rows of each row group come in the order of their row numbers.
     fn batches(self: &Arc<Self>, winners: Vec<Winners>) -> impl Stream<Item = Result<Batch>> + Send + use<> {
         let scan = Arc::clone(self);
         async_stream::try_stream! {

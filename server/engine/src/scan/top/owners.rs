@@ -38,7 +38,7 @@ use crate::store::Demand;
 /// row group that contributes to the result.
 const MAX_COPIED_ROWS: usize = 128;
 
-/// The first rows of a unit, as its owner has sent them.
+/// The first rows of a row group, as its owner has sent them.
 pub(super) struct OwnerRows {
     /// The rows in their sort order.
     pub(super) rows: Vec<Leader>,
@@ -77,7 +77,8 @@ impl OwnerRows {
 /// The locally cached copies of other nodes' top rows that one scan uses.
 pub(super) struct Copies<'a> {
     scan: &'a TopScan,
-    /// The digest of the order and of the answer's types, and the columns of both. It is computed for the first remote unit.
+    /// The digest of the order and of the answer's types, and the columns of both. It is computed for the first remote row
+    /// group.
     identity: Option<(Digest, Vec<usize>)>,
     last_keys: LastKeys,
     /// The cached top rows that have saved a request to another node so far, by their row group's position in the plan.
@@ -92,7 +93,7 @@ impl TopScan {
     fn copy_identity(&self) -> (Digest, Vec<usize>) {
         let plan = &self.reader.plan;
         let mut identity = self.order.clone();
-        // Results of this node's own units have their size here, which is never 0.
+        // Results of this node's own row groups have their size here, which is never 0.
         identity.number(0);
         for field in plan.schema.fields() {
             identity.bytes(format!("{} {}", field.data_type(), field.is_nullable()).as_bytes());
@@ -148,8 +149,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Requests the first rows of those units of `visit` that may still contribute to the top rows. Returns them with each
-    /// unit's place in the plan.
+    /// Requests the first rows of those row groups of `visit` that may still contribute to the top rows. Returns them with each
+    /// row group's place in the plan.
     pub(super) fn request(
         &mut self,
         owner: &Owner,
@@ -238,7 +239,8 @@ fn sorted_row((keys, _, row): &Leader) -> SortedRow {
 }
 
 impl Scanner {
-    /// Returns the top rows of a plan to the node that relays them. `positions` has each unit with its position in the ticket.
+    /// Returns the top rows of a plan to the node that relays them. `positions` has each row group with its position in the
+    /// ticket.
     pub(in crate::scan) fn relayed_top_rows(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -262,8 +264,8 @@ impl Scanner {
 impl TopScan {
     /// Finds the rows to send to another node, and describes them.
     ///
-    /// If the node caches a unit that has a winner, the unit sends all rows that could win for this limit. Another window then
-    /// needs no further request for it.
+    /// If the node caches a row group that has a winner, the row group sends all rows that could win for this limit. Another
+    /// window then needs no further request for it.
     async fn described_winners(
         self: &Arc<Self>,
         RelayOptions { bound, mut cached_positions, .. }: RelayOptions,

@@ -23,13 +23,13 @@ use crate::reuse::{ResultKey, ResultKind, Reuse};
 use crate::scan::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
 
-/// Minimum number of rows in a unit for testing a filter on only its cached, unfiltered top rows. A smaller unit is searched as
-/// quickly, and its first rows would be a large part of it.
+/// Minimum number of rows in a row group for testing a filter on only its cached, unfiltered top rows. A smaller row group is
+/// searched as quickly, and its first rows would be a large part of it.
 const MIN_ROWS: u64 = 16 * MAX_TOP_ROWS as u64;
 
 impl TopScan {
-    /// Returns all rows of `unit` that `leaders` would admit, whether or not they match the filter, or `None` if the unit must be
-    /// searched. `at` is the unit's position in the plan.
+    /// Returns all rows of `unit` that `leaders` would admit, whether or not they match the filter, or `None` if the row group
+    /// must be searched. `at` is the row group's position in the plan.
     pub(super) fn contenders(&self, unit: Unit, at: usize, leaders: &Leaders) -> Option<FirstRows> {
         let planned = self.reader.planned(unit);
         let results = &self.reader.scanner.results;

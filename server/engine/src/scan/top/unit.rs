@@ -28,13 +28,13 @@ const MAX_INLINE_ROWS: usize = 256 << 10;
 /// A row group's first rows in sort order, with the reads that computing them took.
 pub(super) type FirstRows = (Vec<Leader>, Demand);
 
-/// The cache keys of the previous unit, with its object and its proven conjuncts. Without deletes, these two determine the keys'
-/// digests.
+/// The cache keys of the previous row group, with its object and its proven conjuncts. Without deletes, these two determine the
+/// keys' digests.
 #[derive(Default)]
 pub(super) struct LastKeys(Option<((usize, u64), Vec<ResultKey>)>);
 
 impl LastKeys {
-    /// Returns the keys of a unit. It calls `make` only if their digests may differ from those of the last unit.
+    /// Returns the keys of a row group. It calls `make` only if their digests may differ from those of the last row group.
     pub(super) fn of(
         &mut self,
         unit: Unit,
@@ -48,7 +48,7 @@ impl LastKeys {
 }
 
 impl TopScan {
-    /// Returns the cached first rows of a unit, which may be more than are wanted. Needs neither its footer nor a task.
+    /// Returns the cached first rows of a row group, which may be more than are wanted. Needs neither its footer nor a task.
     pub(super) fn cached(&self, unit: Unit, last: &mut LastKeys) -> Option<Kept<FirstRows>> {
         let kept = self.find(unit, last)?;
         self.count_reuse(unit, &kept);
@@ -71,7 +71,7 @@ impl TopScan {
         }
     }
 
-    /// Computes and publishes the first rows of a unit, unless another request is doing so. Run it in a task of its own.
+    /// Computes and publishes the first rows of a row group, unless another request is doing so. Run it in a task of its own.
     pub(super) async fn compute(self: Arc<Self>, unit: Unit, begun: BegunUnit) -> Result<(FirstRows, Charge)> {
         let scanner = &self.reader.scanner;
         let group = self.reader.open(unit, begun).await?;
@@ -96,8 +96,8 @@ impl TopScan {
         Ok((first, scanner.store.memory().charge(weight_bytes)))
     }
 
-    /// Returns the first `places` rows that match `exact`, and their size in bytes. `exact` holds the unit's exact conjuncts, or
-    /// is empty.
+    /// Returns the first `places` rows that match `exact`, and their size in bytes. `exact` holds the row group's exact
+    /// conjuncts, or is empty.
     pub(super) async fn search(
         self: &Arc<Self>,
         unit: Unit,
