@@ -114,7 +114,7 @@ impl PeerPool {
             match footer {
                 Ok(footer) => return Some(footer),
                 Err(error) => {
-                    flightcache_base::log!(debug, url, node = node.id, cause = %error, "cannot fetch a footer from a peer")
+                    flightcache_base::log!(debug, url, node = node.id, cause = %error, "cannot fetch a footer from a peer");
                 }
             }
         }
