@@ -39,7 +39,7 @@ use crate::wire::median;
 
 /// Number of passes before the first kill. After two passes, every chunk has been used twice and is therefore on disk.
 const WARM_UP: usize = 2;
-/// Maximum number of passes after a restart in which the hit rate may recover.
+/// Maximum number of replays of the request list after a restart in which the hit rate may recover.
 const PASSES_MAX: usize = 5;
 /// Fraction of the hit bytes from before the kill at which a cache counts as recovered.
 const RECOVERED: f64 = 0.95;
@@ -90,9 +90,9 @@ struct Restart {
     up_s: f64,
     /// Seconds from the kill until the hit rate has recovered, or infinity if it never did.
     recovered_s: f64,
-    /// Seconds that the first pass after the restart took.
+    /// Seconds that the first replay of the request list after the restart took.
     pass_s: f64,
-    /// Bytes read from the store during the first pass after the restart.
+    /// Bytes read from the store during the first replay of the request list after the restart.
     store_bytes: f64,
     disk_read_bytes: f64,
 }

@@ -32,7 +32,8 @@ use crate::retry::retrying;
 /// Default for the maximum number of requests in one message.
 const DEFAULT_MAX_BATCH: usize = 64;
 
-/// The next template number. Numbers are unique in the process, so that a template can be used with any stream.
+/// The next id of a row read template (an object and its columns). Numbers are unique in the process, so that a template can be
+/// used with any stream.
 static TEMPLATES: AtomicU32 = AtomicU32::new(0);
 
 /// A stream of requests. Cheap to clone; clones share the stream.

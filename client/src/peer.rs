@@ -145,7 +145,7 @@ impl OwnerReader {
         self.read_with_notes(request, span).map_ok(|(frame, _)| frame).err_into()
     }
 
-    /// Like [`OwnerReader::read`], but also returns the owner's notes and the cause of an error.
+    /// Like [`OwnerReader::read`], but also returns the owning node's control messages and the cause of an error.
     #[doc(hidden)]
     pub fn read_with_notes(
         &self,

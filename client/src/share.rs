@@ -66,7 +66,7 @@ pub(crate) type StatsByShare = Arc<Mutex<Vec<ScanStats>>>;
 /// A response whose first frames have been received.
 struct StartedAnswer {
     answer: AnswerStream,
-    /// The frames up to the first batch or note, in reverse order.
+    /// The frames up to the first batch or control message, in reverse order.
     frames: Vec<(Frame, Option<Note>)>,
     has_ended: bool,
 }

@@ -21,7 +21,7 @@ use crate::scan::ScanRequest;
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// Maximum number of requests in one message. The same limit applies to cancelled scans and to closed templates.
 pub const MAX_REQUESTS: usize = 4_096;
-/// Maximum number of templates that are open at a time in one stream.
+/// Maximum number of row read templates (each an object and its columns) that are open at a time in one stream.
 pub const MAX_TEMPLATES: usize = 4_096;
 /// Maximum number of length-delimited protobuf entries in one message: its templates, row reads and scans, and its two lists of
 /// numbers.
@@ -45,7 +45,7 @@ pub struct ExchangeRequests {
     /// Templates to open, before the rest of this message is processed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open: Vec<RowTemplate>,
-    /// Row reads, by template.
+    /// Row reads, grouped by the template that names their object and columns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rows: Vec<RowReads>,
     /// Scans to start.
@@ -69,11 +69,11 @@ pub struct RowTemplate {
     pub scan: ScanRequest,
 }
 
-/// A batch of row reads that use one template, in columnar form.
+/// A batch of row reads of the same object and columns, in columnar form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RowReads {
-    /// The template's number.
+    /// The id of the template that names the object and the columns to read.
     pub template: u32,
     /// The tag of each read, which identifies its response.
     pub tags: Vec<u64>,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The information that all row groups of a scan have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayoutHeader {
-    /// A ticket for a share of the scan, to which the client adds the objects to read.
+    /// A ticket for one part of the scan, to which the client adds the objects to read.
     #[serde(with = "crate::base64_bytes")]
     pub ticket: Vec<u8>,
     /// The schema of the scan's rows, encoded as in a `FlightInfo`.

@@ -57,7 +57,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// Reads the display form.
+/// Parses a version from the text that its `Display` implementation writes.
 impl FromStr for Version {
     type Err = Error;
 

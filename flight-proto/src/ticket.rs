@@ -22,7 +22,7 @@ pub struct Share {
     pub scan: ScanRequest,
     /// The parts to read, in order.
     pub objects: Vec<ObjectShare>,
-    /// Epoch of the slot map the share was planned with.
+    /// Epoch of the slot map with which this part of the scan was planned.
     pub epoch: u64,
     /// Arrow schema (encapsulated IPC message) of the columns the scan touches, where the share's own objects do not determine it.
     pub schema: Option<Vec<u8>>,
@@ -33,12 +33,12 @@ pub struct Share {
     pub asked_at_us: i64,
 }
 
-/// The part of one object that belongs to a share.
+/// The row groups of one object that a partial scan reads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ObjectShare {
     /// The object's canonical URL.
     pub url: String,
-    /// Display form of the version the share was planned on; `None` for objects without one.
+    /// The object version that the scan was planned on, as text, or `None` if the object has no version.
     pub version: Option<String>,
     /// The row groups to read. `None` reads the whole object, and then a newer version of the object may be read instead.
     pub row_groups: Option<Vec<u32>>,

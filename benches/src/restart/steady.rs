@@ -13,14 +13,14 @@ use super::{Options, WARM_UP, ratio_to_no_disk};
 use crate::simulate::{DiskRule, SegmentedLru, TwoTiers};
 use crate::wire::median;
 
-/// The duration of one pass, and the bytes that it read from the store.
+/// The duration of one replay of the request list, and the bytes that it read from the store.
 #[derive(Clone, Copy, Debug)]
 struct TimedPass {
     elapsed_s: f64,
     store_bytes: f64,
 }
 
-/// Measures passes on each warmed-up side in turn, and returns a table with one row for each side.
+/// Times replays of the request list on each warmed-up side in turn, and returns a table with one row for each side.
 pub(super) async fn measure(
     options: &Options,
     trace: &Trace,

@@ -27,7 +27,8 @@ use crate::routes::Routes;
 
 /// Maximum bytes of requests in one message, unless a single request is larger.
 const TARGET_MESSAGE_BYTES: usize = 1 << 20;
-/// Bytes of a message that are reserved for its descriptor, its cancelled tags and its closed templates.
+/// Bytes of a message that are reserved for its descriptor, and for the ids of cancelled requests and of row read templates to
+/// close.
 const MAX_BESIDE_BYTES: usize = 64 << 10;
 
 pub(super) enum SessionRequest {
@@ -39,7 +40,7 @@ pub(super) enum SessionRequest {
 struct QueuedRequest {
     tag: u64,
     request: SessionRequest,
-    /// Bytes that the request takes in a message, without its template.
+    /// Bytes that the request takes in a message, without the URL and columns that it shares with other row reads.
     bytes: usize,
 }
 
@@ -62,7 +63,7 @@ struct ExchangeState {
     queued: VecDeque<QueuedRequest>,
     cancelled: Vec<u64>,
     closed_templates: Vec<u32>,
-    /// Numbers of the templates that have been sent to the server and are not closed.
+    /// Ids of the row read templates (each an object and its columns) that have been sent to the server and are not closed.
     open_templates: HashSet<u32>,
     waiting: HashMap<u64, ReplyWaiter>,
     /// Wakes the request body when there is something to send.

@@ -21,10 +21,10 @@ use crate::memory::{HeldBytes, ReceiveMemory};
 
 /// Maximum number of chunk sets that a response holds. One set is being read, and the other sets are decoded ahead of the reader.
 pub const SETS_AHEAD: usize = 4;
-/// Maximum number of batches of a set that are being decoded or wait for the reader.
+/// Maximum number of batches of a set of column chunks that are being decoded or wait for the reader.
 const BATCHES_AHEAD: usize = 3;
 
-/// The memory account of a set, if there is one, and the guard for the set's own bytes.
+/// The memory account of a set of column chunks, if there is one, and the guard for the set's own bytes.
 type SetAccount = Option<(Arc<dyn ReceiveMemory>, HeldBytes)>;
 
 /// A decoded batch, and the guard that accounts for its memory until the reader takes the batch.
@@ -36,20 +36,21 @@ pub(super) struct ChunkSetQueue {
     memory: Option<Arc<dyn ReceiveMemory>>,
     partial: Option<PartialChunkSet>,
     decoding: VecDeque<DecodeTask>,
-    /// Number of rows of an abandoned set that the server must send as record batches before anything else.
+    /// Number of rows of a partly sent, abandoned set of column chunks that the server must send as record batches before
+    /// anything else.
     missing_rows: u64,
 }
 
 /// A chunk set whose parts have not all arrived.
 #[derive(Debug)]
 struct PartialChunkSet {
-    /// The header of the set's first part.
+    /// The header of the first message of this set of column chunks.
     announced: ChunkSetPart,
     bytes: MutableBuffer,
     account: SetAccount,
 }
 
-/// A task that decodes a set into batches. Dropping it stops the decoding before the next batch.
+/// A task that decodes a set of column chunks into batches. Dropping it stops the decoding before the next batch.
 #[derive(Debug)]
 struct DecodeTask {
     batches: mpsc::Receiver<Result<HeldBatch>>,
@@ -57,27 +58,27 @@ struct DecodeTask {
 }
 
 impl ChunkSetQueue {
-    /// Creates the queue of a response whose sets are accounted for in `memory`.
+    /// Creates the queue of a response whose column chunks are accounted for in `memory`.
     pub(super) fn new(memory: Option<Arc<dyn ReceiveMemory>>) -> Self {
         Self { memory, ..Self::default() }
     }
 
-    /// Returns whether all completely received sets have been read.
+    /// Returns whether all completely received sets of column chunks have been read.
     pub(super) fn is_empty(&self) -> bool {
         self.decoding.is_empty()
     }
 
-    /// Returns whether the queue can take another set.
+    /// Returns whether the queue can take another set of column chunks.
     pub(super) fn has_room(&self) -> bool {
         self.decoding.len() < SETS_AHEAD
     }
 
-    /// Returns whether no set is partly received.
+    /// Returns whether no set of column chunks is partly received.
     pub(super) fn is_complete(&self) -> bool {
         self.partial.is_none()
     }
 
-    /// Returns whether rows of an abandoned set are still to come.
+    /// Returns whether rows of a partly sent, abandoned set of column chunks are still to come.
     pub(super) fn awaits_rows(&self) -> bool {
         self.missing_rows > 0
     }
@@ -87,7 +88,7 @@ impl ChunkSetQueue {
         self.missing_rows = self.missing_rows.saturating_sub(rows as u64);
     }
 
-    /// Adds a part of a set. The last part starts the set's decoding. Must be called within a Tokio runtime.
+    /// Adds a part of a set of column chunks. The last part starts the set's decoding. Must be called within a Tokio runtime.
     pub(super) fn push(&mut self, part: &ChunkSetPart, body: &Buffer, schema: &SchemaRef) -> Result<()> {
         let PartialChunkSet { announced, mut bytes, account } = match self.partial.take() {
             Some(partial) => partial,
@@ -121,7 +122,8 @@ impl ChunkSetQueue {
         Ok(())
     }
 
-    /// Returns the next batch of the oldest set, or `None` when that set is finished. This method is cancel safe.
+    /// Returns the next batch of the oldest set of column chunks, or `None` when that set is finished. This method is cancel
+    /// safe.
     pub(super) async fn next_batch(&mut self) -> Option<Result<RecordBatch>> {
         let decoding = self.decoding.front_mut()?;
         if let Some(batch) = decoding.batches.recv().await {

@@ -76,7 +76,7 @@ pub struct AnswerStream {
     ahead: Option<Result<StreamEvent>>,
     /// Statistics that came with chunks. They are delivered with the next decoded batch.
     stats: Option<ScanStats>,
-    /// The note that came with the last frame. The released type [`Frame`] has no field for it.
+    /// The owning node's control message that came with the last frame. The released type [`Frame`] has no field for it.
     note: Option<Note>,
 }
 
@@ -313,7 +313,7 @@ impl AnswerStream {
         next
     }
 
-    /// Like [`AnswerStream::next`], but also returns the owner's note if the frame has one.
+    /// Like [`AnswerStream::next`], but also returns the owning node's control message if the frame has one.
     pub(crate) async fn next_with_note(&mut self) -> Result<Option<(Frame, Option<Note>)>> {
         Ok(self.next().await?.map(|frame| (frame, self.note.take())))
     }

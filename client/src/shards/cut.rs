@@ -31,7 +31,7 @@ impl Run {
     }
 }
 
-/// Distributes the rows of `objects` over `n` shards, and returns the runs of each shard.
+/// Distributes the rows of `objects` over `n` shards, and returns the row ranges of each shard.
 pub(super) fn cut(objects: &[LayoutObject], n: usize, seed: Option<u64>, keeps_row_groups: bool) -> Vec<Vec<Run>> {
     let mut groups = Vec::new();
     for (object, layout) in objects.iter().enumerate() {

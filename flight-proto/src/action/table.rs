@@ -78,7 +78,7 @@ pub struct TableInfo {
     /// The columns, as an Arrow IPC message's metadata.
     #[serde(with = "crate::base64_bytes")]
     pub schema: Vec<u8>,
-    /// Whether the schema is not that of a single object. If so, each share of a scan must carry the schema.
+    /// Whether the schema is not that of a single object. If so, the ticket for each part of a scan must carry the schema.
     pub spans_objects: bool,
     /// The table's objects, in row order.
     pub objects: Vec<TableObject>,
@@ -115,7 +115,7 @@ impl TableInfo {
 pub struct TableObject {
     /// Canonical URL.
     pub url: String,
-    /// Display form of its version; absent where the store gives none.
+    /// The object's version as text, or `None` if the store reports no version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// Size of the object, in bytes.
@@ -157,7 +157,7 @@ pub struct BoundsRequest {
 /// Output of [`BOUNDS`](super::BOUNDS).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// Display form of the object's version; absent where the store gives none.
+    /// The object's version as text, or `None` if the store reports no version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// An Arrow IPC stream with one row for each row group, which holds the lower and upper bound from the row group's

@@ -25,7 +25,8 @@ use crate::id::Id;
 use crate::name::DatasetName;
 use crate::stripe::Geometry;
 
-/// Maximum size of a part in bytes. It is far above any quota, and keeps sums of part sizes from overflowing.
+/// Maximum size of a dataset part (the data of one put) in bytes. It is far above any quota, and keeps sums of part sizes from
+/// overflowing.
 const MAX_PART_BYTES: u64 = 1 << 46;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +37,7 @@ pub(crate) struct Manifest {
     /// Unix time in milliseconds until which a tombstone is kept. By then, every part below `floor` has expired on every
     /// node.
     pub(crate) keep_until_ms: u64,
-    /// The parts of the dataset, sorted by id.
+    /// The parts of the dataset, one for each put, sorted by id.
     pub(crate) parts: Vec<Part>,
 }
 
@@ -62,7 +63,7 @@ pub(crate) struct Part {
     pub(crate) layout: ShardPlacement,
 }
 
-/// One encoding of a part: its redundancy scheme and the location of each shard.
+/// One encoding of a dataset part (the data of one put): its redundancy scheme and the location of each shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ShardPlacement {
     pub(crate) id: Id,

@@ -130,7 +130,7 @@ impl Index {
 }
 
 impl ShardStore {
-    /// Opens the shard store, and restores all sealed shards in `directory`, even if they exceed the quota.
+    /// Opens the shard store, and restores all completely written shards in `directory`, even if they exceed the quota.
     pub(crate) fn open(directory: Option<PathBuf>, capacity_bytes: u64, now_ms: u64) -> Result<Self> {
         if let Some(directory) = &directory {
             for marker in files::open_directory(directory, RETIRED_EXTENSION)? {

@@ -185,7 +185,7 @@ impl Tables {
         Ok(Table { definition: definition.clone(), files: TableFiles::Versioned(table) })
     }
 
-    /// Opens the state that a ticket names.
+    /// Opens the table snapshot that a ticket names.
     pub(super) async fn open_pinned(
         &self,
         definition: &TableDefinition,

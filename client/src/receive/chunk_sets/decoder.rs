@@ -24,14 +24,14 @@ const BATCH_ROWS: std::ops::RangeInclusive<u64> = 8_192..=65_536;
 /// Maximum estimated bytes of a batch, which overrides the minimum number of rows. A batch of a single row may be larger.
 const MAX_BATCH_BYTES: u64 = 64 << 20;
 
-/// A set that is being decoded.
+/// A set of column chunks that is being decoded.
 struct ChunkSetDecoder {
     columns: Vec<ColumnDecoder>,
     schema: SchemaRef,
     rows: Selection,
     batch_rows: usize,
     what: String,
-    /// The set's memory account. It is dropped last, because the columns share the set's memory.
+    /// The memory account of the received column chunks. It is dropped last, because the decoded columns share their memory.
     account: SetAccount,
 }
 
@@ -42,7 +42,7 @@ enum ColumnDecoder {
     Parquet(Mutex<ColumnReader>),
 }
 
-/// Decodes a set and sends its batches in order. Stops after the first error.
+/// Decodes a set of column chunks and sends its batches in order. Stops after the first error.
 pub(super) async fn decode_set(
     announced: ChunkSetPart,
     set: Buffer,

@@ -260,7 +260,7 @@ pub(crate) fn stop_largest(min_bytes: usize) -> bool {
     large.max_by_key(|account| account.undeclared_bytes()).inspect(|account| account.stop(Stop::Memory)).is_some()
 }
 
-/// Bytes that count for an account until this is dropped.
+/// Bytes that are charged to a job's memory account until this value is dropped.
 pub(crate) struct Charge {
     account: Arc<Account>,
     bytes: usize,

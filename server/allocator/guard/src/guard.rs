@@ -27,7 +27,7 @@ const FINISHING_TIME: Duration = Duration::from_secs(10);
 const TOO_LARGE: [&str; 5] =
     ["capacity overflow", "offset overflow", "failed to round", "failed to create layout", "LayoutError"];
 
-/// All live guards, keyed by address. No guard is dropped while the lock is held.
+/// The guards (memory account and stop flag) of all live jobs, keyed by address. No guard is dropped while the lock is held.
 static GUARDS: Mutex<BTreeMap<usize, Weak<Guard>>> = Mutex::new(BTreeMap::new());
 
 /// The state of one job. Its memory counts until the last reference to this is dropped.
@@ -80,7 +80,7 @@ impl Guard {
         })
     }
 
-    /// Returns the guard of the job that the current thread works for.
+    /// Returns the guard (memory account and stop flag) of the job that the current thread works for.
     pub fn current() -> Option<Arc<Self>> {
         armed::works_for()
     }
@@ -196,7 +196,7 @@ fn cause_of(panic: &(dyn Any + Send)) -> Stop {
     if text.is_some_and(|text| TOO_LARGE.iter().any(|words| text.contains(words))) { Stop::Memory } else { Stop::Panicked }
 }
 
-/// Returns all live guards. The calling thread must be exempt from accounting.
+/// Returns the guards (memory account and stop flag) of all live jobs. The calling thread must be exempt from accounting.
 pub(crate) fn all() -> Vec<Arc<Guard>> {
     lock(&GUARDS).values().filter_map(Weak::upgrade).collect()
 }

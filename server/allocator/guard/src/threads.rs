@@ -133,7 +133,8 @@ impl Threads {
         Arc::new(Self { handle: workers.runtime.handle().clone(), workers: Some(workers), purpose })
     }
 
-    /// Returns the runtime's handle. Tasks that are spawned on it directly have no guard.
+    /// Returns the runtime's handle. Tasks that are spawned on it directly belong to no job, so they have no memory limit and
+    /// cannot be stopped with it.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }

@@ -141,7 +141,7 @@ impl ResultCache {
         self.entries.resident_bytes() + self.copies.resident_bytes()
     }
 
-    /// Returns the maximum size of one result in bytes. Larger results are bypassed.
+    /// Returns the maximum size of one result in bytes. Larger results are not cached.
     pub fn max_result_bytes(&self) -> u64 {
         (self.capacity_bytes() / RESULT_DIVISOR).min(MAX_RESULT_BYTES)
     }
@@ -347,7 +347,7 @@ impl Publisher {
         self.0.is_some()
     }
 
-    /// Publishes a complete result, or bypasses it if it is too heavy.
+    /// Caches a complete result. If the result is too large, only records that it was not cached.
     pub fn publish<T: Any + Send + Sync>(self, value: T, weight_bytes: u64) {
         let Some(leader) = self.0 else { return };
         let urls = leader.urls.iter().flat_map(|urls| &urls.own);

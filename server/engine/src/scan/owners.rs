@@ -55,12 +55,12 @@ pub(super) struct OwnerRead {
     /// Number of rows of `position` that the reader has.
     delivered_rows: usize,
     rows_to_skip: usize,
-    /// Whether a note has shown that the owner understood the options of the last request.
+    /// Whether a control message in the response has shown that the owner understood the options of the last request.
     is_acknowledged: bool,
     /// The owner's description of its top rows.
     pub(super) top_rows: Vec<FirstRows>,
     lease: Lease<Source>,
-    /// The source of rows, unless it is in the lease.
+    /// The source of rows, unless it is parked between two reads, where it may be dropped to free memory.
     source: Option<Source>,
 }
 

@@ -115,7 +115,7 @@ impl RowGroupSets {
     }
 }
 
-/// The decoder state that is held in a lease between two batches.
+/// The decoder state that is kept between two batches, and may be dropped to free memory.
 enum DecodeState {
     /// The next batch is decoded when the reader asks for it.
     Idle(ColumnReaders),
@@ -255,7 +255,8 @@ impl RowGroupRows {
         rest.split_front(self.batch_rows.min(self.window_rows))
     }
 
-    /// Puts the readers in the lease until the next batch. If decoding is slow, starts to decode the next batch now.
+    /// Parks the readers until the next batch, where they may be dropped to free memory. If decoding is slow, starts to decode
+    /// the next batch now.
     fn put(&self, columns: ColumnReaders) {
         let between = if columns.is_slow {
             let (store, group, next) = (Arc::clone(&self.scanner.store), self.group.clone(), self.next_rows());

@@ -33,7 +33,7 @@ type KeptMask = (Mask, Demand);
 /// The rows of a row group that are left to read.
 pub(super) struct Selected {
     pub(super) rows: Selection,
-    /// The later rows that are not filtered yet, if the filter is evaluated a window at a time.
+    /// The later rows that are not filtered yet, if the filter is evaluated one range of rows at a time.
     unfiltered: Option<Unfiltered>,
 }
 

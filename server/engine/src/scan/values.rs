@@ -34,7 +34,7 @@ const AT_ONCE_SHARE: usize = 2;
 const REPEATED_SHARE: usize = 128;
 /// Approximate number of bytes of text that are decoded at a time.
 const STEP_BYTES: u64 = 4 << 20;
-/// Size in bytes at which computed values that are not published end a window.
+/// Size in bytes of computed, uncached values at which the current range of rows is cut off.
 const WINDOW_BYTES: usize = 16 << 20;
 /// Length of the array of NULLs that long runs of unselected rows share.
 const GAP_ROWS: usize = 8 << 10;

@@ -32,7 +32,8 @@ impl Store {
         Ok(chunks)
     }
 
-    /// Like [`Store::chunks`], for a reader that needs only `rows`. Only the pages of these rows count as demand.
+    /// Like [`Store::chunks`], for a reader that needs only `rows`. Only the pages of these rows count towards the store reads
+    /// that would be needed without a cache.
     pub(crate) async fn chunks_for(
         self: &Arc<Self>,
         group: &RowGroupRef,

@@ -48,7 +48,7 @@ impl RowGroupRef {
         Some(self.kept.as_ref()?.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Calls `work` with the kept bytes, and renews their lease.
+    /// Calls `work` with the bytes that the request has kept from this row group, and marks them as recently used.
     pub(super) fn with_kept<T>(&self, work: impl FnOnce(&mut KeptBytes) -> T) -> Option<T> {
         let state = self.kept_state()?;
         let mut bytes = state.lease.take().unwrap_or_default();

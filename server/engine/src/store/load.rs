@@ -153,7 +153,8 @@ impl Store {
         }
     }
 
-    /// Waits for loads, and returns their chunks by file column. The resident chunks are kept meanwhile, as a lease.
+    /// Waits for loads, and returns their chunks by file column. The resident chunks are kept meanwhile, unless their memory is
+    /// needed elsewhere.
     async fn landed(
         self: &Arc<Self>,
         group: &RowGroupRef,

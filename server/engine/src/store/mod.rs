@@ -134,7 +134,7 @@ pub(crate) struct ResidentChunk {
     float_bounds: OnceLock<Option<FloatBounds>>,
     /// The chunk whose memory this chunk shares, if this chunk is a view of a field.
     _viewed: Option<PinnedChunk>,
-    /// The blocks whose memory this chunk shares, if it is a window or was read in parts.
+    /// The blocks whose memory this chunk shares, if it covers only a range of rows or was read in parts.
     _blocks: Vec<Block>,
 }
 
@@ -199,7 +199,8 @@ pub struct RowGroupRef {
 }
 
 impl RowGroupRef {
-    /// Creates a reference to a row group that is read for a client, without a run and without a trace.
+    /// Creates a reference to a row group that is read for a client, without coalescing its reads with those of its neighbours
+    /// and without an access trace.
     pub(crate) fn new(footer: Arc<Footer>, row_group: u32, request: u64, meter: Arc<ScanMeter>) -> Self {
         let tally = Arc::new(Tally::new(&meter));
         Self {

@@ -60,7 +60,7 @@ pub(crate) use self::owners::{OwnerAnswer, Received, UNREAD_BYTES};
 pub(super) use self::pull::PulledChunk;
 pub(crate) use self::rate::Rate;
 
-/// Maximum number of concurrent pulls from one server.
+/// Maximum number of concurrent requests for column chunks to one server.
 const PULLS: usize = 16;
 /// Maximum time without progress in a response that has started, or in a response that needs no load.
 pub(crate) const STALL: Duration = Duration::from_secs(10);
@@ -92,7 +92,7 @@ pub struct PeerPool {
     metrics: Arc<Metrics>,
 }
 
-/// The connections to one server, with a semaphore that limits the concurrent pulls from it.
+/// The connections to one server, with a semaphore that limits the concurrent requests for its column chunks.
 #[derive(Clone, Debug)]
 struct PeerConnection {
     peer: Peer,

@@ -15,17 +15,20 @@ use super::{RowGroupRef, Store};
 use crate::plan::{RowGroupPlan, ScanPlan, Unit};
 
 const MAX_RUN_BYTES: u64 = 4 << 20;
-/// Maximum size in bytes of a run in a scan with a limit, which may need only its first rows.
+/// Maximum size in bytes of a coalesced read of consecutive row groups in a scan with a limit, which may need only its first
+/// rows.
 const MAX_LIMITED_RUN_BYTES: u64 = 512 << 10;
-/// Maximum size in bytes of a row group in a run. A larger row group is worth a request of its own.
+/// Maximum size in bytes of a row group that is fetched together with its neighbours. A larger row group is worth a request of
+/// its own.
 const MAX_ROW_GROUP_BYTES: u64 = 512 << 10;
-/// Size in bytes up to which a row group joins a run, however little of it is needed.
+/// Size in bytes up to which a row group is fetched together with its neighbours, however little of it is needed.
 const TINY_BYTES: u64 = 16 << 10;
 /// Maximum unneeded bytes that a run reads of a larger row group. They also must not exceed `MAX_UNNEEDED_FACTOR` times the
 /// needed bytes.
 const MAX_UNNEEDED_BYTES: u64 = 64 << 10;
 const MAX_UNNEEDED_FACTOR: u64 = 8;
-/// Minimum number of tiny row groups in a run in a cluster, where each owner reads the run for its own row groups.
+/// Minimum number of tiny row groups for a coalesced read in a cluster, where each node repeats that read for the row groups
+/// that it owns.
 const MIN_SHARED_ROW_GROUPS: usize = 16;
 
 /// Row groups of one object, in the order of their bytes.
@@ -64,7 +67,7 @@ impl Run {
             .then(|| Self { row_groups, bytes: OnceCell::new() })
     }
 
-    /// Returns the number of row groups in the run.
+    /// Returns the number of row groups in this coalesced read.
     pub(crate) fn count(&self) -> usize {
         self.row_groups.len()
     }
@@ -78,7 +81,7 @@ impl Run {
         Some(StoreReads { requests: u64::from(at == 0), bytes: own.end - start })
     }
 
-    /// Returns whether the run has read a row group's bytes from the store.
+    /// Returns whether this coalesced read has read a row group's bytes from the store.
     pub(super) fn has_read(&self, row_group: u32) -> bool {
         let Some(Some((bytes, _))) = self.bytes.get() else { return false };
         self.position(row_group).is_some_and(|at| bytes.get(self.row_groups[at].1.clone()).is_some())

@@ -30,7 +30,7 @@ pub(crate) struct Demand {
     reads: StoreReads,
     /// The byte ranges in ascending order. No range lies within another.
     ranges: Vec<Range<u64>>,
-    /// Whether `reads` is the row group's share of a run, which fetches all of its columns.
+    /// Whether `reads` is the row group's part of a coalesced read of several row groups, which fetches all of its columns.
     is_of_run: bool,
     /// The reads for the access trace. Empty unless a trace is recorded.
     traced: Vec<Arc<TracedRead>>,
@@ -52,7 +52,8 @@ impl Demand {
         demand
     }
 
-    /// Converts the demand for another node's copy of a result. The reads for the access trace stay here.
+    /// Converts these store reads into the message that accompanies a result copied to another node. The reads for the access
+    /// trace stay here.
     pub(crate) fn to_message(&self) -> StoreDemand {
         let ranges = self.ranges.iter().map(|range| ByteRange { start: range.start, end: range.end, column: 0 }).collect();
         StoreDemand { requests: self.reads.requests, bytes: self.reads.bytes, ranges, is_of_run: self.is_of_run }
@@ -82,7 +83,7 @@ struct TallyState {
     fetched_bytes: u64,
     /// The run and this row group's number. A load of another row group may read the run, including this row group's bytes.
     run: Option<(Arc<Run>, u32)>,
-    /// Set with the first demand.
+    /// The server's metrics. They are set when the first read is counted.
     metrics: Option<Arc<Metrics>>,
 }
 
@@ -91,7 +92,7 @@ impl Tally {
         Self { meter: Arc::clone(meter), state: Mutex::default() }
     }
 
-    /// Returns the demand so far, to be cached with a result.
+    /// Returns the store reads that would have been needed so far without a cache, to be cached with a result.
     pub(crate) fn demand(&self) -> Demand {
         self.lock().demand.clone()
     }
@@ -175,7 +176,8 @@ impl Store {
         }
     }
 
-    /// Like `count_reuse`, for row groups that a request does not open. Each demand comes with its line in the trace.
+    /// Like `count_reuse`, for row groups that a request does not open. The saved reads of each row group come with its line in
+    /// the access trace.
     pub(crate) fn count_unopened<'a>(
         &self,
         meter: &ScanMeter,

@@ -25,7 +25,7 @@ use super::placement::{self, Item, total_bytes};
 use super::{Throttle, Warmer, caller};
 use crate::store::{Pin, Store, Tier};
 
-/// Maximum number of items that one rule loads concurrently.
+/// Maximum number of footers and row groups that one warm rule loads concurrently.
 const LOADS_OF_A_RULE: usize = 4;
 /// Approximate bytes of bookkeeping for each pin.
 const PIN_BYTES: u64 = 192;
@@ -33,10 +33,11 @@ const PIN_BYTES: u64 = 192;
 /// configuration file, three of the rule's intervals are added.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// The state of a rule on this node, shared by its holder task, its leader task and its status.
+/// The state of a warm rule on this node. The task that loads its data, the task that lists its table, and status requests
+/// share this state.
 pub(super) struct Holding {
     state: Mutex<HolderState>,
-    /// Wakes the holder to run a pass.
+    /// Wakes the task that keeps the warm rule's data cached, so that it checks and loads that data again.
     wake: Notify,
     created_at: Instant,
 }
@@ -44,7 +45,7 @@ pub(super) struct Holding {
 struct HolderState {
     turn: Turn,
     received_at: Instant,
-    /// The items of the last pass.
+    /// The footers and row groups that this node last selected for the warm rule.
     items: Arc<Vec<Item>>,
     need_bytes: u64,
     /// The age in milliseconds of the newest completely loaded listing, and the time at which that age was measured.
@@ -227,7 +228,8 @@ impl Holder {
         Ok(is_complete.then_some(()))
     }
 
-    /// Assigns the items to tiers, and updates the pins. Returns the items, and the rule's quota of memory in bytes.
+    /// Assigns a warm rule's footers and row groups to memory or disk, and updates the pins. Returns the items, and the rule's
+    /// quota of memory in bytes.
     async fn place(&mut self, turn: &Turn) -> (Arc<Vec<Item>>, u64) {
         let store = Arc::clone(&self.warmer.store);
         let cluster = self.warmer.cluster();

@@ -22,12 +22,13 @@ pub(super) struct Loader<'a> {
     pub(super) turn: &'a Turn,
     pub(super) listing: &'a Listing,
     pub(super) meter: &'a Arc<ScanMeter>,
-    /// Whether the disk has refused a write. If so, the rest of the pass loads into memory only.
+    /// Whether the disk has refused a write. If so, the rest of this round of warming loads into memory only.
     pub(super) is_disk_refusing: AtomicBool,
 }
 
 impl Loader<'_> {
-    /// Pins or touches the parts of an item that are in memory. Returns whether the whole item is in its tiers.
+    /// Pins or touches the parts of a footer or row group that are in memory. Returns whether all of it is in its assigned
+    /// cache tiers.
     pub(super) fn keep(&self, item: &Item) -> bool {
         let store = &self.warmer.store;
         if item.row_group.is_none() {
@@ -42,7 +43,7 @@ impl Loader<'_> {
         item.is_in_place(store, self.turn.rule.pin)
     }
 
-    /// Loads an item into its tiers. Returns whether the whole item is in its tiers afterwards.
+    /// Loads a footer or row group into its assigned cache tiers. Returns whether all of it is there afterwards.
     pub(super) async fn load(&self, item: &Item) -> Result<bool> {
         let Warmer { catalog, store, .. } = self.warmer;
         let _permit = self.throttle.loads.acquire().await.map_err(|e| Error::internal(e.to_string()))?;

@@ -64,7 +64,7 @@ impl Default for WarmLimits {
     }
 }
 
-/// The limits that all holders of a node share.
+/// The limits on loading that all warm rules of a node share.
 struct Throttle {
     disk_pin_share: f64,
     rate: Rate,

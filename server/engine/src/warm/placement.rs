@@ -24,7 +24,7 @@ pub(super) struct Item {
     /// The row group, or `None` if the item is the footer.
     pub(super) row_group: Option<u32>,
     pub(super) columns: Arc<[u32]>,
-    /// The item's cached size in bytes when it was placed, or an estimate if it was not cached.
+    /// The cached size in bytes of the footer or row group when it was assigned to a tier, or an estimate if it was not cached.
     pub(super) bytes: u64,
     pub(super) tiers: Vec<Tier>,
 }
@@ -53,7 +53,7 @@ impl Item {
         least.max(bytes)
     }
 
-    /// Returns whether the whole item is in the tiers that it was assigned to.
+    /// Returns whether the whole footer or row group is in the cache tiers that it was assigned to.
     pub(super) fn is_in_place(&self, store: &Store, is_pinned: bool) -> bool {
         let is_in = |key: &RecordKey, tier: Tier| match tier {
             Tier::Memory => store.residency(key).is_some_and(|(_, has_pin)| has_pin || !is_pinned),
@@ -63,7 +63,7 @@ impl Item {
     }
 }
 
-/// Returns the items of a listing that a node should cache, newest first, and not yet assigned to a tier.
+/// Returns the footers and row groups of a listing that a node should cache, newest first, and not yet assigned to a tier.
 pub(super) async fn items(listing: &Listing, map: &SlotMap, node: &str, store: &Store, footers: &FooterCache) -> Vec<Item> {
     let mut items = Vec::new();
     for file in &listing.files {
@@ -128,7 +128,7 @@ pub(super) fn dropped_keys(items: &[Item], listing: &Listing) -> Vec<RecordKey> 
     items.iter().filter(|item| !item.tiers.is_empty()).flat_map(Item::keys).filter(|key| !is_selected(key)).collect()
 }
 
-/// Returns statistics on where the items are cached now.
+/// Returns statistics on where the footers and row groups are cached now.
 pub(super) fn figures(items: &[Item], store: &Store, is_pinned: bool) -> WarmFigures {
     let mut figures = WarmFigures::default();
     for item in items {

@@ -40,7 +40,8 @@ pub(super) struct Budget {
     pub(super) upload_bytes: Arc<Semaphore>,
     pub(super) spool_memory_bytes: Arc<Semaphore>,
     pub(super) spool_file_bytes: Arc<Semaphore>,
-    /// Limits the number of row groups that are copied concurrently from spools to this node's cache.
+    /// Limits the number of row groups that are copied concurrently from the temporary copies of written objects to this node's
+    /// cache.
     pub(super) fills: Semaphore,
 }
 

@@ -65,7 +65,8 @@ pub(crate) enum Notice {
         objects: Vec<OverwrittenObject>,
     },
     OfferedObjects(Vec<Offer>),
-    /// The response has one result for each offer: all of its bytes, or none if its spool is gone.
+    /// Requests the bytes of newly written objects. The response has one result for each: all of its bytes, or none if the
+    /// writer's temporary copy is gone.
     ReadObjects(Vec<Offer>),
     Missed(MissedChanges),
     /// The sender has just started. The response is the receiver's [`MissedChanges`].
@@ -84,7 +85,7 @@ pub(crate) struct MissedChanges {
     pub(crate) changes: Vec<(String, u64)>,
 }
 
-/// The bytes of one version of an object, which a node has in a spool.
+/// Identifies a newly written version of an object, which other nodes can read from the writer's temporary copy.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Offer {
     node: String,
@@ -94,7 +95,7 @@ pub struct Offer {
     size: u64,
 }
 
-/// This node's offers. The lock guards map operations only.
+/// The temporary copies of newly written objects that other nodes may read from this node. The lock guards map operations only.
 #[derive(Default)]
 pub(super) struct Offers(Mutex<HashMap<Offer, Weak<Spool>>>);
 
@@ -109,7 +110,7 @@ impl Change {
         Self { url: url.to_owned(), version, spool: None }
     }
 
-    /// Returns the bytes that the change holds in its spool.
+    /// Returns the size in bytes of the temporary copy of the written object.
     pub(super) fn spooled_bytes(&self) -> u64 {
         self.spool.as_ref().map_or(0, Spool::size)
     }
@@ -283,7 +284,7 @@ impl Writer {
         ))
     }
 
-    /// Sends a notice to the node that made an offer. Returns `None` if that is this node, or if it has left.
+    /// Sends a notice to the node that wrote the offered object. Returns `None` if that is this node, or if it has left.
     async fn ask_writer(&self, offer: &Offer, notice: Notice) -> Option<Result<Vec<Bytes>>> {
         let cluster = self.peers.cluster();
         let map = cluster.all_zones_map();
@@ -312,7 +313,7 @@ impl Writer {
         Ok(pieces.into_iter().collect())
     }
 
-    /// Reads a byte range from the spool of one of this node's offers.
+    /// Reads a byte range from this node's temporary copy of a newly written object.
     pub(crate) async fn read_offered(&self, offer: &Offer, range: Range<u64>) -> Result<Vec<Bytes>> {
         if range.is_empty() || range.end > offer.size || range.end - range.start > MAX_READ_BYTES {
             return Err(Error::invalid(format!("{}: bytes {range:?} of a spool cannot be read", offer.url)));
@@ -321,7 +322,7 @@ impl Writer {
         spool.ok_or_else(|| spool_is_gone(offer))?.read(range).await
     }
 
-    /// Returns all bytes of each of this node's offers, or no bytes for an offer whose spool is gone.
+    /// Returns all bytes of each newly written object in `offers`, or no bytes if this node's temporary copy is gone.
     pub(crate) async fn read_offered_objects(&self, offers: &[Offer]) -> Result<Vec<Bytes>> {
         if offers.iter().map(|offer| offer.size).fold(0, u64::saturating_add) > MAX_READ_BYTES {
             return Err(Error::invalid(format!("at most {MAX_READ_BYTES} bytes of spools can be read at a time")));

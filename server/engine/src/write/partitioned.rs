@@ -29,7 +29,7 @@ const PARTITIONS_AT_A_TIME: usize = 8;
 
 /// Number of unpublished changes at which they are published before the write ends.
 const MAX_UNPUBLISHED: usize = 256;
-/// Total bytes in the spools of unpublished changes at which the changes are published before the write ends.
+/// Total bytes in temporary copies of written objects at which the cluster is notified of those objects before the write ends.
 const MAX_UNPUBLISHED_BYTES: u64 = 16 << 20;
 
 /// A callback that publishes the objects that may have changed.

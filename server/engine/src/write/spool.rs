@@ -18,7 +18,8 @@ use tokio::task::spawn_blocking;
 use super::Writer;
 use crate::store::Tier;
 
-/// Minimum free bytes that a spool leaves on its file system, which scratch shards and the disk tier may share.
+/// Minimum free bytes that the temporary copy of a put leaves on its file system, which scratch shards and the disk tier may
+/// share.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 
 pub(super) struct Spool {

@@ -20,7 +20,7 @@ use crate::name::DatasetName;
 use crate::{files, lock};
 
 const LOG_TARGET: &str = "flightcache_scratch::change";
-/// How long a replaced part stays readable after its last read, in milliseconds.
+/// How long the replaced data of a dataset stays readable after its last read, in milliseconds.
 const RETIRED_MS: u64 = 5_000;
 const EXPIRIES_AT_A_TIME: usize = 16;
 

@@ -46,7 +46,7 @@ pub(super) enum Request {
     Discard {
         key: ShardKey,
     },
-    /// Returns whether the node has the shard, sealed and not known to be damaged.
+    /// Returns whether the node has the shard, completely written and not known to be damaged.
     Holds {
         key: ShardKey,
     },

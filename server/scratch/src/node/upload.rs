@@ -160,7 +160,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Sends the remaining bytes, and returns once all holders have stored their shards durably.
+    /// Sends the remaining bytes, and returns once all receiving nodes have stored their shards durably.
     pub(super) async fn seal(&mut self) -> Result<()> {
         self.flush(true).await
     }
@@ -211,7 +211,7 @@ impl Upload {
         self.discards_on_drop = false;
     }
 
-    /// Discards the uploaded shards, and returns once the holders have freed the space.
+    /// Discards the uploaded shards, and returns once the receiving nodes have freed the space.
     pub(super) async fn discard(mut self) {
         Arc::clone(&self.scratch).discard(self.new_shards()).await;
         self.discards_on_drop = false;

@@ -68,7 +68,7 @@ impl RowReadQueue {
         !self.waiting.is_empty()
     }
 
-    /// Queues reads, merging them into the last batch if that has the same template.
+    /// Queues reads, merging them into the last batch if that reads the same object and columns.
     pub(super) fn push(&mut self, template: &Arc<Template>, reads: RowReads) {
         let RowReads { tags, counts, rows, .. } = reads;
         self.rows += rows.len();

@@ -138,7 +138,7 @@ impl Definitions {
         )
     }
 
-    /// Checks and applies a change. This method is called in the statement's job.
+    /// Checks and applies a change. This method is called on the statement's own threads.
     pub(crate) async fn change(&self, change: NameChange, caller: &Caller, meter: &ScanMeter) -> Result<(), CausedError> {
         let work = async {
             self.check(&change, caller)?;
@@ -157,7 +157,7 @@ impl Definitions {
         .await
     }
 
-    /// Runs `REFRESH TABLE`, outside the statement's job. It changes no definition, so a transaction allows it.
+    /// Runs `REFRESH TABLE`, outside the statement's own threads. It changes no definition, so a transaction allows it.
     pub(crate) async fn refresh(&self, candidates: Vec<String>, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<()> {
         let engine = Arc::clone(&self.engine);
         let caller = caller.clone();

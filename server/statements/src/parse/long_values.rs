@@ -21,12 +21,13 @@ use super::limits::MAX_SQL_BYTES;
 
 pub(crate) const VALUES_FUNCTION: &str = "flightcache_values";
 const QUOTE: &str = "$rows$";
-/// Minimum bytes of a list of rows that is folded. Shorter lists are left to the planner.
+/// Minimum bytes of a `VALUES` list that is planned piece by piece. Shorter lists are left to the planner.
 const MIN_BYTES: usize = 64 << 10;
 /// Target size of a piece in bytes. A piece ends with the row that reaches this size.
 const PIECE_BYTES: usize = 32 << 10;
 
-/// Returns the statement with its long lists of rows folded. Lists with parameters or subqueries stay unchanged.
+/// Returns the statement with its long `VALUES` lists rewritten so that they are planned piece by piece. Lists with parameters
+/// or subqueries stay unchanged.
 pub(crate) fn fold_long_values(sql: String) -> String {
     if !(MIN_BYTES..=MAX_SQL_BYTES).contains(&sql.len()) || sql.contains(QUOTE) || sql.contains(EXECUTABLE_COMMENT) {
         return sql;

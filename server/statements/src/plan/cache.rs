@@ -17,7 +17,7 @@ use crate::resolve::{FileChoice, UsedViews};
 /// Maximum estimated bytes of all entries of one cache. `MAX_STATEMENT_BYTES` is the maximum for a single entry.
 const MAX_BYTES: usize = 8 << 20;
 const MAX_STATEMENT_BYTES: usize = 1 << 20;
-/// Maximum bytes of a handle or a predicate that is used as a cache key. Larger statements bypass the cache.
+/// Maximum bytes of an encoded statement or a predicate that is used as a cache key. Larger statements bypass the cache.
 const MAX_HANDLE_BYTES: usize = 64 << 10;
 
 /// The statement's text, its encoded parameters and predicate, and the session's planning context.

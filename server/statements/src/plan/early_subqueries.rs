@@ -31,11 +31,13 @@ const MAX_SUBQUERIES: usize = 64;
 /// The optimizer copies constants many times, and a plan has to fit into a message.
 const MAX_VALUE_BYTES: usize = 64 << 10;
 
-/// The distinct subqueries of one round. None of them contains another subquery that should run early.
+/// The distinct scalar subqueries that run together before their statement's operators are planned. None of them contains
+/// another such subquery.
 pub(super) struct EarlySubqueries(Vec<Subquery>);
 
 impl EarlySubqueries {
-    /// Collects the early subqueries of an optimised plan. Returns `None` if there are none.
+    /// Collects the scalar subqueries of an optimised plan that can run before its operators are planned. Returns `None` if
+    /// there are none.
     pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
         let mut found: Vec<Subquery> = Vec::new();
         for_each_node(plan, |node| {

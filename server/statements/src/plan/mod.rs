@@ -233,7 +233,8 @@ impl Planner {
         Ok(Arc::new(sql_schema(&table.schema())))
     }
 
-    /// Creates a scope whose tables are as fresh as their sources require at `arrived_at`.
+    /// Creates the context in which a statement resolves its names. Its tables are as fresh as their sources require at
+    /// `arrived_at`.
     pub(crate) fn scope(self: &Arc<Self>, request: &StatementRequest, arrived_at: tokio::time::Instant) -> Arc<StatementScope> {
         let StatementRequest { handle, caller, meter, .. } = request;
         let cache = LocalCache::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), Arc::clone(meter));

@@ -25,7 +25,7 @@ pub(crate) struct PhysicalPlan {
     pub(crate) state: StatementState,
     /// The optimised plan that an `EXPLAIN` explains.
     pub(crate) explained: Option<Arc<LogicalPlan>>,
-    /// Whether the rows go to the statement's reader. This is false for early subqueries.
+    /// Whether the rows go to the statement's reader. This is false for scalar subqueries that run during planning.
     pub(crate) is_streamed: bool,
     /// Whether the plan is a copy of a generic plan, and so is expected to have few rows.
     pub(crate) is_generic: bool,
@@ -44,7 +44,7 @@ pub(crate) enum Operators {
 
 /// Supplies the values of the subqueries that run before their statement's operators are planned.
 pub(crate) trait SubqueryValues: Send {
-    /// Returns the only row of `query`, which computes one round of a statement's early subqueries.
+    /// Returns the only row of `query`, which computes one round of the scalar subqueries that run during planning.
     fn row<'a>(
         &'a mut self,
         planned: &'a PlannedStatement,
@@ -54,7 +54,7 @@ pub(crate) trait SubqueryValues: Send {
 }
 
 impl PlannedStatement {
-    /// Plans the statement's operators. `source` supplies the values of the early subqueries.
+    /// Plans the statement's operators. `source` supplies the values of the scalar subqueries that run during planning.
     pub(crate) async fn physical(
         &self,
         spilling: Spilling,

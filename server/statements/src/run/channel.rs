@@ -27,7 +27,7 @@ pub(super) struct AnswerChannel {
 struct Head {
     schema_sender: Option<oneshot::Sender<(SchemaRef, Vec<String>)>>,
     schema: Option<SchemaRef>,
-    /// The guard of the last job. The job's batches count as its memory until the reader has left.
+    /// The memory guard of the statement's last attempt. That attempt's batches count as its memory until the reader has left.
     guard: Option<Arc<Guard>>,
 }
 
@@ -53,7 +53,7 @@ impl AnswerChannel {
         })
     }
 
-    /// Sends a cached result, which needs no job.
+    /// Sends a cached result, which needs no threads for execution.
     pub(super) async fn send_cached(&self, answer: &[RecordBatch]) -> Result<()> {
         for batch in answer {
             self.sender.send(batch.clone()).await.map_err(|_| reader_left())?;

@@ -96,7 +96,7 @@ impl Runner {
         self.runtime_env.memory_pool.reserved()
     }
 
-    /// Opens a table outside a job, with the same retries as the planning of a statement.
+    /// Opens a table outside any statement's threads, with the same retries as the planning of a statement.
     pub(crate) async fn until_opened<'a, T: 'a>(&self, open: impl Fn() -> BoxFuture<'a, Result<T>>) -> Result<T> {
         self.until_done(Attempt::default(), |_| open().map_err(|error| Failure::at(AttemptPhase::Plan, error)).boxed()).await
     }

@@ -17,7 +17,7 @@ use super::Runner;
 use super::execution::Execution;
 use crate::plan::{AnswerKey, Operators, PhysicalPlan, PlannedStatement, Spilling, SubqueryValues};
 
-/// Supplies the values of early subqueries, from the result cache or by running the subqueries.
+/// Supplies the values of scalar subqueries that run during planning, from the result cache or by running the subqueries.
 pub(super) struct SubquerySource<'a, 'run> {
     runner: &'a Runner,
     /// The execution that computes the values. `None` while the statement is not admitted.

@@ -84,7 +84,7 @@ pub(super) async fn open(reader: MetadataReader, travel: &TimeTravel) -> Result<
     Ok(Some(VersionedTable { state, reader: reader.confirmed_at(head.asked_at) }))
 }
 
-/// Loads the state that a ticket names. The caller must check that the loaded state matches `pinned`.
+/// Loads the table snapshot that a ticket names. The caller must check that the loaded state matches `pinned`.
 pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -> Result<Cached<dyn TableState>> {
     let PinnedAt::Delta { version } = pinned.at else { return Err(Error::internal("the state is not Delta's")) };
     Ok(state_at(reader, version, |state| state.header().pinned.id == pinned.id).await?.into_state())

@@ -16,7 +16,8 @@ use super::listed::SMALL_TABLE_FILES;
 use super::sample::{Corrections, Sample, levels, sizes, tells_more};
 use super::tree::{Branch, Tree, Walk};
 
-/// Maximum number of folders that each add a file to the sample, in addition to the table's first and last file.
+/// Maximum number of folders that each add a file to the sample from which a table's partition columns are inferred, in
+/// addition to the table's first and last file.
 const MAX_OTHER_FOLDERS: usize = 16;
 
 pub(crate) struct LargeTable {
@@ -26,7 +27,8 @@ pub(crate) struct LargeTable {
     /// The folders of the sample, which are listed level by level.
     pub(super) levels: Tree,
     pub(super) drawn: Arc<Sample>,
-    /// The corrections to the sample, which are set once the whole table has been listed.
+    /// The corrections to what was inferred from a sample of the table's files, which are set once the whole table has been
+    /// listed.
     corrections: OnceLock<Corrections>,
     /// Whether the request takes the types of the partition keys from the whole listing, and not only their names.
     has_types: AtomicBool,
@@ -61,7 +63,7 @@ impl LargeTable {
         }))
     }
 
-    /// Returns the sample with the corrections that the request has made so far.
+    /// Returns the sample of the table's files with the corrections that the request has made so far.
     pub(super) fn sample(&self) -> &Sample {
         self.corrected().unwrap_or(&self.drawn)
     }
@@ -140,7 +142,7 @@ async fn draw(tree: &Tree, meter: &Arc<ScanMeter>) -> Result<Option<Sample>> {
     Ok(Some(Sample::new(&tree.table, &paths, &tree.listings().iter().map(|listed| &*listed.files).collect::<Vec<_>>())))
 }
 
-/// Returns the path of the first or the last file of a branch.
+/// Returns the path of the first or the last file below a folder.
 async fn end_of(tree: &Tree, from: Branch, is_backward: bool, meter: &Arc<ScanMeter>) -> Result<Option<String>> {
     let file = tree.files(from, Walk { is_backward, files: Some(1), ..Walk::default() }, meter).try_next().await?;
     Ok(file.map(|(listed, at)| listed.listing.path_in_source(at).to_owned()))

@@ -38,9 +38,9 @@ const METADATA_FOLDERS: [(&str, usize); 3] = [(".hoodie", 1), ("_delta_log", 1),
 /// The scope of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Extent {
-    /// All files of a prefix or a glob, unless they form a large table.
+    /// All files of a prefix or a glob, unless they form a table that is too large to list at once.
     Table,
-    /// All files below a folder of a large table, unless their number exceeds [`max_flat_files`].
+    /// All files below a folder of a table that is too large to list at once, unless their number exceeds [`max_flat_files`].
     Folder,
     /// The files and folders that lie directly in a folder.
     Level,

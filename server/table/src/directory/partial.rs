@@ -123,7 +123,7 @@ impl PartialDirectory<'_> {
         self.listed.scan(&self.table.definition, footers).fit_key_types(filter).await
     }
 
-    /// Returns a snapshot of the files that `filter` may match, with only the columns of the sample.
+    /// Returns a snapshot of the files that `filter` may match, with only the columns of the sample of the table's files.
     #[doc(hidden)]
     pub async fn sampled_snapshot(&self, filter: &dyn PartitionFilter, footers: &dyn FooterReader) -> Result<Snapshot> {
         let wanted = Wanted { names_columns: true, rows: None, filter: Some(filter) };

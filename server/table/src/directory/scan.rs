@@ -63,7 +63,8 @@ impl DirectoryScan<'_> {
         self.listed.partitions(self.definition)
     }
 
-    /// Returns whether the columns come from the sample, because the table has more files than a request may open.
+    /// Returns whether the columns come from the sample of the table's files, because the table has more files than a request
+    /// may open.
     pub(super) async fn has_sampled_schema(&self) -> Result<bool> {
         let is_inferred = !self.listed.has_full_schema(self.definition) && !self.definition.declaration()?.is_complete;
         let ListedDirectory::Large(large) = self.listed else { return Ok(false) };

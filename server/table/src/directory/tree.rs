@@ -24,7 +24,7 @@ use super::listed::{Bound, Extent, FILE_BYTES, Listable, max_flat_files, no_room
 use super::listings::ListingCache;
 use super::sample::{FolderSize, depth};
 
-/// Maximum number of folders that a walk lists concurrently.
+/// Maximum number of folders that a traversal of a table's folders lists concurrently.
 const FOLDERS_AT_A_TIME: usize = 32;
 
 pub(crate) struct Tree {
@@ -40,10 +40,11 @@ pub(crate) struct Tree {
     listed_bytes: AtomicU64,
 }
 
-/// Returns which entries of a listing a walk keeps: one bit for each file, followed by one bit for each folder.
+/// Returns which entries of a listing a traversal of a table's folders keeps: one bit for each file, followed by one bit for
+/// each folder.
 pub(super) type Keep<'a> = &'a (dyn Fn(&CachedFiles) -> BooleanBuffer + Sync);
 
-/// Which files a walk finds, and in which order.
+/// Which files a traversal of a table's folders finds, and in which order.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Walk<'a> {
     pub(super) keep: Option<Keep<'a>>,
@@ -152,7 +153,7 @@ impl Tree {
         Ok(Some(runs))
     }
 
-    /// Streams the files of a branch. Folders are listed lazily, shortly before their files are consumed.
+    /// Streams the files below a folder. Folders are listed lazily, shortly before their files are consumed.
     pub(super) fn files<'a>(
         &'a self,
         from: Branch,
@@ -166,7 +167,7 @@ impl Tree {
         files.try_flatten().boxed()
     }
 
-    /// Streams the runs of files below a branch, and the folders at which the walk stops, in key order.
+    /// Streams groups of consecutive files below a folder, and the subfolders that are not entered, in key order.
     pub(super) fn walk<'a>(&'a self, from: Branch, walk: Walk<'a>, meter: &'a Arc<ScanMeter>) -> BoxStream<'a, Result<Branch>> {
         let is_entered = move |branch: &Branch| matches!(branch, Branch::Folder(path) if !walk.stops_at(path));
         let branches = async_stream::try_stream! {

@@ -45,9 +45,9 @@ use crate::refresh::{is_within, overlaps};
 const FIRST_WAIT: Duration = Duration::from_secs(10);
 /// Maximum time for which requests wait for any other search, counted from its start. They then continue with the known tables.
 const LATER_WAIT: Duration = Duration::from_secs(2);
-/// The pause after a lookup or a search, per request to the store that it made.
+/// The pause after a lookup or a search for tables, per request to the store that it made.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Number of requests that a search may make without lengthening the pause before the next search.
+/// Number of requests that a search for tables may make without lengthening the pause before the next search.
 const FREE_REQUESTS: usize = 100;
 /// Size of the burst that is allowed for fruitless lookups of new unknown names, in units of one full search's requests.
 const FRUITLESS_BURST: u32 = 3;

@@ -29,7 +29,7 @@ const MAX_REQUESTS: usize = 2_000;
 const MAX_PAGES: usize = 20;
 /// Maximum number of pages that are read from one listing of the keys in a folder's partitions.
 const MAX_PARTITION_PAGES: usize = 10;
-/// Maximum depth of a search, in folders below the source's root.
+/// Maximum depth of a search for tables, in folders below the source's root.
 const MAX_DEPTH: usize = 6;
 /// Maximum number of listed tables that a search keeps. `MAX_UNLISTED` limits all other paths.
 const MAX_TABLES: usize = 10_000;
@@ -39,7 +39,7 @@ const FOLDERS_AT_A_TIME: usize = 16;
 /// The pages of a listing, as the URLs of non-empty files and of folders. The URL of a folder ends in `/`.
 pub(super) type Pages = BoxStream<'static, Result<Vec<String>>>;
 
-/// The list operations that a search needs from a store.
+/// The list operations that a search for tables needs from a store.
 pub(super) trait Store: Sync {
     /// Lists the direct children of the folder at `url`.
     fn level(&self, url: &str) -> Result<Pages>;
@@ -55,7 +55,7 @@ pub(super) struct Walk {
     ledger: Arc<Ledger>,
 }
 
-/// The outcome of a search.
+/// The outcome of a search for tables.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) paths: Verdicts,

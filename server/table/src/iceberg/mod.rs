@@ -92,7 +92,7 @@ async fn open(
     Ok(VersionedTable { state: state.into_state(), reader })
 }
 
-/// Loads the state that a ticket names. The caller must check that the loaded state matches `pinned`.
+/// Loads the table snapshot that a ticket names. The caller must check that the loaded state matches `pinned`.
 pub(super) async fn open_pinned(reader: &MetadataReader, pinned: &PinnedState) -> Result<Cached<dyn TableState>> {
     let PinnedAt::Iceberg { metadata_url, metadata_hash, snapshot, schema } = &pinned.at else {
         return Err(Error::internal("the state is not Iceberg's"));

@@ -84,7 +84,7 @@ impl Budget {
         self.capacity.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of capacity that remain for entries after the fixed charges.
+    /// Returns the bytes of capacity that remain for entries after the memory that cannot be evicted, such as the disk's index.
     pub(super) fn entries_capacity(&self) -> u64 {
         let state = self.lock();
         state.capacity.saturating_sub(state.fixed)

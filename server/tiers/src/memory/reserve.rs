@@ -14,7 +14,7 @@ pub enum ReserveError {
     TooLarge {
         /// Bytes requested.
         wanted: u64,
-        /// The memory limit in bytes: capacity plus reserve, minus fixed charges.
+        /// The memory limit in bytes: capacity plus reserve, minus memory that cannot be evicted, such as the disk's index.
         limit: u64,
     },
     /// Not enough memory became free before the timeout.

@@ -29,7 +29,7 @@ const MAX_UNBOUNDED_ROWS: u64 = 256 << 10;
 pub(crate) struct ObjectRun(pub(crate) Arc<[PartitionedFile]>);
 
 impl ObjectRun {
-    /// Returns the files that `file` stands for. That is `file` itself, unless it is a run.
+    /// Returns the files that `file` stands for. That is `file` itself, unless it is a group of objects that one request reads.
     pub(crate) fn files_of(file: &PartitionedFile) -> &[PartitionedFile] {
         file.extension::<Self>().map_or(std::slice::from_ref(file), |run| &run.0)
     }
@@ -79,7 +79,7 @@ struct RunReader {
     metrics: ScanMetrics,
     /// Number of row groups in the next request, unless the dynamic filters have been set by then.
     step: usize,
-    /// The generation of the dynamic filters when the run was opened.
+    /// The generation of the dynamic filters when this group of objects was opened.
     first_generation: u64,
 }
 

@@ -265,7 +265,7 @@ impl FileSource for CachedSource {
         &self.table_schema
     }
 
-    /// A scan of top rows has runs of objects in place of files, and a run cannot be split into ranges.
+    /// A scan of top rows has groups of objects in place of files, and a group cannot be split into ranges.
     fn supports_repartitioning(&self) -> bool {
         self.top.is_none()
     }

@@ -32,7 +32,7 @@ pub struct DistinctCount {
 }
 
 impl DistinctCount {
-    /// Adds a part. `values` is the number of its non-NULL values.
+    /// Adds the statistics of one row group or object. `values` is the number of its non-NULL values.
     pub fn add(&mut self, values: u64, distinct: Option<u64>, bounds: Option<(ScalarValue, ScalarValue)>) {
         if values == 0 {
             return;

@@ -92,7 +92,8 @@ pub struct GenericPlan {
     /// The operators, lowest first. The lowest reads from `no_rows`, which has the scan's columns.
     operators: Vec<Plan>,
     no_rows: Plan,
-    /// The columns and filters that select a run's files, together with the run's hidden filters.
+    /// The columns and filters that select the files of one execution, together with the filters that were hidden from the
+    /// planner.
     columns: Option<Vec<usize>>,
     filters: Vec<Expr>,
     versions: (u32, u32),

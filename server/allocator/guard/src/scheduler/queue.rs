@@ -82,7 +82,7 @@ struct User {
     /// The greatest virtual time (CPU time divided by weight) at which one of the user's priority classes got a core.
     clock: f64,
     lanes: [Lane; LANES.len()],
-    /// Number of the user's tickets that are waiting for a core or holding a core.
+    /// Number of the user's work items that are waiting for a core or holding a core.
     tickets: usize,
 }
 
@@ -149,7 +149,7 @@ impl Queue {
         own.filter_map(|(_, waker)| waker.clone()).collect()
     }
 
-    /// Removes a ticket, and charges the CPU time `spent` to its user and its priority class.
+    /// Removes a work item from the scheduler, and charges the CPU time `spent` to its user and its priority class.
     pub(super) fn remove(&mut self, ticket: &Arc<Ticket>, spent: Duration) {
         let Some(user) = self.users.iter_mut().find(|user| user.key == ticket.user) else { return };
         let lane = &mut user.lanes[ticket.lane];

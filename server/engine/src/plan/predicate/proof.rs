@@ -17,7 +17,7 @@ use flightcache_table::ColumnSource;
 use super::{Conjunct, ConjunctShape, Predicate};
 use crate::plan::candidates::Candidates;
 
-/// The statistics of one column from which conjuncts are proven.
+/// The statistics of one column from which a filter's conjuncts can be proven true for all rows of a row group.
 struct ColumnProof {
     /// The row groups that are known to have no NULL.
     no_nulls: BooleanBuffer,

@@ -146,7 +146,8 @@ pub struct RowGroupPlan {
 }
 
 impl RowGroupPlan {
-    /// Returns a copy in which the conjuncts in the bit set `conjuncts` are also skipped, as if they were proven.
+    /// Returns a copy in which the conjuncts in the bit set `conjuncts` are also skipped, as if statistics had proven them true
+    /// for all rows.
     pub(crate) fn without(self, conjuncts: u64) -> Self {
         Self { proven: self.proven | conjuncts, ..self }
     }

@@ -94,7 +94,8 @@ struct Winners {
 
 /// The source of the output columns for the rows of one row group that are among the top rows.
 enum Values {
-    /// The chunks of this node. The demand has the reads that were counted when the winners were found.
+    /// The columns are read from this node's chunks. Holds the store reads that were already counted while the top rows were
+    /// found.
     Here(Demand),
     Owner(Arc<OwnerRows>),
 }

@@ -39,12 +39,13 @@ pub(in crate::store) struct LeafPages {
     awaited_end: u64,
 }
 
-/// One leaf's part of a window.
+/// The pages of one Parquet leaf column that cover the range of rows being read.
 pub(super) struct LeafWindow {
     pub(super) pages: Vec<Page>,
     /// The pages contain all selected rows before this row.
     pub(super) end_row: usize,
-    /// The bytes to hold, ascending: the dictionary, the pages, and what has to be walked to fill the window.
+    /// The byte ranges to load, ascending: the dictionary, the known pages, and the bytes in which further page headers must be
+    /// found.
     pub(super) ranges: Vec<Range<u64>>,
 }
 

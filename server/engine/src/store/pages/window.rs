@@ -189,7 +189,7 @@ impl Store {
         Ok(blocks)
     }
 
-    /// Builds the chunks of `columns` as if the file had only the window's pages.
+    /// Builds the chunks of `columns` as if the file had only the pages of the current range of rows.
     pub(super) fn short_chunks(
         &self,
         group: &RowGroupRef,

@@ -33,9 +33,11 @@ use crate::store::{ChunkKey, RowGroupRef, Store};
 /// data.
 const WARM_PATIENCE: Duration = Duration::from_mins(1);
 const OFFERS_AT_A_TIME: usize = 4;
-/// Size in bytes beyond which no further column is added to an offer. The owner holds a whole offer in memory.
+/// Size in bytes beyond which no further column is added to one transfer of cached chunks to their new owner. The owner holds a
+/// whole transfer in memory.
 const MAX_OFFER_BYTES: u64 = 16 << 20;
-/// Number of consecutive failed offers after which an owner gets no more offers in the current pass.
+/// Number of consecutive failures after which no more cached chunks are offered to their new owner in the current round of
+/// rebalancing.
 const MAX_FAILURES: u32 = 16;
 /// Initial pause between passes. It doubles with each pass that moves nothing, and a stopping node gives up after
 /// `STALLED_PASSES` such passes.

@@ -25,7 +25,7 @@ use crate::store::{CHUNK_OVERHEAD_BYTES, RowGroupRef};
 
 /// Maximum time to wait for the first chunk from a peer that may have to load it.
 const LOAD_STALL: Duration = Duration::from_secs(30);
-/// Maximum time that a pull waits for `peer_bandwidth`. The store would have responded by then.
+/// Maximum time that a request for a peer's chunks waits for `peer_bandwidth`. The store would have responded by then.
 const RATE_PATIENCE: Duration = Duration::from_secs(2);
 /// Time for which the slot maps of a healthy cluster may differ: a few rounds of gossip.
 const MAPS_DIFFER: Duration = Duration::from_millis(500);

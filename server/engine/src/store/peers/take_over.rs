@@ -30,7 +30,7 @@ pub(super) struct Offer {
     pub(super) row_group: Option<u32>,
     /// Values of [`ChunkKey::column`].
     pub(super) columns: Vec<u32>,
-    /// Whether the chunks are in the holder's memory.
+    /// Whether the chunks are in the memory of the node that hands them over.
     pub(super) is_hot: bool,
 }
 

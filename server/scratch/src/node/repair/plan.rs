@@ -13,14 +13,16 @@ use crate::node::upload::{Candidate, TINY_BYTES, default_redundancy};
 pub(super) enum Need {
     /// This node has nothing to do until the manifest or the membership changes.
     Nothing,
-    /// The part is degraded, but an absent holder may still return, so the part must be checked again later.
+    /// The part is degraded, but an absent node that stores one of its shards may still return, so the part must be checked
+    /// again later.
     Wait,
-    /// The shards with these indexes need new holders. An empty list means that the part needs a different redundancy.
+    /// The shards with these indexes must be placed on other nodes. An empty list means that the part needs a different
+    /// redundancy.
     Work(Vec<usize>),
 }
 
 pub(super) enum Plan {
-    /// Upload each listed shard, given by its index, to the new holder that is paired with it.
+    /// Upload each listed shard, given by its index, to the new node that is paired with it.
     Place(Vec<(usize, String)>),
     Recode(Redundancy),
 }

@@ -82,7 +82,7 @@ pub(super) fn infallible(path: &[FieldAccess]) -> &[FieldAccess] {
     &path[..path.iter().take_while(|step| !matches!(step, FieldAccess::Variant(_, part) if part.may_fail())).count()]
 }
 
-/// The field that a step leads to.
+/// The field that one element of a nested field path leads to.
 pub(super) struct Place<'a> {
     pub(super) position: usize,
     pub(super) field: &'a Field,
