@@ -102,8 +102,8 @@ impl Scanner {
         Ok(())
     }
 
-    /// Returns the cached filter mask of a row group if it selects no row. The row group is then counted as pruned, and need not be
-    /// opened.
+    /// Returns the cached filter mask of a row group if it selects no row. The row group is then counted as pruned, and need
+    /// not be opened.
     pub(super) fn empty_mask(&self, unit: PlannedUnit<'_>, request: u64, meter: &ScanMeter) -> Option<Kept<KeptMask>> {
         let key = self.results.is_on().then(|| unit.mask_key()).flatten()?;
         let mask = self.results.get::<KeptMask>(&key, request).filter(|mask| mask.0.is_empty())?;

@@ -29,8 +29,7 @@ pub(super) struct ListingEntry {
     pub(super) not_parquet: Mutex<BTreeSet<usize>>,
     /// The latest samples of a table that is too large to list at once, by the id of its `exclude` patterns.
     pub(super) samples: Mutex<LruCache<u64, Option<Arc<Sample>>>>,
-    /// Whether a count or an estimate has shown that a table that is too large to list at once has more files than a request
-    /// may open.
+    /// Whether a count or an estimate has shown that the table has more files than a request may open.
     pub(super) is_above_limit: AtomicBool,
     /// Whether a background refresh has started. A failed refresh is not retried until the listing is stale.
     pub(super) is_refreshed: AtomicBool,

@@ -39,8 +39,8 @@ pub(super) fn canonical(values: ArrayRef) -> ArrayRef {
     }
 }
 
-/// A row's keys, its row group's place in the plan, and its number in the row group. The last two break ties, so the result does not
-/// depend on which row groups were cached, or on the order in which they were read.
+/// A row's keys, its row group's place in the plan, and its number in the row group. The last two break ties, so the result
+/// does not depend on which row groups were cached, or on the order in which they were read.
 pub(super) type Leader = (Box<[u8]>, usize, usize);
 
 pub(super) struct Leaders {
