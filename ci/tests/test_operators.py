@@ -332,4 +332,5 @@ def test_the_totals_of_partitions_spill(tmp_path):
     sql = f"SELECT sum(total * octet_length(wide)) FROM ({totals})"
     with serve(tmp_path, 1, "--sql-memory", "48MiB") as both:
         both.check(sql, sql.replace("octet_length", "strlen"))
-        assert any("algorithm=unsorted" in line and "handed_over=" in line for line in analyzed(both, sql).splitlines())
+        plan = analyzed(both, sql)
+        assert "algorithm=unsorted" in plan and "handed_over=" in plan, plan

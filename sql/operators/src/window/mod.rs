@@ -107,16 +107,9 @@ impl Window {
             slices(batch.columns(), &rows).into_iter().map(Ok).chain(results).collect()
         }))
     }
-}
 
-impl Algorithm for Window {
-    fn name(&self) -> &'static str {
-        "whole_batches"
-    }
-
-    fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
-        let input = task.input()?.try_filter(|batch| std::future::ready(batch.num_rows() > 0));
-        let mut input = input.fuse();
+    fn output(self: Arc<Self>, task: Task, input: Batches) -> Batches {
+        let mut input = input.try_filter(|batch| std::future::ready(batch.num_rows() > 0)).fuse();
         let parts = async_stream::try_stream! {
             let budget = task.budget();
             let mut kept = KeptRows::default();
@@ -144,6 +137,17 @@ impl Algorithm for Window {
             }
         };
         let parts: stream::BoxStream<'static, Result<Batches>> = parts.boxed();
-        Ok(parts.try_flatten().boxed())
+        parts.try_flatten().boxed()
+    }
+}
+
+impl Algorithm for Window {
+    fn name(&self) -> &'static str {
+        "whole_batches"
+    }
+
+    fn run(self: Arc<Self>, task: Task) -> Result<Batches> {
+        let input = task.input()?;
+        Ok(self.output(task, input))
     }
 }

@@ -1,7 +1,8 @@
 //! Aggregates over whole partitions, such as `sum(x) OVER (PARTITION BY k)`, without a sort.
 //!
 //! The operator reads the input of the sort below it. It buffers and groups these rows, and then appends the results of each row's
-//! group. The rows stay unsorted, so no operator above may rely on their order.
+//! group. The rows stay unsorted, so no operator above may rely on their order. If they do not fit in memory, the sort runs
+//! after all.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use datafusion::physical_expr::window::{PlainAggregateWindowExpr, WindowExpr};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::{has_private_options, sorted_calls};
+use super::{Window, has_private_options, sorted_calls};
 use crate::gather::take;
 use crate::keys::KeyTable;
 use crate::substitute::{Algorithm, SubstituteExec};
@@ -59,18 +60,24 @@ impl PartitionTotals {
         let mut kept = KeptRows::default();
         let mut groups = Vec::new();
         while let Some(batch) = input.try_next().await? {
-            let _timer = task.compute_time.timer();
+            let timer = task.compute_time.timer();
             let numbers = table.add(&evaluate(&self.keys, &batch)?)?;
             let ids: Vec<usize> = numbers.iter().map(|&number| number as usize).collect();
             for (accumulator, function) in accumulators.iter_mut().zip(&self.functions) {
                 accumulator.update_batch(&evaluate(&function.expressions(), &batch)?, &ids, None, table.len())?;
             }
+            drop(timer);
             kept.bytes += size_of_val(&numbers[..]);
             kept.push(batch);
             groups.push(UInt32Array::from(numbers));
             let states: usize = accumulators.iter().map(|accumulator| accumulator.size()).sum();
             if !kept.fit(&budget) || !budget.resize(kept.bytes + table.bytes() + states) {
-                return task.hand_over(sort.hand_over(kept.followed_by(input))?);
+                let sorted = sort.hand_over(kept.followed_by(input))?;
+                // `DataFusion`'s operator would hold all rows, whereas `Window` holds only a few partitions at a time.
+                return match Window::of(&task.original) {
+                    Some(window) => Ok(Arc::new(window).output(task, sorted)),
+                    None => task.hand_over(sorted),
+                };
             }
         }
         let results = accumulators.iter_mut().filter(|_| kept.rows > 0).map(|accumulator| accumulator.evaluate(EmitTo::All));
