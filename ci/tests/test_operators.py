@@ -328,7 +328,8 @@ def test_a_window_keeps_the_order_that_other_operators_rely_on(served, sql):
 
 
 def test_the_totals_of_partitions_spill(tmp_path):
-    totals = "SELECT wide, sum(few) OVER (PARTITION BY day) AS total FROM (SELECT *, repeat(long, 60) AS wide FROM t)"
+    rows = "SELECT few, day, repeat(long || n, 6) AS wide FROM t, range(8) AS copies(n)"
+    totals = f"SELECT wide, sum(few) OVER (PARTITION BY day) AS total FROM ({rows})"
     sql = f"SELECT sum(total * octet_length(wide)) FROM ({totals})"
     with serve(tmp_path, 1, "--sql-memory", "48MiB") as both:
         both.check(sql, sql.replace("octet_length", "strlen"))
