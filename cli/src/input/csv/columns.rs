@@ -185,7 +185,7 @@ impl Decider<'_> {
                 if ways.fitting[0].max(ways.fitting[1]) * 2 >= evidence.values {
                     warn(
                         &ways.misfit[way],
-                        &format!("is not a valid {noun} like the others, so the column is text; see --null and --type"),
+                        &format!("is no {noun} like the others, so the column is text; see --null and --type"),
                     );
                 }
             }
