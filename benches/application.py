@@ -33,7 +33,7 @@ STATEMENTS = {
     "latest 20 orders": "SELECT number, item, cents FROM {table} WHERE tenant = {tenant} ORDER BY placed DESC LIMIT 20",
     "one order by its number": "SELECT tenant, item, cents FROM {table} WHERE number = {number}",
 }
-# The statements by which clusters are compared with one node, on the files that are sorted by time.
+# The statements used to compare a cluster with a single node. They run on the files that are sorted by time.
 CLUSTER_STATEMENTS = STATEMENTS | {
     "ten largest orders since a time": "SELECT number, cents FROM {table} WHERE placed >= {since} ORDER BY cents DESC, number LIMIT 10",
     "a panel since a time": "SELECT tenant % 10 AS region, count(*), sum(cents) FROM {table} WHERE placed >= {since} GROUP BY 1 ORDER BY 1",
@@ -41,10 +41,10 @@ CLUSTER_STATEMENTS = STATEMENTS | {
 # The benchmark itself uses the PostgreSQL port, so all Flight requests come from other nodes.
 NODE_REQUESTS = 'requests_total{method="do_'
 CONNECTIONS = 32
-# A peer skips the rest of its statements after so much CPU time.
+# CPU seconds after which DuckDB or ClickHouse skips the remaining statements of a measurement.
 PEER_SECONDS = 4
 Rows = Sequence[Sequence[Any]]
-# A request is a statement with `$1` and so on, and their values.
+# A SQL statement with placeholders such as `$1`, and the values for those placeholders.
 Request = tuple[str, list[Any]]
 
 

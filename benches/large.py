@@ -38,19 +38,20 @@ MAX_LISTINGS = 4
 MAX_GROWTH = 2
 FOLDER_COLUMNS = 50
 NODES = 3
-# Only statements cause listings. With fewer than these in a period, a slow server would seem to list little.
+# Minimum number of statements per freshness period. Only statements trigger file listings, so a server that ran fewer would show a misleadingly low listing
+# count.
 MIN_STATEMENTS = 4 * NODES
-# Chunks are encoded at their second use, so these statements are not timed.
+# Number of untimed warm-up rounds. They are needed because the server encodes a column chunk on its second use.
 WARM_UP_ROUNDS = 3
-# One statement on the largest tables takes DuckDB many seconds.
+# Number of rounds for DuckDB. It is low because DuckDB takes many seconds per statement on the largest tables.
 DUCKDB_ROUNDS = 3
 DUCKDB_EXTENSIONS = ["httpfs", "avro", "iceberg", "delta"]
 DUCKDB_SCANS = {Folder: "'{}/*.parquet'", Hive: "'{}/*/*.parquet'", Iceberg: "iceberg_scan('{}')", Delta: "delta_scan('{}')"}
-# The ranges of rows within a file. Each warm statement has its own, so no cached plan or pruning result serves it.
+# All possible row ranges within a file. Each warm statement selects a different range, so it cannot reuse a cached plan or pruning result.
 ROW_RANGES = list(itertools.combinations(range(FILE_ROWS + 1), 2))
-# A figure is None if the engine has refused the table.
+# A measured value, or None if the engine could not read the table.
 Figure = float | None
-# A bar returns its own description, and whether a row's figures meet it.
+# A pass/fail criterion. It takes one row of measurements, and returns a description of the target and whether the row meets it.
 Bar = Callable[[list[float]], tuple[str, bool]]
 
 
@@ -102,7 +103,7 @@ class Engine:
         return [None if self.has_failed else value for value in values]
 
 
-# A side starts an engine for a table. Its second argument is the freshness.
+# A function that starts one of the compared engines for a table. Its second argument is how long cached metadata stays fresh, such as "1h".
 Side = Callable[[Folder, str], contextlib.AbstractContextManager[Engine]]
 
 
@@ -236,7 +237,8 @@ def fresh(options: argparse.Namespace, table: Folder) -> list[Figure]:
         statements = keep_reading(options.periods * period_s)
         counts = table.store.take_counts()
         periods = (time.monotonic() - began) / period_s
-        # Few listings prove nothing unless every node sees a new file within a period.
+        # Check that every node sees a new file within one freshness period. Otherwise a low number of listings could just mean that the nodes serve stale
+        # data.
         number = table.commit(table.day_of(middle_file(table)))
         keep_reading(period_s)
         for node in nodes:
@@ -303,7 +305,7 @@ def report(options: argparse.Namespace, store: MockStore) -> None:
     kinds = [kind for kind in (Hive, Iceberg, Delta) if kind.__name__.lower() in options.formats]
     formats = {kind.__name__: [kind(store, f"{kind.__name__.lower()}-{files}", files, options.days) for files in options.files] for kind in kinds}
     sizes = next(iter(formats.values()))
-    # This writes the checkpoints now. Otherwise the first listing of each log would wait for that, and might time out.
+    # Generate the tables' checkpoints now. Otherwise the first listing of each table's log would wait for them, and might time out.
     for found in filter(None, store.written.values()):
         found.size()
 

@@ -29,7 +29,7 @@ import pyarrow.parquet as pq
 Columns = dict[str, Any]
 Run = Callable[[str], list[Any]]
 
-# A name, a table, and a statement with {} for the table.
+# Each case has a name, a table, and a SQL statement in which {} stands for the table.
 CASES = [
     ("two columns of five", "events.parquet", "SELECT k, sum(a) FROM {} GROUP BY k"),
     ("half of 40 files", "days/", "SELECT k, sum(a) FROM {} WHERE day >= '2026-01-11' GROUP BY k"),

@@ -38,7 +38,7 @@ def images(rng: np.random.Generator, rows: int) -> dict[str, Any]:
     return {"image": [rng.bytes(8_000) for _ in range(rows)], "label": rng.integers(10, size=rows)}
 
 
-# Each table's columns, and the rows of a file and of a row group.
+# For each table: the function that generates its columns, the rows per file, and the rows per row group.
 TABLES = {"features": (features, 200_000, 20_000), "images": (images, 2_500, 250)}
 
 
@@ -118,7 +118,7 @@ def main() -> None:
     for name, files in [(name, files) for name in TABLES for files in options.files]:
         root = f"{options.bucket}/shards/{name}-{files}"
         rows = upload(endpoint, root, name, files)
-        # This warms the store, and starts the workers' parent.
+        # Run one untimed epoch, to warm up the store and to start the fork server that creates the workers.
         epoch(partial(of_pyarrow, proxy.address, root, 0), rows, context)
         ours, theirs = [], []
         with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:

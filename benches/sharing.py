@@ -23,7 +23,7 @@ import psycopg
 ROWS = """SELECT n AS id, (hash(n) % 200000)::BIGINT AS visitor, 'kind ' || n % 20 AS kind, (n * 37 % 100000 / 100)::DECIMAL(9, 2) AS price,
     '/shop/' || hash(n + 1) % 50000 || '/item' AS url, TIMESTAMP '2026-01-01' + INTERVAL (n) SECOND AS seen"""
 PANEL = "SELECT kind, count(*), sum(price) FROM events WHERE price > 10 GROUP BY kind ORDER BY kind"
-# Each gets a number of its own, so none is reused.
+# Expensive statements that create background load. Each execution fills {} with a new number, so that no cached result can be reused.
 HEAVY = [
     "SELECT count(*) FROM (SELECT visitor, count(*) AS n FROM events WHERE id <> {} GROUP BY visitor) visitors WHERE n > 20",
     "SELECT count(*) FROM events a JOIN (SELECT id, price FROM events WHERE id < 200000) b ON a.visitor = b.id WHERE a.price > b.price AND a.id <> {}",
@@ -37,7 +37,7 @@ OF_VIEW = {
     "the top ten": "SELECT id, url FROM {} ORDER BY price DESC, id LIMIT 10",
     "a computed filter": "SELECT count(*) FROM {} WHERE visitor % 7 = 1",
 }
-# The panel's name for each value of `--reuse`.
+# The label of the dashboard query in the results, for each value of the server's `--reuse` flag.
 PANELS = {"off": "panel", "on": "reused panel"}
 NUMBERS = itertools.count()
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-# The sickness, the request, and the servers' flags.
+# Each case has the fault to inject into one node, the kind of request to send, and the servers' flags.
 CASES = [
     *(("hanging", request, "") for request in ("sum", "grouping", "scan", "get", "put")),
     *(("crawling", request, flags) for request, flags in (("scan", ""), ("scan", "--replicas 2"), ("grouping", ""))),

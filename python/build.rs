@@ -1,4 +1,5 @@
-//! The module takes Python's symbols from the process that loads it. Only macOS's linker has to be told.
+//! The extension module resolves Python's symbols at run time, from the process that loads it. This script passes the linker
+//! flags that allow this, which only macOS needs.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -1,5 +1,5 @@
-//! Benchmarks concurrent cache lookups and inserts with one partition and with sixteen, and the models behind the sizing
-//! curve.
+//! Benchmarks concurrent cache lookups and inserts with one partition and with sixteen, and the models that estimate the hit
+//! rate at other cache capacities.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,8 +67,9 @@ fn threads(criterion: &mut Criterion) {
     }
 }
 
-/// Records as many chunk uses as the sizing models accept in one period. The distinct 1 MiB chunks add up to four times the
-/// memory capacity, and to half of the disk capacity.
+/// Benchmarks the models that estimate the hit rate at other cache capacities, with the maximum number of chunk accesses that
+/// they accept per period. The distinct 1 MiB chunks add up to four times the memory capacity, and to half of the disk
+/// capacity.
 fn sizing(criterion: &mut Criterion) {
     let memory = cache(1 << 30, 1);
     criterion.bench_function("sizing/50,000 uses", |b| {

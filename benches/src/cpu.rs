@@ -20,7 +20,7 @@ pub(crate) fn cpu_time_of(pid: u32) -> Duration {
 
 /// Waits until the process whose CPU time `cpu` returns is idle, for at most `MAX_IDLE_WAIT`.
 ///
-/// A server encodes chunks after it has responded. That work must finish before the server's next turn, and must not slow
+/// A server encodes chunks after it has responded. That work must finish before the server is measured again, and must not slow
 /// down the measurement of another engine.
 pub(crate) async fn until_idle(cpu: impl Fn() -> Duration) {
     let started = Instant::now();

@@ -1,4 +1,5 @@
-//! `dashboard`: a dozen panels over a table that grows, refreshed with results reused and without, and by `DuckDB`.
+//! The `dashboard` command: repeatedly refreshes a dozen dashboard panels over a growing table. It compares Flightcache, with
+//! and without result caching, against `DuckDB`.
 //!
 //! ```text
 //!  rows (what the tables hold) → lake (their files: appends, a compaction) ─┐
@@ -149,7 +150,8 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     Err(format!("{} statements failed or differed:\n{}", run.differences.len(), shown.join("\n")).into())
 }
 
-/// Runs all series of clicks and returns their timings. The report shows each panel's initial statement over `window`.
+/// Runs all sequences of simulated dashboard clicks, and returns their timings. The report shows each panel's initial statement
+/// over `window`.
 async fn clicks(run: &mut Run, window: Window) -> Result<Dashboard, Box<dyn std::error::Error>> {
     let panels = CLICK_PANELS.iter().map(|panel| DashboardPanel {
         name: panel.name.to_owned(),
@@ -174,7 +176,7 @@ fn add(dashboard: &mut Dashboard, phase: DashboardPhase) {
     dashboard.phases.push(phase);
 }
 
-/// Prints rows that have a time for each side of `phase`.
+/// Prints rows that have a time for each engine of `phase`.
 fn print_table(title: &str, phase: &DashboardPhase, rows: Vec<(String, Vec<Option<f64>>)>) {
     let names = phase.sides.iter().map(|side| side.name.replace(", ", ",\n"));
     let mut table = output::table(std::iter::once(format!("{title}\ntimes in ms")).chain(names));

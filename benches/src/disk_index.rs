@@ -1,8 +1,8 @@
 //! The `disk-index` command: measures how long the disk cache takes to restore its index at startup, and how much memory it
 //! needs.
 //!
-//! Startup reads the indexes of segments, but none of their records. The records written here are therefore empty, but a
-//! segment has as many of them as it would have chunks of 200 KB.
+//! Startup reads only the index of each segment file, and not its records. So this benchmark writes empty records, as many per
+//! segment as would fit if each were a 200 KB chunk.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

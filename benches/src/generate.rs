@@ -23,7 +23,7 @@ use rand::{Rng as _, SeedableRng as _};
 use self::tables::Table;
 use crate::place;
 
-/// Indexes of the small files. The next constant has those of the large files.
+/// Indexes of the small files. `LARGE` holds the indexes of the large files.
 const SMALL: std::ops::RangeInclusive<u64> = 1..=9;
 const LARGE: std::ops::RangeInclusive<u64> = 10..=19;
 

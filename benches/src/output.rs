@@ -65,7 +65,7 @@ pub fn report(title: &str) -> Report {
     }
 }
 
-/// Returns a note that lists the engine version of each side. A side without a version runs in this program.
+/// Returns a note that lists the version of each compared engine. An engine without a version is built into this program.
 pub(crate) fn versions<'a>(sides: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> String {
     let own = format!("This program: Flightcache {}, DataFusion {}.", env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION);
     let others = sides.filter_map(|(name, version)| Some(format!("{name}: {}.", version?)));

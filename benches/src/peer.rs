@@ -1,6 +1,6 @@
 //! The engines that people would use instead of the cache: `DuckDB` and `ClickHouse`, each in a Python process (`peer/engines.py`).
 //!
-//! A peer times its statements itself, so the pipe to it does not count against it.
+//! Each engine's process times its own statements, so the transfer of results through the pipe is not counted.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -41,12 +41,12 @@ pub struct PeerOptions {
 /// An external engine to compare with, and where it reads its data from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) enum PeerKind {
-    /// Reads a store through an S3 endpoint in this process, with all its caches on.
+    /// `DuckDB`, reading the store through an S3 endpoint in this process, with all of `DuckDB`'s caches on.
     #[serde(rename = "duckdb-s3")]
     DuckDbS3,
     #[serde(rename = "duckdb-files")]
     DuckDbFiles,
-    /// Copies local files into tables of its own, in memory.
+    /// `DuckDB`, with the local files loaded into its own in-memory tables.
     #[serde(rename = "duckdb-tables")]
     DuckDbTables,
     #[serde(rename = "clickhouse")]
@@ -137,7 +137,8 @@ impl Peer {
                 let elapsed = Duration::try_from_secs_f64(header.seconds)?;
                 results.push(match header.error {
                     Some(_) if elapsed >= self.timeout => Err(timed_out(self.timeout)),
-                    // The request failed as a whole, and this is its only response.
+                    // An error without an elapsed time means that the whole request failed, rather than one statement. No
+                    // further responses follow.
                     Some(error) if elapsed.is_zero() => return Err(error.into()),
                     Some(error) => Err(error),
                     None => Ok(QueryResult::of_stream(body, elapsed)?),

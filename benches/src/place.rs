@@ -112,7 +112,7 @@ fn aws(variables: impl Iterator<Item = (OsString, OsString)>) -> impl Iterator<I
         .filter(|(name, _)| name.starts_with("AWS_"))
 }
 
-/// Starts a server in this process, on real sockets of the loopback, with `store` as [`SOURCE`]. It reuses no results.
+/// Starts a server in this process, on real sockets of the loopback, with `store` as [`SOURCE`]. Result caching is turned off.
 pub async fn serve(store: Arc<dyn ObjectStore>, capacity: ByteSize) -> Result<Server, Box<dyn std::error::Error>> {
     serve_with(store, Settings { capacity, ..Reuse::Off.settings() }).await
 }

@@ -39,8 +39,8 @@ const DISTANCE: Distance = Distance { latency: Duration::from_millis(30), bandwi
 /// The TPC-H scale factor of the demo tables.
 const SCALE: f64 = 0.1;
 const LAKE: &str = "s3://lake/";
-/// The address of the server's `PostgreSQL` port. It is next to the server's other ports, and avoids that of a real
-/// `PostgreSQL`.
+/// The address on which the server accepts `PostgreSQL` clients. The port number is adjacent to the server's other ports, and
+/// does not conflict with a real `PostgreSQL` server.
 const POSTGRES: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 50_054);
 
 /// Arguments of `quickstart`.
@@ -107,7 +107,7 @@ async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, Te
     Ok((server, directory))
 }
 
-/// Times a query. Each `day` makes another filter, so the server can reuse nothing that it computed for another day.
+/// Times a query. Each `day` gives a different filter, so the server can reuse nothing that it computed for another day.
 async fn query(client: &Client, day: u8) -> Result<Duration, Box<dyn std::error::Error>> {
     let sql = format!(
         "SELECT l_returnflag, l_shipmode, count(*), sum(l_extendedprice * (1 - l_discount)) FROM lineitem \

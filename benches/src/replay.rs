@@ -6,8 +6,9 @@
 //!                                        └→ statistics (means, percentiles, ratios) → report, tables      └─ cached (Flightcache)
 //! ```
 //!
-//! Each trace is played against one side after another, each with its cache emptied before; the order rotates by round. The
-//! sides read the same store from the same distance, over a link of their own, and must find the same rows.
+//! Each trace is replayed against each of these systems (*sides*) in turn, starting with an empty cache. Their order rotates
+//! from round to round. All sides read the same store with the same simulated latency, each over its own simulated link, and
+//! must return the same rows.
 
 pub mod cached;
 pub mod direct;
@@ -113,7 +114,7 @@ pub(crate) fn speed(text: &str) -> Result<f64, String> {
 const SPEEDS: RangeInclusive<f64> = 1e-3..=1e6;
 
 impl Options {
-    /// Returns the sides to compare, sorted and without duplicates.
+    /// Returns the systems to compare, sorted and without duplicates.
     fn sides(&self) -> Vec<SideKind> {
         let mut sides = match (&self.sides[..], &self.servers) {
             ([], Servers::Own(_)) => vec![SideKind::Direct, SideKind::WholeFile, SideKind::Flightcache],
@@ -146,8 +147,8 @@ impl Options {
         Ok(prefix)
     }
 
-    /// Starts the sides, each with its own simulated link to `store` and with `count` servers. Also returns the S3 endpoints
-    /// and server processes that the sides depend on.
+    /// Starts the benchmarked systems, each with its own simulated link to `store` and with `count` servers. Also returns the
+    /// S3 endpoints and server processes that the systems depend on.
     async fn start(
         &self,
         store: &Arc<dyn ObjectStore>,
@@ -187,7 +188,7 @@ impl Options {
     }
 }
 
-/// The S3 endpoints and server processes that must be kept alive while the sides are in use.
+/// The S3 endpoints and server processes that must be kept alive while the benchmarked systems are in use.
 #[derive(Default)]
 struct Services {
     endpoints: Vec<S3Endpoint>,
@@ -203,7 +204,7 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
 /// Replays the traces and adds the results to `report`, which may already have notes. Passes notes and result tables to
 /// `tell` as they become available.
 ///
-/// Fails at the end if a request failed, or if the sides returned different row counts.
+/// Fails at the end if a request failed, or if the benchmarked systems returned different row counts.
 pub async fn measure(options: &Options, mut report: Report, tell: impl Fn(&str)) -> Result<Report, Box<dyn std::error::Error>> {
     options.output.create()?;
     let (prefix, traces) = (options.prefix()?, plan::traces(&options.traces)?);

@@ -64,20 +64,21 @@ pub struct Report {
     pub sql: Vec<Sql>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dashboard: Option<Dashboard>,
-    /// The results of the click benchmark. Here a refresh is one click, and a phase is one stage of a series of clicks.
+    /// The results of the benchmark that simulates clicks on a dashboard. In this `Dashboard`, each refresh stands for one
+    /// click, and the phases are the first, second and later clicks of each sequence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clicks: Option<Dashboard>,
 }
 
-/// One trace, replayed against each side.
+/// One trace, replayed against each benchmarked system.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Replay {
     pub trace: String,
-    /// Number of requests that each side received, summed over all rounds.
+    /// Number of requests that each benchmarked system received, summed over all rounds.
     pub requests: u64,
     /// Seconds between the first and the last request of the trace.
     pub span_s: f64,
-    /// Number of servers on each side that uses servers.
+    /// Number of servers that each benchmarked cache ran on.
     #[serde(default = "one")]
     pub servers: u64,
     pub sides: Vec<Side>,
@@ -104,8 +105,8 @@ pub struct Side {
     pub p99_ms: f64,
     /// Mean response time in milliseconds of *cold* requests, which are the first to read an object.
     ///
-    /// `joined_ms` is the mean of the requests that were due while such a first request was in flight (on the slowest side
-    /// of the same round), and `repeat_ms` that of all later requests. Each is `None` if there were no such requests.
+    /// `joined_ms` is the mean of the requests that were due while such a first request was in flight (on the slowest system of
+    /// the same round), and `repeat_ms` that of all later requests. Each is `None` if there were no such requests.
     #[serde(default)]
     pub cold_ms: Option<f64>,
     #[serde(default)]
@@ -119,8 +120,8 @@ pub struct Side {
     pub fetch_ms: f64,
     pub decode_ms: f64,
     pub server_ms: f64,
-    /// Number of cache hits, with one lookup for each column chunk or whole file. On a side without a cache, `hits` and
-    /// `misses` are both 0.
+    /// Number of cache hits, with one lookup for each column chunk or whole file. On a benchmarked system without a cache,
+    /// `hits` and `misses` are both 0.
     pub hits: u64,
     pub misses: u64,
     /// Bytes that were read from the object store.
@@ -128,21 +129,22 @@ pub struct Side {
     pub store_requests: u64,
     /// Number of requests that failed.
     pub errors: u64,
-    /// The direct side's mean response time divided by this side's. A value above 1 means that this side is faster.
+    /// The mean response time of direct, uncached reads divided by this system's mean. A value above 1 means that this system
+    /// is faster.
     pub speedup_over_direct: Option<f64>,
-    /// The CPU time and memory of all rounds, or `None` if they were not measured for this side.
+    /// The CPU time and memory of all rounds, or `None` if they were not measured for this system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<ResourceUsage>,
     pub responses: Vec<Response>,
 }
 
 impl Side {
-    /// Returns whether this side made any cache lookups.
+    /// Returns whether this system made any cache lookups.
     pub fn caches(&self) -> bool {
         self.hits > 0 || self.misses > 0
     }
 
-    /// Returns the fraction of cache lookups that were hits, from 0 to 1, or NaN for a side without a cache.
+    /// Returns the fraction of cache lookups that were hits, from 0 to 1, or NaN for a benchmarked system without a cache.
     pub fn hit_rate(&self) -> f64 {
         let hits = self.hits as f64;
         hits / (hits + self.misses as f64)

@@ -37,11 +37,13 @@ use crate::data;
 use crate::place::{self, Distance};
 use crate::wire::median;
 
-/// Number of passes before the first kill. After two passes, every chunk has been used twice and is therefore on disk.
+/// Number of times that the request list is replayed before the cache is first killed. After two replays, every chunk has been
+/// used twice and is therefore on disk.
 const WARM_UP: usize = 2;
-/// Maximum number of replays of the request list after a restart in which the hit rate may recover.
+/// Maximum number of times that the request list is replayed after a restart, while waiting for the hit rate to recover.
 const PASSES_MAX: usize = 5;
-/// Fraction of the hit bytes from before the kill at which a cache counts as recovered.
+/// A restarted cache counts as recovered once it serves this fraction of the bytes that it served from cache before it was
+/// killed.
 const RECOVERED: f64 = 0.95;
 
 /// What is killed, over which data.
@@ -97,7 +99,7 @@ struct Restart {
     disk_read_bytes: f64,
 }
 
-/// Generates the files, kills and restarts each side in turn, and prints the result tables.
+/// Generates the files, kills and restarts each cache in turn, and prints the result tables.
 pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     let data = tempfile::tempdir()?;
     let disk = match &options.disk {

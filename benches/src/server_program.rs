@@ -129,7 +129,7 @@ impl ServerProgram {
         }
         let started = Instant::now();
         for program in programs.iter().filter(|_| count > 1) {
-            // A client keeps the map that it got first, so each look needs a new client.
+            // A client caches the first slot map that it fetches, so each poll needs a new client.
             let owners = |map: &SlotMap| map.slots_owned().iter().filter(|owned| owned.preferred > 0).count();
             while owners(&*Client::connect(&program.location).await?.slot_map().await?) < count {
                 if started.elapsed() > FORMING {

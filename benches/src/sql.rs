@@ -38,11 +38,11 @@ use side::{QueryPath, Side};
 use suite::{QuerySet, Suite};
 use sweep::ranking::Ranking;
 
-/// The default value of `--doors` for Iceberg and Delta tables.
+/// The default value of `--doors` (the engines to benchmark) for Iceberg and Delta tables.
 const TABLE_DOORS: &str = "flight-sql,duckdb";
-/// The default value of `--doors` when `--server-program` is given.
+/// The default value of `--doors` (the engines to benchmark) when `--server-program` is given.
 const PEER_DOORS: &str = "duckdb,duckdb-files,duckdb-tables,clickhouse";
-/// The default SQL memory limit of an in-process server, which shares the machine with the other sides.
+/// The default SQL memory limit of an in-process server, which shares the machine with the other engines.
 const SQL_MEMORY: ByteSize = ByteSize::gib(1);
 
 /// What is asked, and of whom.
@@ -291,8 +291,8 @@ fn check(options: &Options) -> Result<(), String> {
     options.programs.check()
 }
 
-/// Removes from `options.doors` the external engines that Python cannot load, except for the reference. Prints and returns
-/// the reasons.
+/// Removes from `options.doors` (the engines to benchmark) any external engine that Python cannot load, unless it provides the
+/// expected results. Prints and returns the reasons.
 fn leave_out_missing_peers(options: &mut Options) -> Vec<String> {
     let mut notes = Vec::new();
     for door in options.doors.clone() {
@@ -308,7 +308,7 @@ fn leave_out_missing_peers(options: &mut Options) -> Vec<String> {
     notes
 }
 
-/// Returns the side that represents Flightcache, and the sides to compare it with: the external engines and the other server
+/// Returns Flightcache's results, and the results to compare them with: those of the external engines and the other server
 /// programs. Returns `None` if there is nothing to compare.
 fn contenders<'a>(sides: &[Side], measured: &'a Sql) -> Option<(&'a SqlSide, Vec<&'a SqlSide>)> {
     let first = |is_it: fn(&Side) -> bool| sides.iter().position(is_it);

@@ -1,8 +1,8 @@
 //! The `tables` command: measures the footer reads, planning time, store requests and memory that the metadata of a large
 //! Iceberg or Delta table costs.
 //!
-//! Each measurement uses a new server. All measurements query one partition, except that of memory, whose query matches no
-//! file.
+//! Each measurement uses a new server. Memory is measured with a query that matches no file, and all other measurements query
+//! one partition.
 
 mod events;
 
@@ -94,7 +94,8 @@ struct Figures {
     warm_plan: WarmTimes,
     warm_sql: WarmTimes,
     no_match: Cost,
-    /// Bytes by which the query that matches no file grew the server's cache, which is the memory that the metadata takes.
+    /// Bytes of cache memory that the table's metadata takes. It is measured as the cache's growth during a query that matches
+    /// no data file.
     metadata_bytes: u64,
     unchanged: Cost,
     refresh: Cost,
@@ -137,14 +138,15 @@ async fn measure(options: &Options) -> Result<Figures> {
     let warm_sql = session.warm_times(&events, Call::Sql, options.rounds).await?;
     session.stop().await;
 
-    // Only per-file statistics can prove that no id is negative, so the server must load all manifests.
+    // The filter asks for negative ids, which do not exist. Only per-file statistics can show that, so the server must load all
+    // manifests.
     let mut session = Session::start(options, &events, Freshness::default()).await?;
     let before = session.server.engine().stats().resident_bytes;
     let no_match = session.cost(&events, Call::Scan, "id < 0", 0).await?;
     let metadata_bytes = session.server.engine().stats().resident_bytes.saturating_sub(before);
     session.stop().await;
 
-    // With this freshness each request refreshes the table, and a plan is one request.
+    // With `Freshness::Always`, each request checks the table for new commits. Planning a scan takes exactly one request.
     let mut session = Session::start(options, &events, Freshness::Always).await?;
     session.cost(&events, Call::Scan, &filter, rows).await?;
     let unchanged = session.cost(&events, Call::Plan, &filter, rows).await?;

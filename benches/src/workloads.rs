@@ -21,17 +21,18 @@ struct Parameters {
     load: RequestLoad,
     /// The objects of the traces `zipf` and `bursts`.
     hot: HotObjects,
-    /// For `scan-mix`: the objects that are requested between scans, and the scans.
+    /// The parameters of the `scan-mix` trace: the popular objects that are requested between scans, and the scans.
     mixed: (HotObjects, SequentialScans),
-    /// For `hot-scan`: a small hot set, and long scans.
+    /// The parameters of the `hot-scan` trace: a small set of popular objects, and long scans.
     hot_set: (HotObjects, SequentialScans),
-    /// For `shift`: the objects of each successive working set.
+    /// For the `shift` trace, whose working set changes over time: the objects of each successive working set.
     shifting: HotObjects,
-    /// For `rounds`: the number of objects in each successive working set, and how many times each set is read.
+    /// For the `rounds` trace: the number of objects in each successive working set, and how many times each set is read.
     rounds: (u64, u64),
-    /// For `loop`: how many times its one working set is read. The set has as many objects as in `rounds`.
+    /// Number of times that the `loop` trace reads its working set. The set has the same size as in the `rounds` trace.
     loop_rounds: u64,
-    /// For `hot-loops`: the number of objects in the hot set, the number of objects in each table, and the number of tables.
+    /// For the `hot-loops` trace: the number of objects in the hot set, the number of objects in each table, and the number of
+    /// tables.
     hot_loops: (u64, u64, u64),
     on_off: OnOff,
 }

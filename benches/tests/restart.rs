@@ -17,7 +17,8 @@ fn caches_are_killed_and_come_back() {
         let line = killed.lines().find(|line| line.trim_start().starts_with(name)).unwrap_or_else(|| panic!("{told}"));
         line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect::<Vec<_>>()
     };
-    // Both sides have only hits before the kill. The kill loses the cache in memory, but not the files on disk.
+    // Before the kill, every request is a hit in both caches. The kill empties the memory-only cache, but the cache on disk
+    // keeps its files.
     let (server, files) = (line("flightcache, no disk"), line("whole files on disk"));
     assert_eq!((server[1], files[1]), ("100.0 %", "100.0 %"), "{told}");
     assert!(server[5].ends_with("iB") && server[5] != "0 B", "{told}");

@@ -24,7 +24,7 @@ fn all_sides_read_the_same_and_are_reported() {
     // configurations with two batch sizes each.
     assert_eq!(points.len(), 3 * (2 * 2 + 1 + 3 * 2));
     assert!(points.iter().all(|point| point["gib_per_s"].as_f64().unwrap() > 0.0));
-    // Four sides: Flightcache with DoGet, with DoExchange and with TLS, and arrow-rs.
+    // Four configurations: Flightcache with DoGet, with DoExchange and with TLS, and arrow-rs.
     assert_eq!(wire["rates"].as_array().unwrap().len(), 4 * 3);
     let memory = |bytes: &str| wire["memory"][bytes].as_u64().unwrap();
     assert!(memory("accounted_bytes") > 20_000 * 150 && memory("encoded_bytes") > 1 << 20, "{}", wire["memory"]);

@@ -106,8 +106,8 @@ async fn write_batches(rows: &mut Rows, schema: &SchemaRef, mut writer: impl Rec
     writer.close().map_err(failed)
 }
 
-/// Removes the display headings from a schema's field metadata. A heading applies to one statement, but in a file it would label
-/// the column in every later query.
+/// Removes the display headings from a schema's field metadata. A heading is meant only for displaying the current result. If
+/// it were saved in a file, every later query of that file would show it.
 fn without_headings(schema: &Schema) -> SchemaRef {
     let plain = |field: &FieldRef| {
         let mut field = field.as_ref().clone();

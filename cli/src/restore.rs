@@ -1,4 +1,5 @@
-//! Replays a dump. Unlike other scripts, it goes on after a failed definition, and lists what it did not restore.
+//! Runs a SQL dump of a server's definitions. Unlike an ordinary script, a dump continues after a failed statement, and the
+//! definitions that were not restored are listed at the end.
 //!
 //! Tests: `ci/tests/test_restore.py`.
 
@@ -22,7 +23,8 @@ pub(crate) async fn replay(client: &Client, steps: &[ScriptItem], target: &mut T
     let dependencies = Dependencies::of_all(&Settings::default().sql(), &texts)?;
     let mut order: Vec<_> = steps.iter().zip(&texts).zip(&dependencies).collect();
     if dependencies.iter().all(Option::is_some) {
-        // Create the tables at URLs first. A dump is sorted by name, but one table's location may be the name of another.
+        // First create the tables whose location is a URL. Other tables may use one of these tables' names as their location,
+        // and the dump's alphabetical order ignores that dependency.
         order.sort_by_key(|(_, dependencies)| dependencies.as_ref().is_some_and(|dependencies| !dependencies.is_at_url));
     }
     let mut restored = Restored::default();

@@ -71,7 +71,8 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
         return Err(Error::invalid("--output takes the result of one statement, but several were given"));
     }
     if dump.is_some() {
-        // Use a new session, because a dump assumes the default dialect. A view in another dialect states its own.
+        // Use a new session, because a dump assumes the default dialect. The definition of a view in another dialect names that
+        // dialect explicitly.
         return restore::replay(&client.new_session(), &steps, &mut target).await;
     }
     for (at, step) in steps.iter().enumerate() {
@@ -86,7 +87,8 @@ pub(crate) async fn script(client: &Client, text: &str, mut target: Target) -> R
     Ok(())
 }
 
-/// Prints a SQL script that recreates the server's created definitions. Control characters are escaped only on a terminal.
+/// Prints a SQL script that recreates the tables, views and other definitions that users have created on the server. Control
+/// characters are escaped only on a terminal.
 pub(crate) async fn dump(client: &Client) -> Result<()> {
     let print = if std::io::stdout().is_terminal() { print_line } else { print_exact };
     for part in client.dump().await? {
@@ -168,7 +170,8 @@ async fn converse(client: &Client, mut target: Target) -> Result<()> {
             }
         }
         if has_words(&rest) {
-            // A command interrupted this statement, which can be finished at the next prompt.
+            // A backslash command was entered in the middle of a statement. Put the unfinished statement back into the editor,
+            // so that the user can complete it.
             editor.run_edit_commands(&[EditCommand::InsertString(rest.trim_start().to_owned())]);
         }
     }

@@ -223,7 +223,8 @@ fn nodes_table(zones: &Zones, left_to_move: &BTreeMap<String, u64>, set_aside: &
     let mut rows = table(&heads, 3);
     for (node, zone, owned) in zones.slots_owned() {
         let share = f64::from(owned.preferred) * 100.0 / f64::from(SLOT_COUNT);
-        // If slots have several owners, show the node's preferred slots and its total as `preferred/total`.
+        // If hash slots are replicated, show two counts as `preferred/total`: the slots for which the node is the primary
+        // owner, and all slots that it owns.
         let slots =
             if owned.total == owned.preferred { owned.total.to_string() } else { format!("{}/{}", owned.preferred, owned.total) };
         let mut cells = vec![

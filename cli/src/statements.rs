@@ -47,7 +47,8 @@ pub(crate) fn split(mut text: &str) -> (Vec<ScriptItem>, String) {
     }
 }
 
-/// Rewrites the position in a syntax error of the last of `steps`, so that it counts from the start of their `script`.
+/// Rewrites the line and column in a syntax error `message`, so that they are relative to the whole `script` instead of to the
+/// failed statement. The failed statement is the last item of `steps`.
 pub(crate) fn locate_in_script(message: &str, script: &str, steps: &[ScriptItem]) -> Option<String> {
     let (before, position) = message.rsplit_once(" at Line: ")?;
     let (line, rest) = position.split_once(", Column: ")?;
@@ -94,7 +95,8 @@ fn scan(text: &str) -> (String, Vec<usize>) {
             here = if character == '\n' { Location::new(here.line + 1, 1) } else { Location::new(here.line, here.column + 1) };
         }
         let end = blanked.len() - characters.as_str().len();
-        // Copy only non-whitespace tokens from the original. A byte order mark became three spaces, and cannot be sliced.
+        // Take whitespace from the normalised text, and all other tokens from the original. A byte order mark was replaced by
+        // three spaces, whose offsets are not character boundaries in the original.
         let original = text.get(begin..end).filter(|_| !matches!(token.token, Token::Whitespace(_)));
         plain.push_str(original.unwrap_or(&blanked[begin..end]));
         if matches!(token.token, Token::SemiColon | Token::Backslash) && plain[begin..].starts_with([';', '\\']) {

@@ -20,7 +20,7 @@ impl ScanStream {
     ///
     /// A read blocks its thread until the next batch arrives, so read in [`tokio::task::spawn_blocking`] or outside the
     /// runtime. A read in an asynchronous task fails. The requests run on `runtime`. If that is a current-thread runtime,
-    /// another thread must drive it. Releasing the stream stops the work on both sides.
+    /// another thread must drive it. Releasing the stream stops the work on both the client and the server.
     ///
     /// The interface reports an error as text, which has the error's kind and message. Every later read repeats the error.
     ///
@@ -41,7 +41,7 @@ impl ScanStream {
         let mut state: Result<Self> = Ok(self);
         let batches = std::iter::from_fn(move || {
             let next = state.as_mut().map_err(|error| error.clone()).and_then(|scan| scan.blocking_next(&runtime));
-            // Replacing the scan stops its work.
+            // Storing the error in `state` drops the scan, which cancels its requests.
             next.inspect_err(|error| state = Err(error.clone())).map_err(to_arrow_error).transpose()
         });
         FFI_ArrowArrayStream::new(Box::new(RecordBatchIterator::new(batches, schema)))
@@ -53,7 +53,8 @@ impl ScanStream {
             let cause = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
             Error::internal(format!("reading the C stream panicked: {}", cause.unwrap_or("unknown cause")))
         })??;
-        // The importer interprets the buffers by the stream's schema, and checks nothing.
+        // The consumer of the C stream interprets each batch's buffers by the stream's schema without validation, so the batch
+        // is checked against that schema here.
         let fields = self.schema.fields();
         let has_types = |batch: &RecordBatch| {
             batch.num_columns() == fields.len()

@@ -110,7 +110,8 @@ impl Client {
         self.act(action::INFO, &UrlRequest::new(url)).await
     }
 
-    /// Returns the names of the tables that the caller may read, each mapped to the text that opens the table.
+    /// Returns the names of the tables that the caller may read, each mapped to the URL or catalog name with which the table
+    /// can be scanned.
     ///
     /// The tables of catalogs are left out if listing them takes longer than `catalog_wait`. If `catalog_wait` is zero, no
     /// catalog is contacted.
@@ -128,7 +129,8 @@ impl Client {
         Ok(self.act_once::<SourcesInfo>(action::SOURCES, &request).await?.tables)
     }
 
-    /// Returns why the server's search may have missed tables that the caller may read.
+    /// Returns one message for each data source in which the server's automatic table discovery failed or is incomplete. Tables
+    /// that the caller may read could be missing for those reasons.
     #[doc(hidden)]
     pub async fn search_gaps(&self) -> Result<Vec<String>> {
         let request = SourcesRequest { catalog_wait_ms: 0 };
@@ -181,13 +183,13 @@ impl Client {
         Ok(nodes.into_iter().map(|(node, stats)| (node, stats.map(|stats| stats.base))).collect())
     }
 
-    /// Like [`Client::stats`], with what the cache saved.
+    /// Like [`Client::stats`], but also reports the object store reads that the cache avoided.
     #[doc(hidden)]
     pub async fn stats_with_savings(&self) -> Result<action::WithSavings<Stats>> {
         self.act_once(action::STATS, &()).await
     }
 
-    /// Like [`Client::cluster_stats`], with what the caches saved.
+    /// Like [`Client::cluster_stats`], but also reports the object store reads that each server's cache avoided.
     #[doc(hidden)]
     pub async fn cluster_stats_with_savings(&self) -> Result<Vec<(Node, Result<action::WithSavings<Stats>>)>> {
         let map = Arc::clone(&self.zones().await?.all);
@@ -210,12 +212,13 @@ impl Client {
     /// Evicts an object, a prefix or a glob on all servers of the cluster. An Iceberg or Delta table is evicted in all its
     /// versions.
     ///
-    /// A URL that matches nothing is no error: [`Evicted::warning`] has a message for the user then.
+    /// It is not an error if the URL matches nothing. In that case, [`Evicted::warning`] returns a message for the user.
     pub async fn evict(&self, url: &str) -> Result<Evicted> {
         self.act_once(action::EVICT, &UrlRequest::new(url)).await
     }
 
-    /// Evicts like [`Client::evict`], and returns when no running node's cache files hold the bytes. The table need not exist any more.
+    /// Evicts like [`Client::evict`], and then waits until every running node has erased the data from its disk cache. This
+    /// also works for a table that no longer exists.
     ///
     /// ```no_run
     /// # async fn example(client: flightcache::Client) -> flightcache::Result<()> {
@@ -230,7 +233,8 @@ impl Client {
         self.act_once(action::ERASE, &UrlRequest::new(url)).await
     }
 
-    /// Makes all servers of the cluster see what was written to a table, a partition or an object, whatever their `freshness`.
+    /// Makes recent writes to a table, a partition or an object visible on all servers, without waiting for their cached
+    /// metadata to expire (the `freshness` setting).
     ///
     /// Cached data of unchanged files stays cached. The caller needs the right to write the table, or to manage the server.
     ///
@@ -269,8 +273,8 @@ impl Client {
         retrying(|| self.routes.refresh()).await
     }
 
-    /// Returns two maps by node id: the bytes that each node has yet to move to other owners, and the nodes that the server has
-    /// set aside as unhealthy.
+    /// Returns two maps, both keyed by node id. The first holds the cached bytes that each node still has to transfer to other
+    /// nodes. The second holds the nodes that the server considers unhealthy.
     #[doc(hidden)]
     pub async fn node_notes(&self) -> Result<(std::collections::BTreeMap<String, u64>, crate::health::SetAside)> {
         let mut map: serde_json::Value = self.act_once(action::SLOT_MAP, &action::SlotMapRequest::default()).await?;
@@ -279,8 +283,8 @@ impl Client {
         Ok((left_to_move, serde_json::from_value(field("set_aside")).unwrap_or_default()))
     }
 
-    /// Returns the SQL statements in flight on all servers of the cluster. A caller who may manage sees all statements; any other
-    /// caller sees only their own.
+    /// Returns the SQL statements in flight on all servers of the cluster. A caller with the `manage` permission sees all
+    /// statements; any other caller sees only their own.
     pub async fn statements(&self) -> Result<Vec<StatementInfo>> {
         self.act_once(action::STATEMENTS, &StatementsRequest::default()).await
     }
@@ -297,13 +301,13 @@ impl Client {
         self.act_once(action::CANCEL_USER, &action::CancelUserRequest { user: user.to_owned() }).await
     }
 
-    /// Returns usage totals by user and by table, summed over all nodes. A caller who may manage sees all usage; any other caller
-    /// sees only their own.
+    /// Returns usage totals by user and by table, summed over all nodes. A caller with the `manage` permission sees all usage;
+    /// any other caller sees only their own.
     pub async fn usage(&self) -> Result<action::Usage> {
         Ok(self.usage_report().await?.without_savings())
     }
 
-    /// Like [`Client::usage`], with what the cache saved.
+    /// Like [`Client::usage`], but also reports the object store reads that the cache avoided.
     #[doc(hidden)]
     pub async fn usage_report(&self) -> Result<action::UsageReport> {
         Ok(self.act(action::USAGE, &()).await?.into_iter().fold(action::UsageReport::default(), action::UsageReport::merged))
@@ -314,8 +318,8 @@ impl Client {
         self.act_once(action::SIZING, &()).await
     }
 
-    /// Returns the created tables, views, grants and warm rules that the caller may see, as statements in an order in which they
-    /// can be run.
+    /// Returns the SQL statements that recreate the user-created tables, views, grants and cache warming rules, in dependency
+    /// order. Only definitions that the caller may see are included.
     ///
     /// ```no_run
     /// # async fn example(client: flightcache::Client) -> flightcache::Result<()> {
@@ -355,13 +359,13 @@ impl Client {
         self.routes.lookups()
     }
 
-    /// Returns the number of share requests that were also sent to a second owner because the first owner was slow.
+    /// Returns the number of hedged requests: reads that were also sent to a second server because the first server was slow.
     pub fn hedged_requests(&self) -> u64 {
         self.routes.hedges.sent()
     }
 
-    /// Returns the number of plan and share requests that failed because their server, or the store behind it, was unavailable.
-    /// Such requests are retried where a retry may help.
+    /// Returns the number of requests to plan or read a scan that failed because the server or its object store was
+    /// unavailable. Such requests are retried where a retry may help.
     pub fn failed_requests(&self) -> u64 {
         self.routes.failed()
     }

@@ -6,9 +6,9 @@
 //!                                          credentials.rs: a token, a file with one (files.rs) --+
 //! ```
 //!
-//! Every call of this crate goes over an `AuthorizedChannel`, which only `ConnectOptions::channel` creates. So no slot map,
-//! whoever sends it, can make the client send a credential where others may read it. `diagnosis.rs` explains a first connection
-//! that failed, and sends no credential.
+//! Every call of this crate goes over an `AuthorizedChannel`, which only `ConnectOptions::channel` creates. That function
+//! checks each address, so a server address from an untrusted routing table (slot map) cannot make the client send credentials
+//! over an insecure connection. `diagnosis.rs` explains a first connection that failed, and sends no credential.
 
 mod channel;
 mod credentials;
@@ -54,10 +54,10 @@ const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The connection's flow-control window, which is the largest that HTTP/2 allows.
 ///
 /// The stream windows already bound the unread bytes. With a smaller connection window, streams that wait for their reader
-/// (prefetched shares, paused scans) could use it up and starve the stream that is being read.
+/// (prefetched responses, paused scans) could use it up and starve the stream that is being read.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// Connect timeout for the seed, which may be the only server. It allows for a DNS lookup and for two retransmissions of the TCP
-/// connection request, the first after a second.
+/// Connect timeout for the seed (the first server that the client contacts), which may be the only server. The timeout allows
+/// for a DNS lookup and for two retransmissions of the TCP connection request, the first after a second.
 pub(crate) const SEED_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connect timeout for a server that is one of several. It allows for one retransmission of the TCP connection request, after a
 /// second.
@@ -97,7 +97,7 @@ pub struct ConnectOptions {
     pub(crate) zone: Option<String>,
     /// A shared record of the peers' health. If `None`, the client keeps its own record.
     pub(crate) health: Option<Arc<PeerHealth>>,
-    /// Replaces the connectors of all locations.
+    /// A custom connector. If set, it opens every connection, whatever the server's address.
     connector: Option<DialingConnector>,
 }
 
@@ -204,7 +204,8 @@ impl ConnectOptions {
         Self { is_quiet: true, ..self }
     }
 
-    /// Uses a server's existing record of its peers' health, instead of a separate record.
+    /// Makes the client use an existing tracker of node health instead of creating its own. A server that embeds this client
+    /// passes its tracker here.
     #[doc(hidden)]
     #[must_use]
     pub fn health(self, health: Arc<PeerHealth>) -> Self {
@@ -218,7 +219,8 @@ impl ConnectOptions {
         Self { connector: Some(DialingConnector { dialer, may_start: true }), ..self }
     }
 
-    /// Returns the options for probes, which run in the background and must not start a server that the user has stopped.
+    /// Returns the options for health probes. Probes run in the background, so they must not restart a server that the user has
+    /// stopped.
     pub(crate) fn for_probes(&self) -> Self {
         Self {
             connector: self.connector.clone().map(|connector| DialingConnector { may_start: false, ..connector }),
@@ -238,7 +240,8 @@ impl ConnectOptions {
         }
     }
 
-    /// Refuses a clear-text location on another host if there are credentials or the seed uses TLS, unless `plaintext` is set.
+    /// Checks that it is safe to connect to `location`. An unencrypted connection to another host is refused if the client has
+    /// credentials, or if it reached its first server over TLS. The `plaintext` option disables this check.
     fn check(&self, location: &Location) -> Result<()> {
         if self.plaintext || !location.is_exposed() || (self.credentials.is_none() && !self.is_private) {
             return Ok(());
@@ -291,7 +294,8 @@ fn tcp(timeout: Duration) -> HttpConnector {
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(timeout));
-    // TCP keepalive detects a host that is gone or cut off. A busy host still passes, because its kernel acknowledges the probes.
+    // TCP keepalive detects a host that is gone or cut off. A busy host is not disconnected, because its kernel acknowledges
+    // the probes.
     tcp.set_keepalive(Some(PROBE_INTERVAL));
     tcp.set_keepalive_interval(Some(PROBE_INTERVAL));
     tcp.set_keepalive_retries(Some(PROBES));

@@ -26,9 +26,9 @@ const LANES: usize = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     pub(crate) location: Arc<Location>,
-    /// The pooled connections. Each lane connects when it is first used.
+    /// The pooled connections. Each connection is opened when it is first used.
     lanes: Arc<[Lane]>,
-    /// Number of other responses that the server last reported to be sending, and the time of that report.
+    /// The server's most recent load report (the number of other responses that it was sending), and the time of that report.
     reported_load: Arc<Mutex<Option<(u64, Instant)>>>,
     /// Accounts for the memory of responses from this server, if set.
     pub(crate) memory: Option<Arc<dyn ReceiveMemory>>,
@@ -37,11 +37,11 @@ pub(crate) struct Connection {
 #[derive(Debug)]
 struct Lane {
     channel: AuthorizedChannel,
-    /// Number of responses that are being received over this lane.
+    /// Number of responses that are being received over this TCP connection.
     answers: AtomicUsize,
 }
 
-/// Counts one response against a lane until the guard is dropped.
+/// A guard that counts one response as in flight on a pooled TCP connection (a lane) until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct LaneGuard {
     lanes: Arc<[Lane]>,
@@ -49,7 +49,7 @@ pub(crate) struct LaneGuard {
 }
 
 impl Connection {
-    /// Creates a pool for `location`. Each lane connects when it is first used.
+    /// Creates a connection pool for `location`. Each connection is opened when it is first used.
     pub(crate) fn new(location: &Location, options: &ConnectOptions, timeout: Duration) -> Result<Self> {
         let lane = |_| Ok(Lane { channel: options.channel(location, timeout)?, answers: AtomicUsize::new(0) });
         let lanes = (0..LANES).map(lane).collect::<Result<_>>()?;
@@ -57,23 +57,23 @@ impl Connection {
         Ok(Self { location: Arc::new(location.clone()), lanes, reported_load: Arc::default(), memory })
     }
 
-    /// Returns the first lane's channel, for calls that transfer little data.
+    /// Returns the channel of the pool's first connection, for calls that transfer little data.
     pub(crate) fn channel(&self) -> AuthorizedChannel {
         self.lanes[0].channel.clone()
     }
 
-    /// Returns a random lane's channel, for long-running calls, because one TCP connection allows only a limited number of
-    /// concurrent streams.
+    /// Returns the channel of a random pooled connection. Long-running calls are spread in this way because one connection
+    /// allows only a limited number of concurrent streams.
     pub(crate) fn any_channel(&self) -> AuthorizedChannel {
         self.lanes[rand::random_range(0..self.lanes.len())].channel.clone()
     }
 
-    /// Returns the number of responses that are being received over all lanes.
+    /// Returns the number of responses that are being received over all connections of the pool.
     fn answers(&self) -> u64 {
         self.lanes.iter().map(|lane| lane.answers.load(Ordering::Relaxed) as u64).sum()
     }
 
-    /// Records the number of other responses that the server reports to be sending.
+    /// Records the server's reported load. `beside` is the number of responses that the server is sending to other requests.
     pub(crate) fn report_load(&self, beside: u64) {
         *lock(&self.reported_load) = Some((beside, Instant::now()));
     }
@@ -89,14 +89,15 @@ impl Connection {
         Arc::ptr_eq(&self.lanes, &other.lanes)
     }
 
-    /// Takes the lane with the fewest responses in flight. Ties go to the first lane, so sequential requests open only one
-    /// connection.
+    /// Takes the pooled connection (lane) with the fewest responses in flight. Ties go to the first lane, so sequential
+    /// requests open only one connection.
     pub(crate) fn take_lane(&self) -> LaneGuard {
         loop {
             let answers = self.lanes.iter().map(|lane| lane.answers.load(Ordering::Relaxed));
             let (index, fewest) = answers.enumerate().min_by_key(|&(_, answers)| answers).unwrap_or((0, 0));
             let taken = &self.lanes[index].answers;
-            // If another thread has changed this lane's count meanwhile, a different lane may now be the least busy.
+            // Another thread may have changed this connection's response count meanwhile. In that case, search for the least
+            // busy connection again.
             if taken.compare_exchange(fewest, fewest + 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
                 return LaneGuard { lanes: Arc::clone(&self.lanes), index };
             }
@@ -135,13 +136,13 @@ mod tests {
         let location = Location::parse("grpc://127.0.0.1:50051").unwrap();
         let connection = Connection::new(&location, &ConnectOptions::default(), CONNECT_TIMEOUT).unwrap();
         let index = |taken: &[LaneGuard]| taken.iter().map(|lane| lane.index).collect::<Vec<_>>();
-        // Sequential responses all use the first lane.
+        // Sequential responses all use the pool's first connection.
         for _ in 0..2 {
             assert_eq!(connection.take_lane().index, 0);
         }
         let mut taken: Vec<_> = (0..2 * LANES).map(|_| connection.take_lane()).collect();
         assert_eq!(index(&taken), [0, 1, 2, 3, 0, 1, 2, 3]);
-        // The third lane becomes free first.
+        // Release the pool's third connection first.
         taken.retain(|lane| lane.index != 2);
         assert_eq!(connection.take_lane().index, 2);
         drop(taken);

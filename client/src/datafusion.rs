@@ -103,7 +103,8 @@ impl Cache for Client {
         async move { client.act_once(action::BOUNDS, &request).await }.boxed()
     }
 
-    /// Omits the tables of catalogs, which [`Client::tables`] lists.
+    /// Returns the server's data sources and named tables. Tables from external catalogs are omitted; [`Client::tables`] lists
+    /// those.
     fn sources(&self) -> BoxFuture<'static, Result<SourcesInfo>> {
         let client = self.clone();
         async move { client.act_once(action::SOURCES, &SourcesRequest { catalog_wait_ms: 0 }).await }.boxed()
@@ -129,10 +130,11 @@ impl Cache for Client {
     }
 }
 
-/// Reads a share from its owners. Rows come in the share's order, and aggregation states in any order.
+/// Reads one part of a scan (a share) from the servers that own its row groups. Rows are returned in scan order, and partial
+/// aggregates in any order.
 ///
-/// A request for `top` rows goes to the owner of the first row group. That server asks each other owner at most once, and passes
-/// on its bound.
+/// A top-k request (`top`) is sent only to the owner of the first row group. That server queries each other owner at most once,
+/// and passes along the current top-k threshold.
 fn read(
     client: Client,
     share: Share,
@@ -164,10 +166,11 @@ fn read(
     }
 }
 
-/// Splits a share of one object's row groups by owner.
+/// Splits a request for row groups of one object (`share`) into smaller requests, according to which servers own the row
+/// groups.
 ///
-/// A share of rows is split wherever the owners change, which keeps the row order. An aggregation has no order, so it becomes one
-/// share for each set of owners.
+/// A request for rows is split wherever the owners change, which preserves the row order. An aggregation is unordered, so it
+/// becomes one request for each set of owners.
 fn by_owner(share: Share, map: &SlotMap) -> Result<Vec<(Share, Slot)>> {
     let [object] = &share.objects[..] else {
         return Err(Error::internal("a part of a scan must name the row groups of exactly one object"));

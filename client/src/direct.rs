@@ -1,4 +1,5 @@
-//! A scan in one request, which is planned and read by a server that owns all slots.
+//! Runs a whole scan in a single request. This is possible when one server owns all hash slots, and can therefore both plan and
+//! read the scan.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -38,8 +39,8 @@ pub(crate) async fn open(client: &Client, request: &ScanRequest, transfer: Trans
     open.await.inspect_err(|e| client.routes.learn_from(e))
 }
 
-/// Reads the batches of a response, and retries a failure as long as no batch has been delivered. If one server no longer owns
-/// all slots, the retry is a planned scan.
+/// Reads the batches of a response, and retries a failure as long as no batch has been delivered. If the data is now spread
+/// over several servers, the retry first requests a plan and then reads from each server.
 pub(crate) fn read(
     client: Client,
     request: ScanRequest,

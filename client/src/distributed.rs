@@ -1,4 +1,4 @@
-//! A scan that is planned in one process and read in others, a share at a time.
+//! Distributed scans: one process splits a scan into independent parts, called shares, and other processes read those parts.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::scan::{ScanBuilder, ScanStream};
 use crate::share::{self, StatsByShare};
 
 impl ScanBuilder {
-    /// Plans the scan, and returns its shares in the order of their rows.
+    /// Plans the scan, and splits it into parts (shares) that can be read independently. The shares are returned in row order.
     ///
     /// Each share is opaque bytes for [`Client::read_share`]. A share grants no access: the client that reads it needs its own
     /// rights.
@@ -36,7 +36,8 @@ impl ScanBuilder {
 }
 
 impl Client {
-    /// Reads one of the shares of [`ScanBuilder::shares`] from an owner. It fails with [`ErrorKind::Changed`] if the plan no longer holds.
+    /// Reads one part of a scan, as returned by [`ScanBuilder::shares`], from a server that owns its data. Fails with
+    /// [`ErrorKind::Changed`] if the data has changed since the scan was planned.
     pub fn read_share(&self, share: &[u8]) -> Result<ScanStream> {
         let info = FlightInfo::decode(share).map_err(|e| Error::invalid(format!("the share cannot be read: {e}")))?;
         let schema = Arc::new(planned::schema_of(&info)?);

@@ -32,8 +32,7 @@ use crate::retry::retrying;
 /// Default for the maximum number of requests in one message.
 const DEFAULT_MAX_BATCH: usize = 64;
 
-/// The next id of a row read template (an object and its columns). Numbers are unique in the process, so that a template can be
-/// used with any stream.
+/// The id for the next `RowTemplate`. Ids are unique within the process, so that a template can be used with any stream.
 static TEMPLATES: AtomicU32 = AtomicU32::new(0);
 
 /// A stream of requests. Cheap to clone; clones share the stream.
@@ -68,7 +67,8 @@ impl Drop for OpenSession {
     }
 }
 
-/// The object and the columns that many row reads share. The server prepares a template once for each stream.
+/// A prepared request for reading rows by row number. It names the object and the columns, so that each read only has to send
+/// its row numbers. The server prepares a template once for each stream.
 #[derive(Clone, Debug)]
 pub struct RowTemplate {
     prepared: Arc<PreparedTemplate>,

@@ -5,8 +5,9 @@
 //! cache nor its store. All nodes do the same work for a probe, and `judgement.rs` compares their times. An unhealthy peer is
 //! *set aside*: requests avoid it until it recovers. A process without waiting requests sends no probes.
 //!
-//! The lock of the records is never held across an await. Only the verdicts' lock is taken under it. One task sends all probes.
-//! It ends with the [`PeerHealth`], and a cancelled wait leaves nothing behind.
+//! The lock on the health records is never held across an await. The only lock taken while holding it is the lock on the
+//! published set of unhealthy nodes. One background task sends all probes, and ends when the [`PeerHealth`] is dropped. Waits
+//! are cancel safe.
 //!
 //! Tests: `ci/tests/test_sick_nodes.py`.
 
@@ -37,7 +38,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of padding in a probe request, which reveal a link that is slow only towards the peer.
 const REQUEST_PADDING_BYTES: usize = 32 << 10;
-/// Time after its last use at which the record of an address is removed, if no slot map names the address.
+/// Idle time after which the health record of an address is removed, unless the address belongs to a known cluster node.
 const UNNAMED_TTL: Duration = Duration::from_secs(15);
 
 /// The nodes that requests avoid because they are unhealthy, by id, each with the reason.
@@ -113,9 +114,10 @@ impl PeerHealth {
         }
     }
 
-    /// Waits until one of `nodes` is set aside for a sickness that `is_sick` accepts, and returns the node's id and sickness.
+    /// Waits until one of `nodes` is marked unhealthy for a reason that matches the predicate `is_sick`. Returns the node's id
+    /// and the reason.
     ///
-    /// The nodes are watched meanwhile. Race a request against this future.
+    /// The nodes are probed during the wait. Race a request against this future.
     pub async fn until_sick(&self, nodes: &[Node], is_sick: impl Fn(Sickness) -> bool) -> (String, Sickness) {
         loop {
             let set_aside = self.set_aside();
@@ -153,12 +155,13 @@ impl PeerHealth {
         self.visit(location, |_, _| ());
     }
 
-    /// Watches an address, and returns whether the peer there has stopped responding to probes.
+    /// Returns whether the peer at `location` has stopped responding to health probes. Also schedules further probes of that
+    /// peer.
     pub(crate) fn is_silent_at(&self, location: &Location) -> bool {
         self.visit(location, |record, now| record.is_silent(now)).unwrap_or(false)
     }
 
-    /// Sets an address aside that a request could not reach.
+    /// Marks the peer at `location` as unhealthy, because a request could not reach it.
     pub(crate) fn note_unreachable(&self, location: &Location) {
         let mut records = self.state.records();
         let now = Instant::now();
@@ -170,7 +173,8 @@ impl PeerHealth {
         self.wake();
     }
 
-    /// Adopts a server's verdicts on the nodes that this process has not probed itself.
+    /// Marks the nodes in `verdicts`, which a server has reported as unhealthy, as unhealthy here too. Nodes that this process
+    /// has probed itself are skipped.
     pub(crate) fn adopt(&self, verdicts: &SetAside) {
         let mut records = self.state.records();
         for record in records.values_mut().filter(|record| !record.was_probed()) {
@@ -185,8 +189,8 @@ impl PeerHealth {
         }
     }
 
-    /// Watches an address, and applies `visit` to its record. Does nothing and returns `None` if no other node could take over
-    /// the address's work.
+    /// Schedules health probes of the peer at `location`, and calls `visit` with its health record. Does nothing and returns
+    /// `None` if there is no other node to fail over to.
     fn visit<T>(&self, location: &Location, visit: impl FnOnce(&mut Record, Instant) -> T) -> Option<T> {
         let mut records = self.state.records();
         records.iter().find(|(other, record)| *other != location && record.node.is_some())?;
@@ -223,7 +227,7 @@ impl PeerHealthState {
         }
     }
 
-    /// Judges the peers and sends the probes that are due, in an endless loop.
+    /// Evaluates the peers' health and sends the probes that are due, in an endless loop.
     async fn run(self: Arc<Self>) {
         // Probes have their own connections, so that they do not queue behind unread rows.
         let mut channels: HashMap<Location, AuthorizedChannel> = HashMap::new();
@@ -231,7 +235,7 @@ impl PeerHealthState {
         let mut judged_at = Instant::now();
         loop {
             let now = Instant::now();
-            // A pause of this process is not the peers' fault.
+            // Cap the elapsed time, so that a pause of this process does not make the peers look slow.
             let elapsed = (now - std::mem::replace(&mut judged_at, now)).min(2 * TICK);
             let is_active = {
                 let mut records = self.records();
@@ -287,7 +291,8 @@ impl PeerHealthState {
         let outcome = match timeout(PROBE_TIMEOUT, ask).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(status)) if from_status(&status).is_unreached() => Outcome::Unreachable,
-            // A refusal is a response too. Released servers do not know the action.
+            // An error response also proves that the peer is alive. Older servers return an error because they do not know the
+            // probe action.
             Ok(Err(_)) => Outcome::Answered { lacks_store: false, has_slow_store: false },
             Err(_) => Outcome::TimedOut,
         };

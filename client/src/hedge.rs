@@ -1,4 +1,5 @@
-//! Hedged requests: a request that takes much longer than usual is also sent to a second owner, within a budget.
+//! Hedged requests: a request that takes much longer than usual is also sent to a second server that owns the data, within a
+//! budget.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -71,7 +72,8 @@ impl Hedger {
         self.state().sent
     }
 
-    /// Adds one request's credit to the budget, and returns the delay after which the request is hedged.
+    /// Registers a new request, and returns the delay after which it should be hedged. Each request adds a small credit to the
+    /// budget for hedged requests.
     fn begin(&self) -> Duration {
         let mut state = self.state();
         state.tokens = (state.tokens + SHARE).min(BURST);

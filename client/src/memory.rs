@@ -2,11 +2,11 @@
 
 use std::any::Any;
 
-/// Accounts for the memory that responses hold before their reader takes it: chunk sets that are being assembled, and the rows
-/// that are decoded from them.
+/// Tracks the memory of responses that have been received but not yet read. This covers the encoded column chunks, and the rows
+/// decoded from them.
 pub trait ReceiveMemory: std::fmt::Debug + Send + Sync {
-    /// Returns the maximum bytes of a chunk set for a response that starts now. A response holds up to
-    /// [`SETS_AHEAD`](crate::receive::SETS_AHEAD) chunk sets.
+    /// Returns the size limit, in bytes, for each chunk set (the encoded columns of a range of rows) in a new response. A
+    /// response buffers up to [`SETS_AHEAD`](crate::receive::SETS_AHEAD) chunk sets.
     fn max_set_bytes(&self) -> u64;
 
     /// Accounts for `bytes` until the returned guard is dropped.

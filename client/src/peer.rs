@@ -123,8 +123,9 @@ impl OwnerReader {
         self
     }
 
-    /// Stores in `demand` the largest demand that a response reports, which is what the response would have read from the store
-    /// without a cache. A [`Frame`] has no field for the demand.
+    /// Makes the reader record in `demand` how much the remote node would have read from the object store without a cache. If
+    /// several responses report this amount, the largest is kept. It is returned this way because [`Frame`] has no field for
+    /// it.
     #[doc(hidden)]
     #[must_use]
     pub fn reporting_demand(mut self, demand: Arc<Mutex<StoreReads>>) -> Self {
@@ -164,10 +165,11 @@ impl OwnerReader {
 pub struct OwnerRequest {
     /// The encoded ticket.
     pub ticket: Vec<u8>,
-    /// The slot of the first row group.
+    /// The hash slot of the first requested row group, which determines the server that receives the request.
     pub slot: Slot,
     /// Whether every owner returns the same rows in the same order, so that a broken response can be resumed.
     pub is_of_rows: bool,
-    /// Whether the slot's other owners lack some of the row groups. The request is then neither balanced nor hedged.
+    /// Whether the request must go to the slot's primary owner, because the other replicas do not own all requested row groups.
+    /// Such a request is neither load-balanced nor hedged.
     pub needs_preferred_owner: bool,
 }

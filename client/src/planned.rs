@@ -1,5 +1,5 @@
-//! A scan in two steps: the scan is planned once, and then its shares are read concurrently from their owners and delivered in
-//! order.
+//! Runs a scan in two steps. A server first splits the scan into parts (shares). The parts are then read concurrently from the
+//! servers that own them, and delivered in order.
 
 use std::iter;
 use std::pin::pin;
@@ -18,15 +18,15 @@ use crate::receive::{Payload, Transfer};
 use crate::retry::{MAX_ATTEMPTS, OutageDeadline, back_off, from_status, retrying};
 use crate::share::{self, ShareRequest, StatsByShare};
 
-/// App metadata of an endpoint.
+/// The routing information in the `app_metadata` of a Flight endpoint.
 #[derive(Clone, Copy, Deserialize)]
 struct EndpointRoute {
     slot: Slot,
     epoch: u64,
 }
 
-/// Requests the plan of a scan from an owner of the URL's slot. If the owners are unavailable, tries the slot's next owner, and
-/// then any server.
+/// Requests the plan of a scan from a server that owns the URL's hash slot. If those servers are unavailable, tries the server
+/// that would take over the slot, and then any server.
 pub(crate) async fn plan(client: &Client, request: &ScanRequest) -> Result<FlightInfo> {
     let (routes, slot) = (&client.routes, Slot::of(&request.url, Part::Footer));
     let owners = routes.owners(slot).await?.connections.into_iter();
@@ -115,7 +115,8 @@ pub(crate) fn read(
                         yield batch;
                         continue;
                     }
-                    // A share that covers a whole object may read a newer version of that object, with another schema.
+                    // A request for a whole object may read a newer version than the one that was planned, and that version may
+                    // have a different schema.
                     Ok(Payload::Schema(now)) if now.fields() != schema.fields() => {
                         Error::new(ErrorKind::Changed, "a share has another schema than its scan was planned with")
                     }
@@ -131,7 +132,7 @@ pub(crate) fn read(
                 if schema_of(&info)?.fields() != schema.fields() {
                     Err(overwritten(&request))?;
                 }
-                // Dropping `payloads` cancels the prefetched shares of the old plan, so they report no more statistics.
+                // Dropping `payloads` cancels the prefetched requests of the old plan, so they report no more statistics.
                 continue 'plan;
             }
             break;

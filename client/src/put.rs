@@ -25,7 +25,7 @@ use futures::{Stream, StreamExt as _};
 
 use crate::client::Client;
 
-/// A put to be sent.
+/// A builder for a request that writes rows to an object or a dataset.
 #[must_use = "a put does nothing until it is sent"]
 pub struct PutBuilder {
     client: Client,

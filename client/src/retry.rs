@@ -15,7 +15,8 @@ pub(crate) const MAX_ATTEMPTS: u32 = 3;
 /// server would wait for the store again.
 const OUTAGE_DEADLINE: Duration = Duration::from_secs(27);
 
-/// A deadline for the attempts that follow after a server has itself reported `Unavailable`.
+/// A deadline that limits retries once a server has responded with `Unavailable`, which indicates an outage of its object
+/// store.
 pub(crate) struct OutageDeadline {
     began: Instant,
     failure: Option<Error>,
@@ -36,12 +37,12 @@ impl OutageDeadline {
         self.failure.is_some() && self.began.elapsed() >= OUTAGE_DEADLINE
     }
 
-    /// Runs a step of an attempt. If an outage was noted, the step fails with the noted error at the deadline.
+    /// Awaits `step`. If a server has reported an outage earlier, gives up at the deadline and returns that server's error.
     pub(crate) fn bound<T, E: From<Error>>(
         &self,
         step: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        // Without the box, the futures of all callers would hold the step twice.
+        // Boxing keeps the callers' futures small: they would otherwise contain two copies of the `step` future.
         let step = Box::pin(step);
         async move {
             let Some(failure) = &self.failure else { return step.await };
@@ -64,8 +65,8 @@ pub(crate) fn from_status(status: &Status) -> Error {
     Error::new(kind, status.message())
 }
 
-/// Returns whether the error means that the server is too old for an action. Released servers show that only by the first words
-/// of their message.
+/// Returns whether the error means that the server is too old for an action. Older servers have no error code for this, so the
+/// start of the message is matched.
 pub(crate) fn is_unknown_action(error: &Error) -> bool {
     error.kind == ErrorKind::InvalidRequest && error.message.starts_with("unknown action \"")
 }

@@ -30,8 +30,8 @@ const NEXT_CONTACT_AFTER: Duration = Duration::from_millis(500);
 const ZONE_RECHECK: Duration = Duration::from_secs(10);
 /// Interval between checks whether the cluster has removed a silent server from its slot map.
 const LOSS_RECHECK: Duration = Duration::from_secs(1);
-/// Maximum number of nodes in the client's zone that are tried before the seed. A client may be unable to reach any node
-/// directly.
+/// Maximum number of nodes in the client's zone that are tried before falling back to the address that the client was created
+/// with. The limit matters for clients that cannot reach any node directly.
 const CONTACTS_IN_ZONE: usize = 2;
 
 /// A cache of the slot map and of the connections to its nodes.
@@ -40,17 +40,18 @@ const CONTACTS_IN_ZONE: usize = 2;
 /// file reads.
 #[derive(Debug)]
 pub struct Routes {
-    /// The options for connections to all servers of the seed's cluster.
+    /// The options for connections to all servers of the cluster.
     options: ConnectOptions,
     seed: Connection,
     /// A local source of the slot map. If set, the map is never fetched from a server.
     told: Option<MapSource>,
-    /// Whether the seed is a Unix socket, which no slot map names.
+    /// Whether the client was created with the address of a Unix socket. Servers never advertise such an address in the slot
+    /// map.
     is_local: bool,
-    /// Whether a slot map has named the seed as a node. Otherwise the seed may be an address that leads to any server, such as a
-    /// load balancer's.
+    /// Whether the seed (the address that the client was created with) is known to belong to a specific node. If not, the seed
+    /// may be a load balancer.
     seed_is_named: AtomicBool,
-    /// The lock is held to read, replace or mark the map, never while it is fetched.
+    /// The cached slot map. The lock is held only to read, replace or invalidate the map, and never during a fetch.
     map: Mutex<Option<CachedMap>>,
     connections: Mutex<HashMap<Location, Connection>>,
     lookups: AtomicU64,
@@ -58,7 +59,7 @@ pub struct Routes {
     /// callers share one fetch.
     refreshing: tokio::sync::Mutex<Option<(Connection, Instant)>>,
     failed: AtomicU64,
-    /// Index in `contacts()` of the server that receives the requests that any server can handle.
+    /// Index in `contacts()` of the default server, which receives all requests that need no particular server.
     contact: AtomicUsize,
     /// The client's configured zone, or else the zone of the first server that reported one.
     zone: OnceLock<String>,
@@ -78,11 +79,12 @@ impl std::fmt::Debug for MapSource {
     }
 }
 
-/// The owners of a slot, best first.
+/// The servers that own a hash slot, in order of preference.
 #[derive(Clone, Debug)]
 pub(crate) struct Owners {
     pub(crate) connections: Vec<Connection>,
-    /// Epoch of the map that names these owners. `None` if they were not chosen as the slot's owners.
+    /// Version of the slot map from which these servers were taken. `None` if they are fallback servers rather than the slot's
+    /// owners.
     pub(crate) epoch: Option<u64>,
     /// Whether the cluster has other nodes, which may own the slot once this map is out of date.
     pub(crate) are_of_many: bool,
@@ -90,13 +92,13 @@ pub(crate) struct Owners {
 
 /// The newest slot map that was seen.
 ///
-/// It is fetched when a client begins, when a server says that a slot has moved or that there is a newer epoch, and when a server cannot be
-/// reached; never because data takes long.
+/// The map is fetched when the client starts, when a server reports a moved slot or a newer map version (epoch), and when a
+/// server cannot be reached. A slow response alone never triggers a fetch.
 #[derive(Debug)]
 struct CachedMap {
     map: Arc<SlotMap>,
-    /// Whether the map must be fetched again before its next use. A stale map is kept, because a server may send an even older
-    /// map.
+    /// Whether the map must be fetched again before its next use. A stale map is kept, so that an even older map from a lagging
+    /// server can be recognized and ignored.
     is_stale: bool,
     /// Whether a server in the map could not be reached.
     names_suspect: bool,
@@ -128,7 +130,7 @@ impl Routes {
             first_in_zone: rand::random::<u16>().into(),
             options,
             is_local: matches!(location, Location::Unix(_)),
-            // If a map names the seed, the seed's existing connection is reused.
+            // Register the initial connection, so that it is reused if the slot map lists the same address.
             connections: Mutex::new(HashMap::from([(location, seed.clone())])),
             seed,
             told: None,
@@ -152,7 +154,8 @@ impl Routes {
         self.seed.clone()
     }
 
-    /// Returns the server for requests that any server can handle: the seed, or another server once the seed stops responding.
+    /// Returns the default server, for requests that need no particular server. This is the address that the client was created
+    /// with, or another server once that address stops responding.
     pub(crate) fn contact(&self) -> Connection {
         let mut contacts = self.contacts();
         let first = self.contact.load(Ordering::Relaxed) % contacts.len();
@@ -161,8 +164,8 @@ impl Routes {
         contacts.swap_remove(at)
     }
 
-    /// Like [`Routes::contact`], for requests that carry rows. Prefers a node of the client's zone, because the seed may lead to
-    /// any zone.
+    /// Like [`Routes::contact`], for requests that carry rows. Prefers a node of the client's zone, because the client's
+    /// initial address may be a load balancer that forwards to any zone.
     pub(crate) async fn contact_in_zone(&self) -> Connection {
         let may_leave_seed = self.zone.get().is_some() && (!self.is_local || self.options.zone.is_some());
         let map = if may_leave_seed { self.map().await.ok() } else { None };
@@ -179,7 +182,8 @@ impl Routes {
         lock(&self.map).as_ref()?.zones.clone()
     }
 
-    /// Returns the seed, then the servers that the map names, and then the servers of other zones.
+    /// Returns all known servers in the order in which to try them: the client's initial address, the nodes in the slot map,
+    /// and then the nodes of other zones.
     fn contacts(&self) -> Vec<Connection> {
         let map = lock(&self.map).as_ref().map(|known| Arc::clone(&known.map));
         let mut contacts = vec![self.seed()];
@@ -260,7 +264,7 @@ impl Routes {
         }
     }
 
-    /// Returns and caches the slot map of the local source, if these routes have such a source.
+    /// If the slot map is supplied by a local callback instead of a server, calls the callback, and caches and returns its map.
     fn told_map(&self) -> Option<Arc<SlotMap>> {
         let map = (self.told.as_ref()?.0)();
         *lock(&self.map) = Some(CachedMap::new(Arc::clone(&map)));
@@ -283,8 +287,8 @@ impl Routes {
         let told = self.read_map(&body).map_err(|e| Error::internal(format!("the server's slot map cannot be read: {e}")))?;
         let mut cached = lock(&self.map);
         let newest = match cached.take() {
-            // A cached map with a higher epoch is kept, unless it names an unreachable server. Such a map may come from a lost
-            // partition of the cluster, whose epoch no remaining server would exceed.
+            // Keep the cached map if its version (epoch) is higher, unless it lists an unreachable server. Such a map may come
+            // from a node that was cut off from the cluster, and the remaining servers might never reach its version.
             Some(known) if known.map.epoch() > told.map.epoch() && !known.names_suspect => {
                 CachedMap { is_stale: false, expires_at: known.expires_at.map(|_| Instant::now() + ZONE_RECHECK), ..known }
             }
@@ -339,7 +343,7 @@ impl Routes {
         }
     }
 
-    /// Stops using `contact` for the requests that any server can handle.
+    /// Stops using `contact` as the default server, which receives the requests that need no particular server.
     pub(crate) fn leave(&self, contact: &Connection) {
         if self.contact().is(contact) {
             self.contact.fetch_add(1, Ordering::Relaxed);
@@ -357,14 +361,16 @@ impl Routes {
         Ok(Owners { connections, epoch: Some(map.epoch()), are_of_many: map.nodes().len() > 1 || self.zones().is_some() })
     }
 
-    /// Returns the contact server as the owner for a request that has no slot.
+    /// Returns the default server as the only candidate, for a request that is not tied to a hash slot.
     pub(crate) fn anyone(&self) -> Owners {
         Owners { connections: vec![self.contact()], epoch: None, are_of_many: self.contacts().len() > 1 }
     }
 
-    /// Returns the server that can serve any whole scan alone: the preferred owner of every slot, if there is such a server.
+    /// Returns the server that is the primary owner of every hash slot, if there is one. That server can serve a whole scan by
+    /// itself.
     ///
-    /// Before the first slot map is known, returns the seed, which serves a scan in any case.
+    /// If no slot map has been fetched yet, returns the client's initial server, which serves a scan even if it does not own
+    /// the data.
     pub(crate) async fn sole_owner(&self) -> Result<Option<Connection>> {
         if lock(&self.map).is_none() {
             return Ok(Some(self.seed()));
@@ -377,7 +383,8 @@ impl Routes {
     pub(crate) fn connection(&self, map: &SlotMap, node: &Node) -> Result<Connection> {
         let zones = self.zones();
         let map = zones.as_ref().map_or(map, |zones| &zones.all);
-        // The map of a single server names its network address, but the seed's Unix socket leads to the same server.
+        // A single server advertises its network address. If the client already reaches that server over a Unix socket, keep
+        // using the socket.
         let is_seed = self.is_local && map.nodes().len() == 1;
         let Some(uri) = node.uri.as_deref().filter(|_| !is_seed) else { return Ok(self.seed()) };
         let location = Location::parse(uri)?;
@@ -418,7 +425,8 @@ impl Routes {
         self.health.sickness_at(&server.location).is_some_and(Sickness::is_lag)
     }
 
-    /// Sets a server aside if a request could not reach it. A server that has itself reported `Unavailable` is only probed.
+    /// Marks a server as unhealthy if a request could not reach it. If the server itself responded with `Unavailable`, only
+    /// schedules health probes.
     pub(crate) fn note_failure(&self, server: &Connection, error: &Error) {
         if error.is_unreached() {
             self.health.note_unreachable(&server.location);
@@ -433,7 +441,7 @@ impl Routes {
         self.unless_lost_while(server, || true, answer).await
     }
 
-    /// Like `unless_lost`, but checks the server only while `is_awaited` returns true.
+    /// Waits for a response like `unless_lost`, but monitors the server's health only while `is_awaited` returns true.
     pub(crate) async fn unless_lost_while<T>(
         &self,
         server: &Connection,
@@ -455,8 +463,8 @@ impl Routes {
         }
     }
 
-    /// Like [`Routes::unless_lost`], for a request that another server can take over if `may_leave` is set. Such a request also
-    /// fails if its server lags, unless all other servers are set aside too.
+    /// Waits for a server's response like [`Routes::unless_lost`]. If `may_leave` is set, also fails when the server is marked
+    /// as slow or unresponsive and a healthy server is available, so that the caller can retry there.
     pub(crate) async fn unless_sick<T>(
         &self,
         server: &Connection,
@@ -477,7 +485,8 @@ impl Routes {
         unless(sick, pin!(unless(self.until_lost(server, || true), pin!(answer)))).await
     }
 
-    /// Returns whether a server that an earlier slot map named is missing from a freshly fetched map.
+    /// Fetches the slot map again, and returns whether `server`, which an earlier map listed, has been removed from the
+    /// cluster.
     async fn has_lost(&self, server: &Connection) -> bool {
         let was_named = !server.is(&self.seed) || self.seed_is_named.load(Ordering::Relaxed);
         let Some(map) = (if was_named { self.refresh().await.ok() } else { None }) else { return false };
@@ -485,7 +494,7 @@ impl Routes {
         !map.nodes().iter().any(|node| self.connection(&map, node).is_ok_and(|named| named.is(server)))
     }
 
-    /// Returns the options for connections to all servers of the seed's cluster.
+    /// Returns the options for connections to all servers of the cluster.
     pub(crate) fn options(&self) -> &ConnectOptions {
         &self.options
     }
@@ -509,8 +518,8 @@ async fn unless<T>(error: impl Future<Output = Error>, answer: impl Future<Outpu
     }
 }
 
-/// Returns the nodes that a server's slot map sets aside. Returns no nodes if the field is unreadable, as a later release may add
-/// new reasons.
+/// Returns the nodes that are marked as unhealthy in a server's JSON slot map. Returns no nodes if the field is unreadable, as
+/// a later release may add new reasons.
 fn set_aside_in(slot_map: &[u8]) -> SetAside {
     #[derive(serde::Deserialize)]
     struct Fields {
@@ -534,7 +543,7 @@ mod tests {
     async fn mute() -> ((TcpListener, TcpSocket), Routes, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("grpc://{}", listener.local_addr().unwrap());
-        // Bound and not listening: the seed refuses connections.
+        // The socket is bound but does not listen, so connections to it are refused.
         let seed = TcpSocket::new_v4().unwrap();
         seed.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let routes = Routes::new(&format!("grpc://{}", seed.local_addr().unwrap()), &ConnectOptions::default()).unwrap();

@@ -19,7 +19,7 @@ use crate::share::StatsByShare;
 use crate::warnings::Warnings;
 use crate::{direct, planned};
 
-/// A scan to be sent.
+/// A builder for a scan request.
 #[derive(Clone, Debug)]
 #[must_use = "a scan does nothing until it is sent"]
 pub struct ScanBuilder {
@@ -29,12 +29,13 @@ pub struct ScanBuilder {
     is_direct: bool,
 }
 
-/// The batches of a scan or a SQL statement, in order. Dropping it stops the work on both sides.
+/// The batches of a scan or a SQL statement, in order. Dropping the stream cancels the work on both the client and the server.
 pub struct ScanStream {
     pub(crate) schema: SchemaRef,
     pub(crate) stats: Arc<Mutex<Vec<ScanStats>>>,
     pub(crate) batches: BoxStream<'static, Result<RecordBatch>>,
-    /// Whether the flight's metadata reports `stale`. The statistics of the flight's endpoints may not repeat that flag.
+    /// Whether the server reported at planning time that it used stale cached data. This is stored because the statistics that
+    /// arrive with the rows may not repeat the flag.
     pub(crate) is_planned_stale: bool,
     pub(crate) warnings: Warnings,
 }
@@ -89,7 +90,7 @@ impl ScanBuilder {
 
     /// Returns only rows that match this encoded [`flightcache_proto::predicate::Predicate`], and the filter too if there is one.
     ///
-    /// A program can build a predicate directly from values, which a SQL filter would need quoted.
+    /// Unlike a SQL filter, a predicate can be built directly from values, without quoting them.
     pub fn predicate(mut self, encoded: Vec<u8>) -> Self {
         self.request.predicate = Some(encoded);
         self
@@ -122,7 +123,7 @@ impl ScanBuilder {
 
     /// Plans and reads the scan in one request if one server owns all slots. Otherwise the scan is planned first, as usual.
     ///
-    /// This saves a round trip, which is most of the time of a small scan. A large scan is faster when its shares are read
+    /// This saves a round trip, which is most of the time of a small scan. A large scan is faster when its parts are read
     /// concurrently.
     pub fn in_one_request(mut self) -> Self {
         self.is_direct = true;

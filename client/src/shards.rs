@@ -37,7 +37,8 @@ use crate::planned::schema_of;
 use crate::retry::is_unknown_action;
 use crate::scan::ScanBuilder;
 
-/// Format version of a serialised [`ShardState`]. The format includes the row order that a seed produces.
+/// Format version of a serialised [`ShardState`]. A change to the shuffle order for a given seed also counts as a change of
+/// format.
 const FORMAT: u32 = 1;
 const MAX_SHARDS: usize = 100_000;
 const MAX_BATCH_ROWS: u64 = 1 << 24;
@@ -75,7 +76,7 @@ impl ShardOptions {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
     header: LayoutHeader,
-    /// The URL and the version of each object that `runs` name.
+    /// The URL and the version of each object that the shard reads. The entries of `runs` refer to these objects by index.
     objects: Vec<(String, Option<String>)>,
     runs: Vec<Run>,
     /// Number of batches in the shard. `None` if the scan has a filter, which makes the number unknown.
@@ -88,7 +89,7 @@ pub struct Shard {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardState {
     format: u32,
-    /// For an Iceberg or Delta table, this text opens the snapshot.
+    /// For an Iceberg or Delta table, the table reference that selects exactly the snapshot being read.
     table: Option<String>,
     /// A digest of the URLs, versions and row groups of all shards.
     files: String,
@@ -107,17 +108,18 @@ pub struct ShardState {
 struct Progress {
     /// Number of batches that have been delivered.
     batches: u64,
-    /// Index of the run in which the shuffle buffer of the next batch starts. `row` is the offset among the rows that this run
-    /// yields.
+    /// The position at which a resumed read starts to refill its shuffle buffer. `run` is the index of one of the shard's row
+    /// ranges, and `row` is an offset into the rows read from that range.
     run: usize,
     row: u64,
 }
 
 impl ScanBuilder {
-    /// Cuts the scan into `n` shards of one snapshot, which together have each row once. [The module](crate::shards) has an example.
+    /// Splits the scan into `n` shards that read the same table snapshot. Each row belongs to exactly one shard. [The
+    /// module](crate::shards) has an example.
     ///
-    /// Without a filter, the shards' row counts differ by at most one, and all shards have the same number of batches. A view, a
-    /// limit and row numbers are refused.
+    /// Without a filter, the shards' row counts differ by at most one, and all shards have the same number of batches. Scans of
+    /// views, and scans with a limit or with row numbers, cannot be sharded.
     pub async fn shards(self, n: usize, options: ShardOptions) -> Result<Vec<Shard>> {
         if !(1..=MAX_SHARDS).contains(&n) {
             return Err(Error::invalid(format!("the number of shards is from 1 to {MAX_SHARDS}, not {n}")));

@@ -1,4 +1,5 @@
-//! Reads a share from an owner of its slot. If that owner fails, the read resumes at another server from where it broke off.
+//! Reads one part of a scan, called a *share*, from a server that owns its hash slot. If that server fails, the read resumes at
+//! another server from where it stopped.
 //!
 //! Every server returns the rows of a share in the same order, given the same versions of the share's objects. So a broken
 //! response is requested again, and the rows that were already delivered are skipped, as long as the versions are the same
@@ -32,7 +33,7 @@ use crate::routes::Owners;
 const SHARES_AN_OWNER: usize = 3;
 /// Minimum and maximum total number of a scan's parts that are read concurrently.
 const SHARES_AT_A_TIME: std::ops::RangeInclusive<usize> = 4..=12;
-/// Maximum number of batches of one share that wait for the reader.
+/// Maximum number of batches that are buffered ahead of the reader for each part of a scan.
 const BATCHES_BUFFERED: usize = 4;
 /// Time for which a part of a scan is retried while the cluster notices that a server is gone. Noticing usually takes a
 /// fraction of this time.
@@ -41,7 +42,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 /// part.
 const MAX_MOVES: u32 = 2;
 
-/// A request for one share of a scan.
+/// A request for one independently readable part (share) of a scan.
 #[derive(Clone, Debug)]
 pub(crate) struct ShareRequest {
     pub(crate) ticket: Bytes,
@@ -85,8 +86,8 @@ struct FailedAttempt {
     at: Option<Connection>,
 }
 
-/// Returns the payloads of `shares` in order. Several shares are read concurrently, unless `has_limit` is set. Dropping the
-/// stream cancels all shares.
+/// Reads the parts of a scan (`shares`), and yields their data in order. Several parts are read concurrently, unless
+/// `has_limit` is set. Dropping the stream cancels all reads.
 pub(crate) fn in_order(
     client: Client,
     shares: Vec<ShareRequest>,
@@ -106,7 +107,8 @@ pub(crate) fn in_order(
     }
 }
 
-/// Reads `at_a_time` shares concurrently, and yields their payloads in order, each with the index of its share.
+/// Reads up to `at_a_time` parts of a scan (shares) concurrently, and yields their data in order. Each item carries the index
+/// of its share.
 ///
 /// A share's statistics are stored at that index in `figures`, if `figures` is long enough.
 pub(crate) fn read_ahead(
@@ -152,7 +154,7 @@ async fn send_all(
             }
             frame.payload
         });
-        // Fails only when the scan is gone.
+        // Sending fails only if the scan's stream has been dropped.
         if !matches!(frame, Ok(Payload::Nothing)) && sender.send(frame).await.is_err() {
             return;
         }
@@ -172,8 +174,8 @@ impl From<Error> for FailedAttempt {
     }
 }
 
-/// Returns the frames of one part of a scan, each with the owner's note if it has one. A response that is resumed repeats its
-/// notes.
+/// Returns the frames of one part of a scan, each with the server's control message (`Note`), if any. After a retry, control
+/// messages may be repeated.
 pub(crate) fn read(
     client: Client,
     share: ShareRequest,
@@ -191,7 +193,7 @@ pub(crate) fn read(
                 Some(slot) => client.routes.owners(slot).await,
                 None => Ok(client.routes.anyone()),
             };
-            // If all owners are set aside or have just failed, another server serves the share.
+            // If all servers that own the data are unhealthy or have just failed, fall back to another server.
             let is_out = |owner: &Connection| client.routes.is_set_aside(owner) || avoid.as_ref().is_some_and(|at| owner.is(at));
             if let Ok(owners) = &mut owners
                 && owners.connections.iter().all(is_out)
@@ -220,7 +222,8 @@ pub(crate) fn read(
                     }
                     versions = stats.map_or(versions, |stats| stats.versions);
                     if passed_over >= known {
-                        // A response may switch to a newer version of an object from which it has sent no rows yet.
+                        // The fingerprint of the object versions can change during a response, because the server may switch to
+                        // a newer version of an object that it has not started to send.
                         delivered.versions = versions;
                     } else if matches!(payload, Payload::Batch(_)) && versions != delivered.versions {
                         break overwritten().into();
@@ -297,7 +300,8 @@ async fn open(
     if share.needs_preferred_owner {
         candidates.truncate(1);
     }
-    // The epoch header makes the server read the share itself, instead of forwarding the request to the owners.
+    // Always send the epoch header for a routed request. It makes the server read the data itself instead of forwarding the
+    // request to the owning nodes.
     let epoch = epoch.or(share.slot.map(|_| NO_EPOCH));
     let begin = |connection: &Connection| {
         let (connection, ticket) = (connection.clone(), share.ticket.clone());

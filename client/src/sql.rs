@@ -27,7 +27,7 @@ use crate::share::{ShareRequest, StatsByShare};
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 
-/// The cookie of a session without settings. It tells the server that `SET` can work.
+/// The cookie of a session without settings. Sending it tells the server that this client stores cookies, which `SET` requires.
 const NEW_SESSION: &str = "flightcache_session=0";
 
 /// The cookie that the server sent last. The lock guards one read or one write.
@@ -71,7 +71,7 @@ impl Client {
         Self { session: Arc::default(), ..self.clone() }
     }
 
-    /// Makes this client's scans of views use the settings that its SQL session has now.
+    /// Applies the current settings of this client's SQL session to its later scans of views.
     #[doc(hidden)]
     #[must_use]
     pub fn scanning_in_session(mut self) -> Self {
@@ -97,7 +97,8 @@ impl Client {
             match read_partitions(&client, &info, &schema, &stats).await {
                 Ok(batches) => return Ok(ScanStream { schema, stats, batches, is_planned_stale: false, warnings }),
                 Err(error) if matches!(error.kind, ErrorKind::Cancelled | ErrorKind::ResourceExhausted) => return Err(error),
-                // An owner is out of reach, or the table has changed. Such a statement changes nothing, so it can be sent again.
+                // Reading from several nodes failed because a node is unreachable or the table has changed. The statement is
+                // read-only, so it is safe to run again on a single server.
                 Err(_) => {}
             }
             stats.lock().unwrap_or_else(PoisonError::into_inner).clear();
@@ -112,14 +113,14 @@ impl Client {
     }
 }
 
-/// Requests the flight of a statement. Unless `accepted` has [`EXACT_TYPES`], the server sends only the types that all drivers
-/// know.
+/// Plans a SQL statement with `GetFlightInfo`. Unless `accepted` has [`EXACT_TYPES`], the server sends only the types that all
+/// Flight SQL drivers support.
 async fn plan(client: &Client, command: &[u8], accepted: &[&'static str]) -> Result<FlightInfo> {
     let mut request = tonic::Request::new(FlightDescriptor::new_cmd(command.to_vec()));
     for form in accepted {
         request.metadata_mut().append(ACCEPT_HEADER, AsciiMetadataValue::from_static(form));
     }
-    // The ticket then carries the session's settings.
+    // Send the session cookie, so that the server embeds the session's settings in the ticket that it returns.
     request.metadata_mut().insert("cookie", client.session.get());
     let server = client.routes.contact_in_zone().await;
     let mut flight = flight(client.channel(&server));
@@ -127,14 +128,16 @@ async fn plan(client: &Client, command: &[u8], accepted: &[&'static str]) -> Res
     let info = client.routes.unless_sick(&server, true, asked).await;
     let info = info.inspect(|response| client.session.update(response.metadata()));
     info.map(tonic::Response::into_inner).inspect_err(|error| {
-        // Another server may have the source that this server lacks, or may reach the store.
+        // The retry should go to another server, which may have the missing data source configured, or may be able to reach the
+        // object store.
         if error.kind == ErrorKind::Unavailable {
             client.routes.leave(&server);
         }
     })
 }
 
-/// Returns the batches of all partitions in the order of their arrival. Waits until each owner has accepted its ticket.
+/// Reads all endpoints of `info` concurrently, and yields their batches in order of arrival. Returns once every server has
+/// accepted its `DoGet` request.
 async fn read_partitions(client: &Client, info: &FlightInfo, schema: &SchemaRef, stats: &StatsByShare) -> Result<Batches> {
     let start = |(index, share): (usize, ShareRequest)| async move {
         let owner = match share.slot {
@@ -150,8 +153,8 @@ async fn read_partitions(client: &Client, info: &FlightInfo, schema: &SchemaRef,
     Ok(select_all(partitions).boxed())
 }
 
-/// Returns a stream that redeems the ticket when it is first polled. The request is never retried, because a statement may have
-/// side effects.
+/// Returns a stream that sends `DoGet` for the ticket when it is first polled. The request is never retried, because a
+/// statement may have side effects.
 fn read(client: Client, server: Connection, ticket: Bytes, schema: SchemaRef, stats: StatsByShare) -> Batches {
     let opened = async move {
         let answer = open(&client, &server, ticket).await?;

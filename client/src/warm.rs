@@ -1,4 +1,4 @@
-//! Rules that keep tables warm.
+//! Manages warm rules, which make the cluster keep a table loaded in the cache as the table changes.
 
 use flightcache_proto::action::{self, WarmRule, WarmRuleStatus, WarmRulesRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -27,12 +27,12 @@ impl Client {
         self.change_rule(WarmRulesRequest { follow: Some(rule.checked()?), unfollow: None }).await
     }
 
-    /// Removes a rule that [`Client::follow`] has created, and its pins. Returns the rule.
+    /// Removes a rule that [`Client::follow`] has created, and unpins the data that the rule kept in memory. Returns the rule.
     pub async fn unfollow(&self, name: &str) -> Result<WarmRule> {
         Ok(self.change_rule(WarmRulesRequest { follow: None, unfollow: Some(name.to_owned()) }).await?.rule)
     }
 
-    /// Returns the rules on the tables that the caller may read, with the statistics of all nodes.
+    /// Returns the cache warming rules for the tables that the caller may read, with the statistics of all nodes.
     pub async fn warm_rules(&self) -> Result<Vec<WarmRuleStatus>> {
         self.ask_rules(&WarmRulesRequest::default()).await
     }

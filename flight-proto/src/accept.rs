@@ -4,17 +4,18 @@
 /// The request header that lists the accepted formats. A client that omits the header receives Arrow.
 pub const ACCEPT_HEADER: &str = "flightcache-accept";
 
-/// Accept value that allows the response to contain chunk sets of this version (see [`crate::chunks`]). A reader of another
-/// version receives Arrow, or reads from the store.
+/// A value of the accept header that lets the server send encoded column chunks in this format version (see [`crate::chunks`]).
+/// If the versions differ, the requester receives Arrow batches, or reads from the object store itself.
 pub const CHUNKS: &str = "chunks=2";
 
-/// Accept value for `GetFlightInfo` or `GetSchema` of a SQL statement. The response keeps types that drivers do not support, and
-/// omits the metadata for drivers.
+/// A value of the accept header for `GetFlightInfo` or `GetSchema` of a SQL statement. The server then returns the exact Arrow
+/// types instead of converting them for Flight SQL drivers, and omits the metadata meant for drivers.
 pub const EXACT_TYPES: &str = "exact-types";
 
-/// Accept value for `GetFlightInfo` of a SQL statement. It allows the flight to have an unordered endpoint for each node of a
-/// cluster.
+/// A value of the accept header for `GetFlightInfo` of a SQL statement. It lets the server split the result into one Flight
+/// endpoint per cluster node, in no particular order.
 pub const PARTITIONS: &str = "partitions";
 
-/// The request header that sets the maximum size of a chunk set, in bytes. The rows of larger sets are sent as Arrow.
+/// The request header that limits the bytes of encoded column chunks that are sent as one set. If a set would be larger, its
+/// rows are sent as Arrow batches instead.
 pub const MAX_SET_HEADER: &str = "flightcache-max-set-bytes";

@@ -47,7 +47,8 @@ pub const INFO: &str = "flightcache.info";
 pub const WARM: &str = "flightcache.warm";
 /// Lists, creates or removes warm rules. Takes an optional [`WarmRulesRequest`], and returns one list of [`WarmRuleStatus`].
 pub const WARM_RULES: &str = "flightcache.warm_rules";
-/// Exchanges the files that a warm rule keeps cached, and the loading progress, between servers.
+/// The action with which servers coordinate cache warming: they exchange the list of files to keep cached, and their loading
+/// progress.
 pub const WARMING: &str = "flightcache.warming";
 /// Describes a table for a query planner. Takes a [`UrlRequest`] or a [`TableRequest`], and returns a [`TableInfo`] followed by
 /// zero or more [`TableInfoPart`] results.
@@ -64,8 +65,8 @@ pub const EVICT: &str = "flightcache.evict";
 /// Evicts the objects that a [`UrlRequest`] names, and erases them from disk. Returns [`Erased`] once the cache files of all
 /// running nodes are free of the bytes.
 pub const ERASE: &str = "flightcache.erase";
-/// Sends an erasure to another server in a [`TablesRequest`]. The receiver applies the erasure, and then returns the nodes that
-/// it has lost.
+/// Tells another server to erase cached data, which a [`TablesRequest`] names. The receiver erases the data, and then returns
+/// the nodes that it considers down.
 #[doc(hidden)]
 pub const ERASED: &str = "flightcache.erased";
 /// Refreshes the location that a [`UrlRequest`] names. Returns `null` once every node is sure to see the changes at that
@@ -104,12 +105,13 @@ pub const CACHED: &str = "flightcache.cached";
 pub const DELETE: &str = "flightcache.delete";
 /// Notifies another server of objects that the sender wrote to a store or deleted from a store.
 pub const WRITTEN: &str = "flightcache.written";
-/// Exchanges the shards and names of scratch datasets between servers. The messages are binary.
+/// The action with which servers exchange the names and data shards of scratch datasets (temporary datasets stored in the
+/// cluster). Its messages are binary.
 pub const SCRATCH: &str = "flightcache.scratch";
 /// Lists, cancels or terminates connections to another server's `PostgreSQL` port.
 #[doc(hidden)]
 pub const CONNECTIONS: &str = "flightcache.connections";
-/// Notifies another server of the location that a [`REFRESH`] named.
+/// Forwards a [`REFRESH`] to another server, so that it also sees recent changes at the refreshed location.
 #[doc(hidden)]
 pub const REFRESHED: &str = "flightcache.refreshed";
 /// Fetches a file listing from the server that owns it. Returns the listing's bytes in one or more results.
@@ -118,7 +120,7 @@ pub const LISTING: &str = "flightcache.listing";
 /// Requests that a server in another zone warm a [`crate::ScanRequest`] in that zone only. Returns the final [`WarmProgress`].
 #[doc(hidden)]
 pub const WARM_ZONE: &str = "flightcache.warm_zone";
-/// Requests that the owner of cached data pull that data from the sending node. Returns the number of bytes pulled.
+/// Asks the node that now owns some cached data to fetch that data from the sending node. Returns the number of bytes fetched.
 #[doc(hidden)]
 pub const MOVE: &str = "flightcache.move";
 /// Returns the row groups that a [`ScanRequest`](crate::ScanRequest) reads, in the format of `layout.rs`.
@@ -128,8 +130,8 @@ pub const LAYOUT: &str = "flightcache.layout";
 #[doc(hidden)]
 pub const PROBE: &str = "flightcache.probe";
 
-/// The names and descriptions of further actions. They cannot be added to [`ALL`], because its length is part of its released
-/// type.
+/// The names and descriptions of further actions. They cannot be added to [`ALL`], because changing the length of that public
+/// array would be a breaking change.
 #[doc(hidden)]
 pub const MORE: &[(&str, &str)] = &[
     (CONNECTIONS, "Between servers: the connections of the PostgreSQL port, to list, cancel or end them."),

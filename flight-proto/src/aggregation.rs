@@ -10,19 +10,23 @@ use crate::predicate::MAX_BYTES;
 /// The newest version of the aggregation format.
 pub const VERSION: u32 = 4;
 
-/// The version that adds `DISTINCT`, percentiles, covariances and the functions of predicates of version 2.
+/// The version of the aggregation format that adds `DISTINCT`, percentiles and covariances. It also allows the scalar functions
+/// from version 2 of the predicate format.
 pub const DISTINCT_VERSION: u32 = 2;
 
 /// The version that adds `approx_distinct`, whose states depend on a hash function.
 pub const SKETCH_VERSION: u32 = 3;
 
-/// The version that adds [`CHECKED_SUM`], [`CHECKED_AVG`] and the functions of predicates of version 3.
+/// The version of the aggregation format that adds [`CHECKED_SUM`] and [`CHECKED_AVG`]. It also allows the scalar functions
+/// from version 3 of the predicate format.
 pub const CHECKED_VERSION: u32 = 4;
 
-/// A sum that never wraps around. The state of integers, durations and decimals of up to 64 bits is a `Decimal128` of 38 digits.
+/// The name of a sum aggregate that never wraps around on overflow. Integers, durations and decimals of up to 64 bits are
+/// accumulated in a `Decimal128` of 38 digits.
 pub const CHECKED_SUM: &str = "checked_sum";
 
-/// An average of durations, whose total is that of [`CHECKED_SUM`].
+/// The name of an aggregate that averages durations. It accumulates its total like [`CHECKED_SUM`], so the total never wraps
+/// around.
 pub const CHECKED_AVG: &str = "checked_avg";
 
 const HASH_SEED: u64 = 0x6167_6772;
@@ -71,8 +75,8 @@ pub fn version_of(function: &str, is_distinct: bool) -> Option<u32> {
     AGGREGATES.contains(&function).then_some(1).or_else(later)
 }
 
-/// Returns the schema hash for a share that requests aggregate states. It never matches the hash of a real schema, so a server
-/// without aggregations rejects the share instead of returning its rows.
+/// Returns the schema hash to put in a scan ticket that requests partial aggregates. It never matches the hash of a real
+/// schema, so an older server that does not support aggregation rejects the ticket instead of returning plain rows.
 pub fn schema_hash(aggregation: &[u8]) -> u64 {
     xxh3_64_with_seed(aggregation, HASH_SEED).max(1)
 }

@@ -1,8 +1,8 @@
-//! A cause says why a request failed, more exactly than its [`ErrorKind`](crate::ErrorKind).
-//! Servers decide by the cause, and never by a message.
+//! A cause says why a request failed, more exactly than its [`ErrorKind`](crate::ErrorKind). Server code branches on the cause,
+//! and never on the text of an error message.
 //!
-//! [`Error`] was released with all its fields public, so it cannot get another. A function that must keep the cause
-//! returns this module's [`Result`]. `?` converts both ways, and a function that returns [`Error`] drops the cause.
+//! All fields of [`Error`] are public, so adding a field for the cause would be a breaking change. A function that must keep
+//! the cause returns this module's [`Result`]. `?` converts both ways, and a function that returns [`Error`] drops the cause.
 //!
 //! Tests: `sql/frontend/src/error/tests.rs`, `ci/tests/test_error_causes.py`.
 
@@ -14,7 +14,7 @@ use crate::Error;
 /// The gRPC metadata key in which a node sends the [`Cause::as_str`] of an error to another node.
 pub const CAUSE_METADATA: &str = "flightcache-error-cause";
 
-/// A result whose error keeps its cause.
+/// A result whose error can carry a machine-readable `Cause`.
 pub type Result<T, E = CausedError> = std::result::Result<T, E>;
 
 macro_rules! causes {
@@ -74,7 +74,7 @@ causes! {
     /// The statement exceeds a limit, and would exceed it with any other plan too.
     StatementLimit,
     Timeout,
-    /// The guard stopped a job because it used too much memory.
+    /// The server's memory watchdog stopped a job because it used too much memory.
     JobMemory,
     /// An operator was refused memory, and a plan that spills may succeed.
     OperatorMemory,
@@ -91,7 +91,7 @@ pub struct CausedError {
 }
 
 impl Error {
-    /// Adds a cause.
+    /// Attaches a machine-readable cause to this error.
     #[doc(hidden)]
     pub fn because(self, cause: impl Into<Option<Cause>>) -> CausedError {
         CausedError { error: self, cause: cause.into() }

@@ -1,4 +1,5 @@
-//! The wire format of chunk sets, which carry column chunks in their cached encoding.
+//! The wire format of chunk sets. A chunk set carries a range of rows as column chunks in their cached encoding, which the
+//! receiver decodes.
 //!
 //! ```text
 //!  DoGet, flightcache-accept: chunks=2  -->  schema, then in row order, as the server sees fit:
@@ -15,42 +16,46 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::error::{Error, Result};
 use crate::pb;
 
-/// Maximum size of a chunk set, in bytes. A client has to buffer a whole set before it can decode the first row.
+/// Maximum size of a set of encoded column chunks that is sent as one unit, in bytes. A client has to buffer a whole set before
+/// it can decode the first row.
 pub const MAX_SET_BYTES: u64 = 128 << 20;
 
-/// Clients refuse a chunk set whose mean row is estimated to take more than this, so such rows are sent as record batches.
+/// Maximum estimated mean row size, in bytes, for rows that are sent as encoded column chunks. Clients reject chunks with
+/// larger rows, so such rows are sent as record batches.
 pub const MAX_MEAN_ROW_BYTES: u64 = 64 << 20;
 
 /// Alignment of the buffers in a chunk set, in bytes.
 pub const ALIGNMENT_BYTES: usize = 64;
 
-/// The prefix of a part's header. No IPC message has this prefix, because its first bytes are an offset within the message.
+/// The magic bytes that begin the header of a message with column chunks. An Arrow IPC header cannot begin with them, because
+/// its first four bytes are an offset, and this value would point outside the message.
 const MARKER: &[u8] = b"FCCS";
 
-/// The header of one part of a chunk set. The set holds some rows of exactly the response's columns, in the response's order.
+/// The header of one message in the transfer of a set of encoded column chunks. The set holds a range of rows, with one chunk
+/// for each column of the response, in schema order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkSetPart {
-    /// Bytes of the whole set.
+    /// Total size of the set of column chunks, over all its messages, in bytes.
     pub total_bytes: u64,
-    /// Where in the set the part begins, in bytes.
+    /// The byte offset of this message's data within the set of column chunks.
     pub offset: u64,
-    /// Rows of the set.
+    /// Number of rows in the set of column chunks.
     pub rows: u64,
     /// The URL of the object that contains the row group.
     pub url: String,
     /// The row group's number in its object.
     pub row_group: u32,
-    /// Number of leading rows of the set that the reader must skip, because they were sent earlier.
+    /// Number of leading rows of the column chunks that the reader must skip, because they were sent earlier.
     pub skipped_rows: u64,
-    /// Whether the server abandoned the set. If so, no more parts follow, and the set's rows in the response are sent as record
-    /// batches.
+    /// Whether the server has aborted the transfer of this set of column chunks. If so, no more of its messages follow, and its
+    /// rows are sent as record batches instead.
     pub is_abandoned: bool,
 }
 
-/// How the rows of a piece are written.
+/// The serialization format of a piece, which is a range of rows of one column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PieceFormat {
-    /// In Vortex's encodings.
+    /// The rows are compressed with the encodings of the Vortex columnar format.
     Encoded,
     /// As Parquet pages.
     Parquet,
@@ -58,7 +63,7 @@ pub enum PieceFormat {
     Arrow,
 }
 
-/// The description of one buffer of a piece.
+/// The description of one buffer of a serialized column chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferHead {
     /// Length of the buffer, in bytes.
@@ -67,7 +72,7 @@ pub struct BufferHead {
     pub offset: u64,
 }
 
-/// The description of one piece of a column chunk.
+/// The description of one separately encoded row range (piece) of a column chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PieceHead {
     /// The piece's encoding.
@@ -82,17 +87,19 @@ pub struct PieceHead {
     pub is_dictionary: bool,
 }
 
-/// The header of a chunk set, which describes the pieces of each column in the response's column order.
+/// The header of a serialized set of column chunks. It describes the encoded row ranges (pieces) of each column, in schema
+/// order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChunkSetHead {
-    /// The descriptions of the pieces, with one list for each column.
+    /// For each column, the descriptions of its encoded row ranges (pieces).
     pub chunks: Vec<Vec<PieceHead>>,
-    /// XXH3 hash of this header with a zero checksum, followed by the buffers and the padding before each buffer.
+    /// XXH3 hash over this header (with this field set to zero) and then over all buffers, including the padding before each
+    /// buffer.
     pub checksum: u64,
 }
 
 impl ChunkSetPart {
-    /// Parses a message's header. Returns `None` if the message is not a part of a chunk set.
+    /// Parses a message's header. Returns `None` if the message does not carry encoded column chunks.
     pub fn parse(header: &[u8]) -> Result<Option<Self>> {
         let Some(announced) = header.strip_prefix(MARKER) else { return Ok(None) };
         let part = pb::ChunkSetPart::decode_length_delimited(announced)

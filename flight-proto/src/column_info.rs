@@ -1,4 +1,4 @@
-//! The description of a column, which objects and tables share.
+//! The description of a column, as reported for both single objects and whole tables.
 
 use serde::{Deserialize, Serialize};
 

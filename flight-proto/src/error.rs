@@ -15,7 +15,8 @@ pub enum ErrorKind {
     NotFound,
     /// The caller is not authenticated: send a valid credential.
     Unauthenticated,
-    /// Outside the declared sources or the caller's rights, or refused by the store.
+    /// Access is denied: the URL is outside the server's configured sources, the caller lacks permission, or the object store
+    /// refused the request.
     Denied,
     /// The object was overwritten during the read, or since the ticket was created: repeat the request.
     Changed,
@@ -107,8 +108,8 @@ pub struct Error {
     pub kind: ErrorKind,
     /// A human-readable message that names the object, the range and the cause. It never contains a credential.
     pub message: String,
-    /// Whether a server reported this error. If so, that server was reachable, even if the error says that something else was
-    /// not.
+    /// Whether the error came in a server's response, rather than from the client or the connection. If so, that server was
+    /// reachable, even if the error is `Unavailable`.
     pub is_stated: bool,
 }
 

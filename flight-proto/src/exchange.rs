@@ -21,10 +21,10 @@ use crate::scan::ScanRequest;
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// Maximum number of requests in one message. The same limit applies to cancelled scans and to closed templates.
 pub const MAX_REQUESTS: usize = 4_096;
-/// Maximum number of row read templates (each an object and its columns) that are open at a time in one stream.
+/// Maximum number of `RowTemplate`s (prepared requests for reading rows by number) that one stream may have open at a time.
 pub const MAX_TEMPLATES: usize = 4_096;
-/// Maximum number of length-delimited protobuf entries in one message: its templates, row reads and scans, and its two lists of
-/// numbers.
+/// Maximum number of length-delimited protobuf entries in one message: its templates, row reads and scans, and the two id lists
+/// `cancel` and `close`.
 const MAX_ENTRIES: usize = MAX_TEMPLATES + 2 * MAX_REQUESTS + 2;
 /// Upper bound on the encoded overhead of a request, in bytes: its tags, counts, numbers and lengths.
 const ENVELOPE_BYTES: usize = 64;
@@ -42,7 +42,7 @@ pub enum ExchangeFormat {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ExchangeRequests {
-    /// Templates to open, before the rest of this message is processed.
+    /// Prepared row reads (templates) to register before the rest of this message is processed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open: Vec<RowTemplate>,
     /// Row reads, grouped by the template that names their object and columns.
@@ -54,7 +54,7 @@ pub struct ExchangeRequests {
     /// Tags of the scans to cancel.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cancel: Vec<u64>,
-    /// Templates to close, after the rest of this message is processed.
+    /// The ids of prepared row reads (templates) to release after the rest of this message is processed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub close: Vec<u32>,
 }
@@ -77,7 +77,8 @@ pub struct RowReads {
     pub template: u32,
     /// The tag of each read, which identifies its response.
     pub tags: Vec<u64>,
-    /// How many of `rows` belong to each read, in order. Never empty once parsed, unless there are no tags.
+    /// For each read, the number of consecutive entries of `rows` that belong to it. After parsing, this list is empty only if
+    /// there are no reads.
     #[serde(default)]
     pub counts: Vec<u32>,
     /// Row numbers.
@@ -108,11 +109,11 @@ struct TaggedScan {
 pub struct ExchangeAnswers {
     /// The server's id for the schema of these responses. In a schema message, the id that is assigned to the new schema.
     pub schema: u32,
-    /// The reads whose rows are in the batch, in order.
+    /// The ids of the requests whose rows are in this message's record batch, in row order.
     pub tags: Vec<u64>,
-    /// Number of rows in the batch that belong to each tag.
+    /// Number of rows in the batch that belong to each request in `tags`.
     pub counts: Vec<u32>,
-    /// Whether the response continues in a later message. If so, this message has exactly one tag.
+    /// Whether the response continues in a later message. If so, this message answers exactly one request.
     pub more: bool,
     /// Requests that failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -152,7 +153,7 @@ impl ExchangeRequests {
     /// Parses and validates the requests in a message's app metadata.
     pub fn parse(form: ExchangeFormat, bytes: &[u8]) -> Result<Self> {
         let mut requests: Self = match form {
-            // Serde would accept an array as the values of the fields.
+            // Require a JSON object, because serde would also deserialize the struct from an array of field values.
             ExchangeFormat::Json if !bytes.trim_ascii_start().starts_with(b"{") => {
                 return Err(Error::invalid("exchange: requests are a JSON object"));
             }

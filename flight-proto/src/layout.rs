@@ -1,4 +1,5 @@
-//! The layout of a scan: the row groups that it reads, with their sizes. A client makes tickets for any of them.
+//! The layout of a scan: the row groups that it reads, with their sizes. With this list, a client can build Flight tickets for
+//! any subset of the row groups.
 //!
 //! The action [`LAYOUT`](crate::action::LAYOUT) responds with a [`LayoutHeader`], and then with lists of [`LayoutObject`].
 

@@ -47,7 +47,7 @@ pub struct ListEntry {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum EntryKind {
-    /// A root that the operator declared.
+    /// A root URL that the server is configured to read from.
     Source,
     /// A directory.
     Prefix,
@@ -57,7 +57,7 @@ pub enum EntryKind {
     Table,
     /// A dataset in the cluster.
     Dataset,
-    /// A kind that a newer server knows.
+    /// A kind of entry that a newer server sent, and that this version does not know.
     #[serde(other)]
     Other,
 }

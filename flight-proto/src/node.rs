@@ -36,9 +36,9 @@ impl NodeState {
         Self::ALL.into_iter().find(|state| state.as_str() == name)
     }
 
-    /// Returns the state that a node must have to own slots, given the states of all nodes. This is normally `Active`. Some node
-    /// has to respond, so without active nodes it is `Draining`, or else any state that occurs. Returns `None` if there are no
-    /// nodes.
+    /// Returns the state that a node must have to own slots, given the states of all nodes. This is normally `Active`. Slots
+    /// always need an owner, so if no node is active it is `Draining`, and if no node is draining either, the state of some
+    /// other node. Returns `None` if there are no nodes.
     pub fn that_owns(states: impl Iterator<Item = Self>) -> Option<Self> {
         let preferred = [Self::Active, Self::Draining, Self::Joining, Self::Left];
         states.min_by_key(|state| preferred.iter().position(|owning| owning == state))

@@ -77,7 +77,7 @@ impl FromStr for Version {
 pub struct ObjectId {
     /// Canonical URL.
     pub url: Arc<str>,
-    /// The version all of its bytes come from.
+    /// The object version from which all the bytes were read.
     pub version: Version,
     /// XXH3-64 hash of the footer that the object is read with. It is part of the id because a wrong footer would produce
     /// different data.

@@ -16,16 +16,18 @@ pub const VERSION: u32 = 4;
 /// The first version in which servers accept the path of a field, such as `bbox.xmin`, wherever they accept a column name.
 pub const FIELDS_VERSION: u32 = 4;
 
-/// The version that adds hints and [`LATER_FUNCTIONS`].
+/// The version of the predicate format that adds [`LATER_FUNCTIONS`] and hints, which are optional conditions that a server may
+/// use to skip rows.
 pub const HINTS_VERSION: u32 = 2;
 
 /// The version that adds [`CHECKED_FUNCTIONS`].
 pub const CHECKED_VERSION: u32 = 3;
 
-/// The version that every server with predicates reads.
+/// The oldest version of the predicate format, which every server that accepts predicates supports.
 pub const FIRST_VERSION: u32 = 1;
 
-/// Maximum number of hints in one predicate. A reader skips any further hints.
+/// Maximum number of hints (optional conditions that a server may use to skip rows) in one predicate. A reader skips any
+/// further hints.
 pub const MAX_HINTS: usize = 64;
 
 /// Maximum total memory of one predicate's key sets after decoding, in bytes.
@@ -82,7 +84,8 @@ pub const FUNCTIONS: [&str; 37] = [
     "upper",
 ];
 
-/// The functions that version 2 adds. A message that calls one states version 2.
+/// The functions added in version 2 of the predicate format. A predicate that calls any of them must declare at least version
+/// 2.
 pub const LATER_FUNCTIONS: [&str; 20] = [
     "date_bin",
     "from_unixtime",
@@ -106,7 +109,8 @@ pub const LATER_FUNCTIONS: [&str; 20] = [
     "to_unixtime",
 ];
 
-/// The functions that version 3 adds: arithmetic that fails on overflow. The operators wrap around on integers, as `DataFusion`'s do.
+/// The functions added in version 3 of the predicate format: arithmetic that fails on overflow. In contrast, the plain
+/// arithmetic operators wrap around on integer overflow, as in `DataFusion`.
 pub const CHECKED_FUNCTIONS: [&str; 8] = [
     "checked_add",
     "checked_divide",

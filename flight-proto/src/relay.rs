@@ -1,4 +1,5 @@
-//! Options that a ticket may add to its share, and the notes that an owner sends to the node that relays its rows.
+//! Additional options in the ticket of a partial scan, and the control messages (notes) that the node that owns the data sends
+//! to the node that forwards its rows.
 //!
 //! `relay.proto` describes the messages.
 

@@ -4,8 +4,9 @@
 //! 2. The highest score ranks first. Equal scores rank in the order of the nodes' ids.
 //! 3. The first nodes own the slot: as many as the slot map says.
 //!
-//! A node's score depends on no other node. So a node that joins or leaves moves only the slots that it gains or loses, and a slot whose
-//! owner is gone goes to the node that ranked second. Servers and clients rank by this code, and need no list of slots for it.
+//! A node's score depends on no other node. So a node that joins or leaves moves only the slots that it gains or loses, and a
+//! slot whose owner is gone goes to the node that ranked second. Servers and clients both run this code, so they do not have to
+//! exchange a table of slot owners.
 
 use crate::node::{Node, NodeState};
 use crate::slot::Slot;
@@ -126,7 +127,8 @@ mod tests {
             let total: u64 = nodes.iter().map(|node| node.weight).sum();
             let share = joining.weight as f64 / total as f64;
             let fair = f64::from(SLOT_COUNT) * share;
-            // Slots are assigned at random, so with many nodes a share can deviate by more than a tenth by chance.
+            // Slots are assigned at random, so with many nodes a node's slot count can deviate from its fair share by more than
+            // a tenth by chance.
             let chance = fair + 5.0 * (fair * (1.0 - share)).sqrt();
             prop_assert!(f64::from(moved) <= chance.max(1.1 * fair), "{} slots moved, {} are fair", moved, fair);
         }

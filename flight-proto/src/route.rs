@@ -3,11 +3,12 @@
 /// Request header of a `DoGet` that was routed by a slot map. Its value is the map's epoch. If the server has a newer map in
 /// which it does not own the ticket's slot, it responds with [`crate::ErrorKind::Moved`].
 ///
-/// With this header, the server reads all requested row groups itself. Without it, row groups of other owners are read at those
-/// owners.
+/// With this header, the server reads all requested row groups itself. Without the header, it forwards the reads of row groups
+/// that it does not own to their owners.
 pub const EPOCH_HEADER: &str = "flightcache-epoch";
 
-/// The epoch that a client sends when it cannot reach the owners, and so chooses a server without a slot map.
+/// The placeholder for the slot map's version (epoch) in a request to a fallback server. A client sends it when it cannot reach
+/// the servers that own the data.
 pub const NO_EPOCH: u64 = 0;
 
 /// Response header of a `DoGet` in a cluster: the number of other responses that the server is sending. A client should prefer
@@ -18,9 +19,10 @@ pub const ANSWERS_HEADER: &str = "flightcache-answers";
 /// [`PeerRequestKind`], and the response has the format of [`crate::chunks`].
 pub const PEER_HEADER: &str = "flightcache-peer";
 
-/// Header of one server's request to another: the user to charge, their weight, their limit on memory in bytes or 0, whether the
-/// request reads a granted view, and the tables, each followed by a comma, and then `-`. Spaces separate them, and the texts are
-/// percent-encoded. Servers ignore it in the requests of authenticated clients.
+/// Request header with which one server tells another which user a request is for. The value has five fields, separated by
+/// spaces: the user name, the user's scheduling weight, the user's memory limit in bytes (or 0), whether the request reads a
+/// view through a grant, and a list of tables. Each table is followed by a comma, and the list ends with `-`. Names are
+/// percent-encoded. Servers ignore this header in requests from authenticated clients.
 pub const USER_HEADER: &str = "flightcache-user";
 
 /// The way in which a server handles a peer's request for column chunks.
@@ -28,9 +30,9 @@ pub const USER_HEADER: &str = "flightcache-user";
 pub enum PeerRequestKind {
     /// Sends the chunks that are in memory, and loads nothing.
     Resident,
-    /// Sends all chunks, and loads missing chunks if the server is their slot's preferred owner.
+    /// Sends all chunks, and loads missing chunks if the server is their primary owner.
     Load,
-    /// Loads what is missing, and sends nothing.
+    /// Loads the missing chunks into the cache, but does not send them.
     Warm,
 }
 

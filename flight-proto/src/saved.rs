@@ -13,7 +13,7 @@ const UNPAIRED: u16 = 0xDC00;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// UTF-8. The bytes pass through unchecked, so this variant also works for a code page.
+    /// UTF-8. The bytes pass through unchecked, so this variant also works for legacy encodings such as Windows-1252.
     Utf8,
     Utf16Le,
     Utf16Be,
@@ -74,7 +74,8 @@ pub fn text(saved: impl AsRef<[u8]>) -> io::Result<String> {
         let line = valid.replace("\r\n", "\n").split(['\n', '\r']).count();
         invalid(format!("line {line}: the text is not UTF-8: save the file as UTF-8"))
     })?;
-    // A tool that mistakes the byte order mark for text adds a second mark.
+    // Strip any further byte order marks. A tool that mistakes the first mark for text adds a second one when it saves the
+    // file.
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 

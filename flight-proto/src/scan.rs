@@ -13,11 +13,11 @@ use crate::table::table_text;
 /// Maximum size of one response row as uncompressed Arrow, in bytes. Only the returned columns count.
 pub const MAX_ROW_BYTES: usize = 100 << 20;
 
-/// Whether what a scan reads may stay in the cache.
+/// Whether the data that a scan loads may be added to the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Populate {
-    /// Chunks enter the cache as its admission rule says.
+    /// Loaded chunks are cached according to the cache's normal admission policy.
     #[default]
     Auto,
     /// The scan uses cached chunks, but does not cache the chunks that it loads.
@@ -54,7 +54,7 @@ pub struct ScanRequest {
     /// repeats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<Vec<u64>>,
-    /// Whether what this scan reads may stay in the cache.
+    /// Whether the data that this scan loads may be added to the cache.
     #[serde(default)]
     pub populate: Populate,
     /// The compression of the response. It costs the server CPU time, and pays off on links slower than a few Gbit/s.
@@ -115,8 +115,8 @@ impl From<ScanRequest> for pb::ScanRequest {
             .into(),
             predicate: scan.predicate.unwrap_or_default(),
             aggregation: scan.aggregation.unwrap_or_default(),
-            // The version and the timestamp stay in `url`, so an older server rejects the request. It would silently ignore these
-            // fields.
+            // Leave the version and the timestamp inside `url`. An older server then rejects the request, whereas it would
+            // silently ignore separate fields and return the current rows.
             version: String::new(),
             timestamp: String::new(),
         }

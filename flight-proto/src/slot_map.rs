@@ -1,7 +1,7 @@
 //! Which node owns which slot.
 //!
-//! A slot map lists nodes, not slots: owners follow from the ranking of the nodes for a slot (`rendezvous.rs`). So a map of three
-//! nodes takes some 500 bytes, and whoever has it computes the owners of the slots it needs, and only those.
+//! A slot map lists nodes, not slots: owners follow from the ranking of the nodes for a slot (`rendezvous.rs`). So a map of
+//! three nodes takes about 500 bytes, and each process computes a slot's owners on demand.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -54,7 +54,7 @@ pub struct SlotMap {
 struct SlotMapFields {
     epoch: u64,
     nodes: Vec<Node>,
-    // Older servers list the owners of each slot instead of this field. They rank nodes in the same way.
+    // Older servers omit this field, and list the owners of each slot instead. They assign slots by the same algorithm.
     #[serde(default = "one_owner")]
     replicas: u32,
     #[serde(default)]
@@ -65,7 +65,7 @@ const fn one_owner() -> u32 {
     1
 }
 
-/// Caches the owners of slots, so that each slot is ranked only once. It is ignored when maps are compared.
+/// Caches the owners of slots, so that they are computed only once for each slot. It is ignored when maps are compared.
 #[derive(Clone)]
 struct OwnerCache {
     /// The node indexes of each slot's owners, indexed by slot.

@@ -1,7 +1,8 @@
 //! References to snapshots of Iceberg and Delta tables, and the summary that `info` reports for such a table.
 //!
-//! Every request names a table by one text. A URL or a name stands for the table's current state. An earlier state is JSON:
-//! `{"url": "s3://lake/orders/", "version": "41"}`. Servers without time travel refuse that text, where they would ignore a new field.
+//! Every request names a table with a single string. A URL or a name stands for the table's current state. An earlier state is
+//! JSON: `{"url": "s3://lake/orders/", "version": "41"}`. Servers without time travel reject that string, whereas they would
+//! silently ignore a new field.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
@@ -80,6 +81,6 @@ pub struct TableSummary {
     pub chunks: u64,
     /// Number of the table's column chunks that are in the responding server's memory.
     pub resident_chunks: u64,
-    /// Size of the table's chunks in that server's memory, in bytes.
+    /// Size of the table's chunks in the responding server's memory, in bytes.
     pub resident_bytes: u64,
 }

@@ -6,25 +6,26 @@ use crate::error::{Error, Result};
 use crate::pb;
 use crate::scan::ScanRequest;
 
-/// What `DoGet` takes: a whole scan, or one endpoint's share of one.
+/// The argument of Flight's `DoGet`. It describes either a whole scan, or the part of a scan that one Flight endpoint returns.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Ticket {
-    /// The whole scan from one connection.
+    /// A whole scan, returned in a single response.
     Scan(ScanRequest),
-    /// One endpoint's share.
+    /// The part of a scan that one Flight endpoint returns.
     Share(Share),
 }
 
-/// One endpoint's share of a scan.
+/// The part of a scan that one Flight endpoint returns: selected row groups of one or more objects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Share {
-    /// The scan that this share is a part of.
+    /// The request for the whole scan, of which this ticket reads one part.
     pub scan: ScanRequest,
     /// The parts to read, in order.
     pub objects: Vec<ObjectShare>,
     /// Epoch of the slot map with which this part of the scan was planned.
     pub epoch: u64,
-    /// Arrow schema (encapsulated IPC message) of the columns the scan touches, where the share's own objects do not determine it.
+    /// The Arrow schema of the columns that the scan uses, as an encapsulated IPC message. It is set only if the schema cannot
+    /// be derived from the objects in this ticket.
     pub schema: Option<Vec<u8>>,
     /// A fingerprint of the response's schema, which detects an object that was overwritten with another schema. It is zero if
     /// the reader checks the schema itself.

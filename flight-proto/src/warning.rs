@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A Flight response has this header once for each [`Warning`], as JSON.
 pub const WARNING_HEADER: &str = "flightcache-warning";
 
-/// Something that the reader of a response should know, such as that a table's folder has files whose rows are left out.
+/// A warning that accompanies a successful response, for example that some files in a table's folder were skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Warning {

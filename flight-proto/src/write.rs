@@ -61,7 +61,7 @@ impl FromStr for PutMode {
     }
 }
 
-/// The JSON command of a `DoPut`. Its one result has a [`Written`] as app metadata.
+/// The JSON command of a `DoPut`. The server replies with a single result, whose app metadata is a [`Written`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -180,7 +180,8 @@ pub struct DatasetInfo {
     pub stored_bytes: u64,
     /// Number of parts: one for the first put, and one for each append.
     pub parts: u64,
-    /// The redundancy of the part that tolerates the fewest lost shards.
+    /// The dataset's weakest redundancy. Each write to a dataset creates a part with its own redundancy, and this is the one
+    /// that tolerates the fewest lost shards.
     pub redundancy: Redundancy,
     /// The time of the last write to the dataset, in milliseconds since 1970.
     pub modified_ms: u64,
@@ -196,7 +197,7 @@ pub struct DatasetInfo {
 pub struct ScratchStats {
     /// The node's quota for scratch data, in bytes.
     pub capacity_bytes: u64,
-    /// Bytes of the node's data shards and first copies.
+    /// Bytes of dataset contents on this node, excluding parity shards and additional copies.
     pub data_bytes: u64,
     /// Bytes of all shards on the node.
     pub stored_bytes: u64,
@@ -210,7 +211,8 @@ impl ScratchStats {
     /// Maximum number of datasets in the statistics. A listing of `scratch://` returns all datasets.
     pub const MAX_DATASETS: usize = 100;
 
-    /// Adds the bytes of another node of the cluster, which has the same datasets.
+    /// Combines the statistics of two nodes of one cluster. The byte counts are added. The datasets are not, because both nodes
+    /// report the same datasets.
     pub(crate) fn with_node(self, other: Self) -> Self {
         Self {
             capacity_bytes: self.capacity_bytes.saturating_add(other.capacity_bytes),

@@ -1,7 +1,7 @@
 //! Zones of a cluster. Each zone caches its own copy of the data, so each zone has a slot map of only its own nodes.
 //!
-//! A node without a zone uses the map of all nodes, as released ones do. Both kinds can share a cluster: the best-ranked node of all
-//! is also the best-ranked one of its zone, so it owns the slot in either map.
+//! A node without a zone uses the map of all nodes, as nodes of older versions do. Both kinds can share a cluster: the
+//! best-ranked node of all is also the best-ranked one of its zone, so it owns the slot in either map.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl Zones {
     }
 }
 
-/// What a server adds to its [`SlotMapAnswer`] if any node has a zone. Released clients ignore it, and use the server's own map.
+/// What a server adds to its [`SlotMapAnswer`] if any node has a zone. Older clients ignore it, and use the server's own map.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ZoneFields {
     /// The server's zone.

@@ -5,7 +5,8 @@
 //!  impl Trait for Type { fn scan<'life0, 'call>(&'life0 self, …) -> … where 'life0: 'call { Self::trait_scan(self, …) } }
 //! ```
 //!
-//! Only the second has the `where` clauses that `#[async_trait]` declares, and it has no future of its own to be proved `Send`.
+//! Only the trait method has the `where` clauses that `#[async_trait]` declares. It contains no async block, so the compiler
+//! does not have to prove a future `Send` under those clauses.
 
 use proc_macro::TokenStream;
 use quote::{format_ident, quote};
@@ -37,7 +38,8 @@ pub(crate) fn expand(mut of_trait: ItemImpl) -> TokenStream {
     .into()
 }
 
-/// Returns an inherent method with the body of `method`, which then only calls it.
+/// Moves the body of the trait method `method` into a new inherent method, which is returned. `method` is rewritten to call the
+/// new method.
 fn split(method: &mut ImplItemFn, prefix: &str) -> ImplItemFn {
     let output = match &method.sig.output {
         ReturnType::Default => quote!(()),

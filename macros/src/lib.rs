@@ -8,7 +8,8 @@ use proc_macro::TokenStream;
 /// Implements a trait that was declared with `#[async_trait]`. Use it in place of that attribute wherever a method's
 /// future holds types of `DataFusion`: it compiles many times as fast. docs/decisions/0042-build-time.md has the reason.
 ///
-/// The type must be one of the calling crate, and the methods must neither be generic nor name associated types as `Self::…`.
+/// The type must be defined in the calling crate, and the methods must neither be generic nor name associated types as
+/// `Self::…`.
 #[proc_macro_attribute]
 pub fn async_impl(_: TokenStream, item: TokenStream) -> TokenStream {
     async_impl::expand(syn::parse_macro_input!(item))

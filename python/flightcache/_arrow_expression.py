@@ -63,7 +63,8 @@ def column_names(node: Node) -> set[str]:
 
 
 def with_nan_greatest(expression: pc.Expression) -> pc.Expression:
-    """Rewrites a filter from DuckDB to have DuckDB's meaning: NaN is above all numbers, and a set that has one zero has both.
+    """Rewrites a filter from DuckDB so that pyarrow evaluates it as DuckDB would: NaN is greater than all numbers, and ``IN`` treats 0.0 and -0.0 as
+    equal.
 
     DuckDB 1.5 passes ``x > 1`` on unchanged and does not check the rows again, so pyarrow alone would drop the rows with NaN.
     """
@@ -96,7 +97,7 @@ def _rebuilt(node: Node) -> pc.Expression:
             if _has_float(node) and 0 in values.to_pylist():
                 values = pa.concat_arrays([values, pa.array([0.0, -0.0], values.type)])
             return arguments[0].isin(values)
-    # DuckDB leaves the options of other functions at their defaults.
+    # The call can be rebuilt without options, because DuckDB uses the default options for all remaining functions.
     return getattr(pc, node.function)(*arguments)
 
 

@@ -30,8 +30,8 @@ from typing import IO
 
 from .errors import Corrupt, Denied, ResourceExhausted, Unavailable
 
-# Number of most recently opened servers that keep their disk tier. Without a limit, disk tiers would pile up, because each
-# rotation of credentials creates a new directory.
+# Only this many of the most recently opened local servers keep their disk cache. Without a limit, disk caches would pile up, because each rotation of
+# credentials creates a new directory.
 KEPT_DISKS = 4
 # Maximum length of a Unix socket's path on macOS. Linux allows 107 bytes.
 MAX_ADDRESS_BYTES = 103
@@ -103,7 +103,9 @@ def wait_until(condition: Callable[[], bool], directory: pathlib.Path) -> None:
 
 @contextlib.contextmanager
 def socket_address(directory: pathlib.Path) -> Iterator[str]:
-    """Yields a path of the server's socket that is short enough for an address. It may lead through a link in a private folder."""
+    """Yields a path to the server's Unix socket that fits the length limit of socket addresses. A long path is shortened with a temporary symbolic link in
+    a private folder.
+    """
     if len(bytes(directory / "socket")) <= MAX_ADDRESS_BYTES:
         yield str(directory / "socket")
         return
@@ -131,7 +133,8 @@ def version_of(directory: pathlib.Path) -> list[int]:
 
 
 def inherit(directory: pathlib.Path) -> None:
-    """Copies the previous version's definitions to a new directory, and moves its disk tier there unless its server still runs.
+    """Carries a local server's state over to a new release's directory. Copies the previous release's definitions, and moves its disk cache unless the old
+    server is still running.
     """
     versions = [data.parent for data in directory.parent.glob(f"{directory.name.partition('-')[0]}*/data")]
     previous = max((other for other in versions if version_of(other) <= version_of(directory)), key=version_of, default=directory)

@@ -37,7 +37,7 @@ def watch(server: subprocess.Popen[str], directory: pathlib.Path, idle_s: float)
     (directory / "admin").write_text(addresses["admin"])
     (directory / "location.new").write_text(addresses["flight"])
     (directory / "location.new").rename(directory / "location")
-    # The client that started the keeper waits until the keeper's standard output is closed.
+    # Close standard output to signal that startup has finished. The client that launched this supervisor process waits for that.
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     step_s = min(0.25, idle_s / 4)
     unused_s = 0.0

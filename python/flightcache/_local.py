@@ -48,7 +48,8 @@ def open(source: str | os.PathLike[str]) -> Cache:
 
 
 def launcher(location: str, token_file: str | os.PathLike[str]) -> dict[str, object] | None:
-    """Returns what ``connect`` needs to reach and restart a server of ``open``, or ``None`` if the arguments name no such server.
+    """Returns the information that ``connect`` needs to reach and restart a local server started by ``flightcache.open``. Returns ``None`` if the location
+    and token file do not belong to such a server.
 
     Pickles of a connection store these two arguments.
     """
@@ -104,7 +105,7 @@ def _ensure_running(root: pathlib.Path, url: str, idle_s: float, search_path: st
 
 
 def _hold(directory: pathlib.Path) -> None:
-    """Keeps the server from stopping for idleness until this process exits."""
+    """Prevents the server's idle shutdown for as long as this process runs."""
     # The user may have cleared the cache directory since the file was opened.
     if directory not in _held or os.fstat(_held[directory].fileno()).st_nlink == 0:
         _held[directory] = _directory.file(directory / "clients")
@@ -143,7 +144,7 @@ def _program(search_path: str) -> tuple[str, str]:
 
 
 def _start(directory: pathlib.Path, url: str, program: str, idle_s: float, running: IO[str]) -> None:
-    """Starts the server under a keeper process, and returns when the server is ready."""
+    """Starts the server under a supervisor process (``_keeper.py``), and returns when the server is ready."""
     command = [program, "serve", "--config", str(directory / "server.toml"), "--source", url, "--discover", "--log", "warn"]
     command += ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data-directory", str(directory / "data")]
     command += ["--disk", str(directory / "disk"), "--disk-capacity", DISK_CAPACITY]

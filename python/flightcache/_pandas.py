@@ -55,5 +55,5 @@ def _is_rounded(column: pa.ChunkedArray, has_null_parent: bool = False) -> bool:
         return _is_rounded(pa.chunked_array([chunk.view(entries) for chunk in column.chunks], entries), has_null)
     if pa.types.is_run_end_encoded(data_type):
         return _is_rounded(pa.chunked_array([chunk.values for chunk in column.chunks], data_type.value_type), has_null)
-    # A NULL list may have NULL items, which `list_flatten` skips and the conversion does not.
+    # Pass `has_null` down. A NULL list may hide NULL items, which `list_flatten` skips, but which still make the pandas conversion use floats.
     return data_type.num_fields == 1 and _is_rounded(pc.list_flatten(column), has_null)

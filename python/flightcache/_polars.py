@@ -26,7 +26,8 @@ _OPERATORS: dict[str, Operator] = {"Eq": "=", "NotEq": "!=", "Lt": "<", "LtEq": 
 _BETWEEN: dict[str, tuple[Operator, Operator]] = {"Both": (">=", "<="), "Left": (">=", "<"), "Right": (">", "<="), "None": (">", "<")}
 _UNITS = {"Milliseconds": "ms", "Microseconds": "us", "Nanoseconds": "ns"}
 _NARROW_INTEGERS = (pl.Int8, pl.Int16, pl.Int32, pl.UInt8, pl.UInt16, pl.UInt32)
-# Keys in the metadata of a column that the server cannot read: the error's message, and a mark if the cause is the column's type.
+# Field metadata keys with which the server marks a column that it cannot read. The first holds the error message, and the second is present if the column's
+# type is the cause.
 _READ_ERROR = b"flightcache.conflict"
 _UNSUPPORTED = b"flightcache.unsupported"
 _STRINGS = (pa.string(), pa.large_string(), pa.string_view())
@@ -108,7 +109,7 @@ def _with_enums(field: pa.Field) -> pa.Field:
 
 
 def _cast(values: pl.Expr, dtype: Any) -> pl.Expr:
-    """Casts each leaf by itself, as polars casts neither the keys of a map nor the values of an extension type."""
+    """Casts the innermost values of a nested column separately, because polars cannot cast map keys or the values of an extension type."""
     match dtype:
         case pl.Struct():
             return values.struct.with_fields(_cast(pl.field(field.name), field.dtype) for field in dtype.fields)
@@ -181,13 +182,13 @@ class _Translator:
         match node:
             case {"Column": str(name)} if name in self._schema:
                 return Column(self._arrow_schema.field(name), nan_is_greatest=True)
-            # This cast changes no value.
+            # This cast does not change any value, so it can be ignored.
             case {"Cast": {"expr": {"Column": str(name)} as column, "dtype": {"Literal": "Int64"}}} if self._schema.get(name) in _NARROW_INTEGERS:
                 return self._column(column)
         return None
 
     def _dtype(self, node: Any) -> pl.DataType | None:
-        """Returns the type of a node that is a column."""
+        """Returns the data type of an expression node, if the node is a column reference."""
         return self._schema.get(node["Column"]) if "Column" in node else None
 
     def _values(self, node: Any, column: Any) -> pa.Array | None:

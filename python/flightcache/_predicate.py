@@ -23,7 +23,8 @@ MIRRORED: dict[Operator, Operator] = {"=": "=", "!=": "!=", "<": ">", "<=": ">="
 _OPERATOR_NUMBERS = {"=": 1, "!=": 2, "<": 3, "<=": 4, ">": 5, ">=": 6}
 # Field numbers of the protobuf message `Expression`.
 _COLUMN, _LITERAL, _AND, _OR, _NOT, _IS_NULL, _BINARY, _IN_LIST, _CALL = 1, 2, 3, 4, 5, 6, 9, 10, 14
-# Limits on a predicate, which are well below what every server accepts. The ticket of each share repeats the predicate.
+# Limits on a predicate, which are well below what every server accepts. They are low because the predicate is repeated in the Flight ticket for each part of
+# a scan.
 _MAX_DEPTH = 24
 _MAX_LIST_ITEMS = 100_000
 _MAX_BYTES = 1 << 20
@@ -52,7 +53,8 @@ def any_of(*conditions: Condition | None) -> Condition | None:
 
 
 def known_of(conditions: Iterable[Condition | None]) -> Condition | None:
-    """Returns the conjunction of the conditions that are not ``None``, which matches at least the rows that match all conditions.
+    """Combines the conditions with ``AND``, skipping any that are ``None`` (could not be translated). The result may therefore match more rows than the
+    original filter, but never fewer.
     """
     return all_of(*(condition for condition in conditions if condition is not None))
 
@@ -112,7 +114,7 @@ class Column:
         items = items.drop_null()
         if len(items) == 0:
             return all_of(self.is_null(), constant(None))
-        # Engines differ in whether `IN` distinguishes the two zeros, or different NaNs.
+        # Engines differ in whether `IN` distinguishes 0.0 from -0.0, or one NaN from another, so lists with such values are not pushed down.
         if self._family == "float" and any(item == 0 or math.isnan(item) for item in items.to_pylist()):
             return None
         return Condition(_IN_LIST, (self._reference,), values=items)
@@ -170,9 +172,9 @@ class Column:
 
 
 def _family(data_type: pa.DataType) -> str | None:
-    """Returns the family of a type, or ``None`` if the type is not compared at the server.
+    """Returns the category of a type, such as ``"float"``, or ``None`` if comparisons of this type are not pushed down to the server.
 
-    Values of different types in one family can be compared by what they stand for.
+    Values in the same category can be compared with each other even if their types differ.
     """
     types = pa.types
     if types.is_timestamp(data_type):

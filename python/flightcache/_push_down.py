@@ -33,11 +33,13 @@ class Functions:
         self.seen: list[tuple[LogicalPlan, int]] = []
 
     def plan_of(self, function: Callable[[], Expr]) -> LogicalPlan:
-        # A repartition is the one operator that does not check the arguments of its expressions.
+        # Wrap the call in a repartition, because that is the only operator that accepts a function call without checking its arguments.
         return self.defaults.empty_table().repartition_by_hash(function(), num=1).logical_plan()
 
     def identify(self, kind: str, name: str, capsule: Any, handle: int) -> int | None:
-        """Returns ``None`` for a built-in function. For a Python function, returns the first handle under which it was seen."""
+        """Identifies a function that a plan uses. Returns ``None`` for a DataFusion built-in. For a Python function, returns the ``handle`` of its first
+        occurrence, so that all its uses share one id.
+        """
         imports: dict[str, Any] = {"udf": ScalarUDF, "udaf": AggregateUDF, "udwf": WindowUDF}
         plan = self.plan_of(imports[kind].from_pycapsule(capsule))
         with contextlib.suppress(KeyError):
@@ -62,7 +64,7 @@ def memory_limit_bytes(ctx: SessionContext) -> int:
 def push_down(ctx: SessionContext, df: DataFrame, new_receiver: Callable[[SessionContext, Functions, int], Receiver]) -> DataFrame:
     if not isinstance(ctx, SessionContext) or not isinstance(df, DataFrame):
         raise TypeError(f"push_down takes a SessionContext and a DataFrame of datafusion, not {type(ctx).__name__} and {type(df).__name__}")
-    # The codec goes into a separate session, so the user's session and its codecs stay as they are.
+    # Install the codec in a copy of the session, so that the user's session and its codecs are not modified.
     defaults = SessionContext(ctx.copied_config())
     with contextlib.closing(new_receiver(ctx, Functions(defaults), memory_limit_bytes(ctx))) as receiver:
         try:

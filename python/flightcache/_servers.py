@@ -12,7 +12,7 @@ from . import _directory
 
 @dataclass(frozen=True)
 class LocalServer:
-    """A server of :func:`flightcache.open`. A Flight SQL client needs its ``location`` and ``token``, which both change at each start."""
+    """A local server started by :func:`flightcache.open`. A Flight SQL client needs its ``location`` and ``token``, which both change at each start."""
 
     source: str
     version: str
@@ -28,7 +28,8 @@ class LocalServer:
         connection that is used afterwards starts the server again.
         """
         with contextlib.suppress(FileNotFoundError), _directory.starting(self.directory), _directory.file(self.directory / "running") as running:
-            # Removing `pid` makes the keeper send the signal. Only the parent knows that a process id has not been reused.
+            # Removing the `pid` file tells the supervisor process to signal the server. Only the supervisor, as the server's parent, can be sure that the
+            # process id has not been reused.
             (self.directory / "pid").unlink(missing_ok=True)
             _directory.wait_until(lambda: _directory.try_lock(running), self.directory)
             if remove_disk:
@@ -40,7 +41,7 @@ def servers() -> list[LocalServer]:
     found = []
     for directory in sorted(path.parent for path in _directory.root().glob("*/pid")):
         _directory.check_private(directory)
-        # The lock keeps a new token from being paired with an old port.
+        # Hold the startup lock while reading, so that a concurrent restart cannot yield the new server's token with the old server's port.
         with contextlib.suppress(FileNotFoundError), _directory.starting(directory):
             if _directory.is_ready(directory):
                 location, token, pid = ((directory / name).read_text() for name in ("location", "token", "pid"))

@@ -75,8 +75,8 @@ class Scanner:
                 served = self._table.conformed(iter(rows), self._table.schema_of(fetched))
                 return pa.Table.from_batches([batch for each in served for batch in self._finished(each)], self.projected_schema)
             except InvalidRequest:
-                # This raises pyarrow's error if a row does not exist. If all rows exist, this server supports row numbers only
-                # within a single file, so the fallback below is used.
+                # If an index is out of range, this line raises pyarrow's usual error. Otherwise the request failed because this server supports row numbers
+                # only within a single file, and the fallback below is used.
                 pa.nulls(self.count_rows()).take(indices)
             except (Unsupported, ResourceExhausted):
                 # The table is a view, or the rows are too many for one scan.
@@ -121,8 +121,8 @@ class Scanner:
 class _ScannerMethod:
     """The descriptor behind ``Dataset.scanner``.
 
-    DuckDB looks the method up on the class, and all other callers look it up on the instance. That difference shows whether a
-    filter has DuckDB's meaning or pyarrow's.
+    DuckDB looks the method up on the class, and all other callers look it up on the instance. The descriptor uses that difference to decide whether to
+    evaluate a filter with DuckDB's semantics or with pyarrow's.
     """
 
     def __get__(self, dataset: Dataset | None, owner: type[Dataset]) -> Callable[..., Scanner]:

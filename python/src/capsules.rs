@@ -66,8 +66,8 @@ impl CStream {
     }
 }
 
-/// Like [`Python::try_attach`], but safe in the callbacks of a C stream. A method of this module may have called the stream's
-/// consumer, which has then released the GIL. PyO3 would wrongly assume that the GIL is still held.
+/// Like [`Python::try_attach`], but safe in the callbacks of a C stream. Such a callback can run inside a call from this module
+/// to another library that has released the GIL. PyO3 does not see that release, and would assume that the GIL is still held.
 pub(crate) fn attach_in_callback<T>(work: impl FnOnce(Python<'_>) -> T) -> Option<T> {
     struct Held(ffi::PyGILState_STATE);
 
@@ -123,7 +123,8 @@ unsafe fn batch(mut array: FFI_ArrowArray, schema: &FFI_ArrowSchema) -> Result<R
     RecordBatch::try_new_with_options(columns, StructArray::from(rows).into_parts().1, &options)
 }
 
-/// Sets the buffer count of all arrays of type NULL to zero. polars reports one absent buffer for this type, which has none.
+/// Sets the buffer count of all arrays of type NULL to zero. Arrow defines no buffers for this type, but polars exports one
+/// null buffer pointer.
 ///
 /// # Safety
 /// The array is valid.

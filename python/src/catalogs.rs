@@ -30,12 +30,13 @@ pub(crate) struct CatalogTables(BTreeMap<String, BTreeMap<String, BTreeMap<Strin
 struct CatalogTable {
     /// The name, with any version, by which the server opens the table.
     text: String,
-    /// Whether the statement refers to the table. If an unreadable table is only listed, it has no columns and causes no error.
+    /// Whether the statement refers to the table. If not, the table is only being listed, and an unreadable table is shown
+    /// without columns instead of causing an error.
     is_named: bool,
 }
 
 impl CatalogTables {
-    /// Adds a table as `flightcache.sources` lists it.
+    /// Adds a catalog table, given its qualified name from the server's `flightcache.sources` response.
     pub(crate) fn add_listed(&mut self, text: String) {
         let parts =
             Parser::new(&GenericDialect {}).try_with_sql(&text).and_then(|mut parser| parser.parse_multipart_identifier());
@@ -59,7 +60,8 @@ impl CatalogTables {
         }
     }
 
-    /// Adds the server's own tables that belong to a schema to `catalog`. The server gives such tables names like `shop/orders`.
+    /// Adds the tables that are defined on the server itself to `catalog`, if they belong to a schema. The server names such
+    /// tables `schema/table`, as in `shop/orders`.
     pub(crate) fn add_in_schemas(&mut self, catalog: &str, own: &BTreeMap<String, String>, references: &[TableReference]) {
         for (name, text) in own {
             if let Some((schema, table)) = name.split_once('/') {

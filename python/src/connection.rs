@@ -31,7 +31,7 @@ pub(crate) struct Endpoint {
     pub(crate) files: [Option<PathBuf>; 4],
     pub(crate) plaintext: bool,
     pub(crate) zone: Option<String>,
-    /// The server of `open` that `location` and `token_file` name, if they name one.
+    /// The local server, if `location` and `token_file` refer to a server that `flightcache.open` started.
     pub(crate) local: Option<Arc<LocalServer>>,
 }
 
@@ -102,8 +102,8 @@ pub(crate) struct Connection {
     first: ProcessClient,
 }
 
-/// The client of one process. A forked child appends its own client to this linked list. The list needs no lock, which another
-/// thread might have held at the time of the fork.
+/// The client of one process. A forked child appends its own client to this linked list. The list is lock-free, because a lock
+/// that another thread held during the fork would never be released in the child.
 #[derive(Debug)]
 struct ProcessClient {
     process: u32,

@@ -43,8 +43,8 @@ use crate::writes::{Place, Refresh, WriteRouter};
 
 /// How long a statement that lists tables waits for the server's catalogs.
 const CATALOG_WAIT: Duration = Duration::from_secs(30);
-/// The wait for a statement that names an unknown table. Any nonzero wait makes a server with discovery search its sources for
-/// new tables.
+/// How long the server may wait for table listings when a statement names an unknown table. The value only has to be nonzero,
+/// which makes the server search its sources for new tables if discovery is enabled.
 const DISCOVERY_WAIT: Duration = Duration::from_millis(1);
 
 tokio::task_local! {
@@ -91,7 +91,8 @@ impl Engine {
         self.session.deregister_table(name)?;
         self.session.register_table(name, Arc::clone(&table))?;
         let name = TableReference::from(name).table().to_owned();
-        // The text is recorded only for the default schema, but `name` may refer to another schema.
+        // Record the table's URL only if the table was registered in the default schema. A qualified `name` may have put it in
+        // another schema.
         if self
             .tables
             .registered
@@ -118,8 +119,8 @@ impl Engine {
         self.session.register_table(name, Arc::new(table)).map(drop)
     }
 
-    /// Fails if a statement for the server refers to a table of this session. On the server, that name would mean a different
-    /// table or none.
+    /// Fails if a statement for the server refers to a table that is registered only in this local session. On the server, that
+    /// name would mean a different table or none.
     pub(crate) fn check_for_server(&self, sql: &str) -> Result<()> {
         let own = self.tables.registered.table_names();
         if own.is_empty() {
@@ -346,7 +347,7 @@ impl SessionTables {
         !is_url(name) && !self.table_exist(name)
     }
 
-    /// Returns the URL or server-side name that opens the table `name`, or `None` for a SQL view or an unknown name.
+    /// Returns the URL or server-side name of the table `name`, or `None` for a SQL view or an unknown name.
     fn text(&self, name: &str) -> Result<Option<String>> {
         if self.table_exist(name) {
             Ok(self.registered_texts().get(name).cloned())

@@ -54,8 +54,8 @@ pub(crate) fn exception(py: Python<'_>, error: &Error) -> PyErr {
     }
 }
 
-/// Converts a query's error. Programs catch it by the exception class that earlier releases raised, so its kind may differ from
-/// the kind that the server would report.
+/// Converts a DataFusion error to a Flightcache error. For backward compatibility, the error kind maps to the same Python
+/// exception class as in earlier releases, even if the server would report a different kind.
 pub(crate) fn of_query(error: &DataFusionError) -> Error {
     let found = from_datafusion(error).error;
     let kind = match error.find_root() {

@@ -123,8 +123,8 @@ impl TableProvider for ExactTable {
         Ok(filters.iter().map(support).collect())
     }
 
-    /// Plans a scan. The `datafusion` package's runtime polls this future, so it enters this module's runtime, which connections
-    /// need.
+    /// Plans a scan. The future is polled by the `datafusion` package's runtime, but connections need this module's Tokio
+    /// runtime, so the future enters that runtime itself.
     async fn scan(
         &self,
         state: &dyn Session,
@@ -141,7 +141,8 @@ impl TableProvider for ExactTable {
     }
 }
 
-/// Makes a plan return its rows each time that it is executed, as it is in each round of a recursive query.
+/// Makes a plan safe to execute more than once. A recursive query needs this, because it executes the plan again in each
+/// iteration.
 ///
 /// The partitions of a scan normally share one queue of files. Only `reset_state` refills that queue, and the FFI does not forward
 /// the call. A scan that preserves its order has no such queue.

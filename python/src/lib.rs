@@ -13,7 +13,8 @@
 //! For writing: `put.rs`, `input.rs`, `capsules.rs` and `writes.rs`.
 //! The parts that need no Rust are written in Python, in `flightcache/`.
 
-// The comments of classes and methods are what `help()` shows. They equal the stubs' docstrings, which are not Markdown.
+// Doc comments on classes and methods become Python docstrings, and must match those in the type stubs. They are not Markdown,
+// so the Markdown lints are turned off.
 #![allow(clippy::doc_markdown, clippy::doc_link_with_quotes)]
 
 mod cache;

@@ -1,4 +1,4 @@
-//! Connects to a server of `flightcache.open` through the Unix socket in its private directory.
+//! Connects to a local server that `flightcache.open` started, through the Unix socket in its private directory.
 //!
 //! Connections never use the server's TCP port, because any user can bind that port once the server has stopped. If nothing
 //! listens on the socket, a child process runs `restart` of `_local.py`. This process cannot run that function itself, because a
@@ -28,7 +28,7 @@ use tokio::net::UnixStream;
 
 use crate::runtime::lock;
 
-/// The result of `launcher` in `_local.py`.
+/// The information needed to reach and restart a local server, as returned by `launcher` in `_local.py`.
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
 struct Launcher {
@@ -43,22 +43,23 @@ struct Launcher {
 /// A server that `flightcache.open` started, or the server that replaces it after a restart.
 pub(crate) struct LocalServer {
     launcher: Launcher,
-    /// The state of the current run. The lock is held for only one read or one write.
+    /// The state of the current server process. The lock is held for only one read or one write.
     current: Mutex<Current>,
 }
 
 struct Current {
     /// The server's directory, which changes if the server restarts with other credentials or in another version.
     directory: PathBuf,
-    /// The header with the current token. Each run has a new token, and the client retries a call that was refused with the old
-    /// token.
+    /// The `authorization` header with the current token. The token changes at each server restart, and the client retries a
+    /// call that was refused with the old token.
     authorization: Option<HeaderValue>,
-    /// The `clients` file, whose shared lock keeps a restarted server from stopping for idleness.
+    /// The open `clients` lock file. Holding a shared lock on it prevents the idle shutdown of a restarted server.
     clients: Option<File>,
 }
 
 impl LocalServer {
-    /// Returns the server of `open` that these arguments of `connect` name, if they name one.
+    /// Returns the local server that `location` and `token_file` refer to, or `None` if they do not belong to a server that
+    /// `flightcache.open` started.
     pub(crate) fn find(py: Python<'_>, location: &str, token_file: Option<&Path>) -> PyResult<Option<Arc<Self>>> {
         let Some(token_file) = token_file else { return Ok(None) };
         let launcher: Option<Launcher> =
@@ -82,7 +83,7 @@ impl LocalServer {
         format!("grpc+unix://{}", self.directory().join("socket").display())
     }
 
-    /// Returns the TCP address of the latest run.
+    /// Returns the TCP address of the most recently started server process.
     pub(crate) fn tcp_location(&self) -> Option<String> {
         read_to_string(self.directory().join("location")).ok().filter(|location| !location.is_empty())
     }

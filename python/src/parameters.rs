@@ -48,8 +48,9 @@ impl Parameters {
         flightcache_dialect::parameters::check_value_count(&text.tokens().map_err(ParserError::from)?, &values)?;
         let (state, plan) = query.into_parts();
         let bound = flightcache_dialect::parameters::bind(plan.clone(), Some(&values))?;
-        // The server gives `None` the type inferred for its placeholder. Doing so here would change the result types of earlier
-        // releases, so the inferred types are used only if a `None` stands for a nested type, such as a list.
+        // If some parameters are `None`, use the placeholders' inferred types only if a `None` stands for a nested type, such
+        // as a list. The server always uses the inferred types, but doing so here would change result types compared with
+        // earlier releases.
         let is_none = |name: &str| values.get_placeholders_with_values(name).is_ok_and(|sent| sent.value == ScalarValue::Null);
         let nones: Vec<_> = bound.inferred.fields().iter().filter(|place| is_none(place.name())).collect();
         let is_typed = nones.is_empty() || nones.iter().any(|place| place.data_type().is_nested());
@@ -136,7 +137,8 @@ fn of_numpy(value: &Bound<'_, PyAny>) -> PyResult<ScalarValue> {
     match (value.getattr("dtype")?.getattr("name")?.extract::<String>()?.as_str(), item.extract::<i64>()) {
         ("datetime64[ns]", Ok(at)) => Ok(ScalarValue::TimestampNanosecond(Some(at), None)),
         ("timedelta64[ns]", Ok(span)) => Ok(ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(0, 0, span)))),
-        // For other times that Python cannot represent, `item` returns a bare integer, which must not be taken for a number.
+        // For a numpy time value that Python's types cannot represent, `item()` returns a plain integer. Reject it instead of
+        // binding it as a number.
         (name, Ok(_)) if name.contains("64[") || name == "timedelta64" => Err(refused(value)),
         _ if is_a(&item, "numpy", "generic")? => Err(refused(value)),
         _ => scalar(&item, 0),

@@ -32,8 +32,8 @@ static RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
 /// One event for each thread that is paused for a fork. The events are set after the fork.
 static HOLDS: Mutex<Vec<Arc<Event>>> = Mutex::new(Vec::new());
 
-/// Warnings from servers that have not been logged yet. They arrive on threads that must not wait for the GIL, so the next wait
-/// that finishes logs them.
+/// Warnings from servers that have not been logged yet. They arrive on threads that must not wait for the GIL, so they are
+/// logged when the next blocking call returns to Python.
 static WARNINGS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Locks a mutex, ignoring poisoning. Each of these locks is held for only one read or one write.
@@ -179,7 +179,8 @@ pub(crate) fn hold_threads() {
         }
         lock(&HOLDS).push(released);
         arrived.wait(deadline.saturating_duration_since(Instant::now()));
-        // The pool has started a new thread for the task, so its other threads are busy. They get some time to finish.
+        // If the pool started a new thread for the pause task, its existing threads are still busy. Give them time to finish
+        // before submitting the next task.
         if threads.load(Ordering::SeqCst) > known_threads {
             std::thread::sleep(Duration::from_millis(10));
         }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::connection::Connection;
 
-/// The keyword arguments of `Cache.scan`. A pickle has them in this form.
+/// The keyword arguments of `Cache.scan`. A pickled scan stores them in this form.
 #[derive(Clone, Serialize)]
 pub(crate) struct ScanArguments {
     pub(crate) columns: Option<Vec<String>>,

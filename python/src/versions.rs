@@ -8,7 +8,7 @@ use pyo3::types::{PyBool, PyInt, PyString};
 
 use crate::errors::exception;
 
-/// Returns the text that names a table at a version or a timestamp. The server rejects a text that has both.
+/// Returns the table reference that selects `url` at a version or a timestamp. The server rejects a reference that has both.
 pub(crate) fn table_text(url: &str, version: Option<Bound<'_, PyAny>>, timestamp: Option<Bound<'_, PyAny>>) -> PyResult<String> {
     let mut text = url.to_owned();
     if let Some(version) = version {

@@ -34,8 +34,8 @@ pub(crate) async fn open(connection: &Arc<Connection>, text: &str) -> Result<Arc
         let described = connection.table_part(text, TablePart::Schema).await.map_err(to_datafusion)?;
         let (header, schema) =
             read_with_header(&described.schema).map_err(|e| internal_datafusion_err!("{text}: its schema: {e}"))?;
-        // A view has neither a snapshot nor objects. A server that reports no snapshot for a table still sends the table's
-        // objects.
+        // Detect a view by the absence of both a snapshot and objects. Checking only the snapshot is not enough, because some
+        // servers report no snapshot for tables either.
         if header == SnapshotHeader::default() && described.objects.is_empty() {
             return Ok(Arc::new(ServerView {
                 connection: Arc::clone(connection),

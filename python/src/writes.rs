@@ -31,7 +31,8 @@ pub(crate) struct Refresh {
 
 impl Refresh {
     pub(crate) fn parse(text: &Text) -> Option<Self> {
-        // A long text cannot be a `REFRESH`, and its tokens are not cached, so it is not tokenized here.
+        // Skip long statements. They cannot be a `REFRESH`, and tokenizing them here would be costly because their tokens are
+        // not cached.
         let tokens = (!text.is_long()).then(|| text.tokens())?.ok()?;
         let words =
             tokens.iter().map(|token| &token.token).filter(|token| !matches!(token, Token::Whitespace(_) | Token::SemiColon));

@@ -52,7 +52,7 @@ pub enum Problem {
         /// Number of entries in that field.
         len: usize,
     },
-    /// An access without a row group has columns other than [`crate::WHOLE_OBJECT`].
+    /// An access has no row group, so it reads a whole object, but it lists columns other than [`crate::WHOLE_OBJECT`].
     #[error("without a row group, `columns` must be [\"*\"]")]
     WholeObject,
     /// The line's time is before a start time that an earlier line gave.
@@ -89,7 +89,8 @@ pub enum Problem {
     /// A row that should be a request contains no number, as in a title or a note.
     #[error("no cell is a number: remove titles, units and notes; libcachesim skips one header with `has-header=true`")]
     NoNumbers,
-    /// The header's names contradict the default column order, but do not identify every required column.
+    /// The header shows that the columns are not in the default order, but it does not name all required columns, so their
+    /// positions are unknown.
     #[error("the header is not in the order time, object, size: set `time-col`, `obj-id-col` and `obj-size-col`")]
     ColumnOrder,
     /// A quoted cell is not closed before the end of the file, or within 1 MiB.

@@ -116,7 +116,8 @@ impl LibCacheSim {
         let columns = self.columns();
         let named = LIB_CACHE_SIM_NAMES.find(&row.cells);
         let has_numbers = columns.numbers_in(&row.cells) > 0;
-        // If line 1 is empty, `has_header` refers to that line, so a later row with numbers is a request.
+        // `has_header` applies only to line 1. If that line was empty and the first row with content has numbers, that row is
+        // data.
         let is_header = if has_numbers { self.has_header && row.line == 1 } else { self.has_header || named.is_some() };
         match named {
             _ if !is_header => Ok(None),

@@ -106,8 +106,8 @@ pub fn footprint_bytes(trace: &Trace) -> u64 {
 struct Items {
     /// The key of the item for each access, in the order of the trace.
     keys: Vec<ItemKey>,
-    /// The size in bytes of each item, indexed by key. A chunk's size changes when it is encoded, so this is the size at the
-    /// item's last recorded hit, or the largest size of any later access if that is greater.
+    /// The size in bytes of each item, indexed by key. A trace can record several sizes for one item, because the cache
+    /// re-encodes chunks. This is the largest size recorded from the item's last cache hit onwards.
     bytes: Vec<u64>,
 }
 

@@ -10,7 +10,7 @@
 //! of a file may otherwise be in any order. [`Trace::read`] sorts the requests by start time, and groups the lines of each.
 //!
 //! A server marks each line that it records with the format version, written as that number of tabs after the opening brace.
-//! Tabs are used because JSON ignores them, whereas released readers reject any additional line or field.
+//! Tabs are used because JSON ignores them, whereas older readers reject any additional line or field.
 //!
 //! | tabs | a column's `bytes` |
 //! |---|---|

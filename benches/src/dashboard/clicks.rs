@@ -31,7 +31,8 @@ pub(super) const CLICK_PANELS: [ClickPanel; 6] = [
     ClickPanel { is_top_list: true, ..panel("top endpoints", &["endpoint"], [REQUESTS, SENT, MAX_MS]) },
 ];
 
-/// A click sets the filter, the keys and the aggregates of all panels.
+/// The state of the dashboard after a simulated user click: the filter, the grouping keys and the aggregates that all panels
+/// use.
 #[derive(Clone, Copy)]
 pub(super) struct Click {
     filter: Option<&'static str>,
@@ -54,7 +55,7 @@ const fn drill(bucket: &'static str, max_keys: usize, aggregates: &'static [usiz
     Click { filter: None, bucket, max_keys, aggregates, direction }
 }
 
-/// The named series of clicks. All clicks of one series use the same columns.
+/// Named sequences of simulated dashboard clicks. All clicks in one sequence query the same columns.
 pub(super) const SERIES: [(&str, [Click; 7]); 3] = [
     (
         "a country",
@@ -94,7 +95,8 @@ pub(super) const SERIES: [(&str, [Click; 7]); 3] = [
     ),
 ];
 
-/// The names of the stages of a series that are reported separately. The last stage covers the third and all later clicks.
+/// The labels under which the timings of a sequence of dashboard clicks are reported. The last label covers the third and all
+/// later clicks.
 pub(super) const STAGES: [&str; 3] = ["first click", "second click", "later clicks"];
 
 impl ClickPanel {

@@ -10,8 +10,8 @@ fn figures<'a>(phase: &'a DashboardPhase, side: &Side) -> Option<&'a DashboardSi
     phase.sides.iter().find(|figures| figures.name == side.name)
 }
 
-/// Returns sentences that compare each server with the other engines for one viewer, and that state the overhead of result
-/// reuse.
+/// Returns the report's summary sentences for dashboard refreshes. They compare each server with the other engines for a single
+/// viewer, and state the overhead of result caching.
 pub(super) fn of_refreshes(dashboard: &Dashboard, sides: &[Side]) -> Vec<String> {
     let phase = |name: &str| dashboard.phases.iter().find(|phase| phase.name == name);
     let against_peer = |ours: &Side, peer: &Side| {
@@ -45,8 +45,8 @@ pub(super) fn of_refreshes(dashboard: &Dashboard, sides: &[Side]) -> Vec<String>
     lines
 }
 
-/// Returns sentences on each series of clicks. They compare the first server program, with result reuse on, against the
-/// other engines, against itself with reuse off, and against the other server programs.
+/// Returns the report's summary sentences for each sequence of dashboard clicks. The first server binary, with result caching
+/// on, is compared with the other engines, with itself without result caching, and with the other server binaries.
 pub(super) fn of_clicks(clicks: &Dashboard, sides: &[Side]) -> Vec<String> {
     let Some(first) = sides.iter().find(|side| side.is_server()) else { return Vec::new() };
     let reuses = |side: &&Side| side.program == first.program && matches!(side.kind, SideKind::ReuseOn | SideKind::WarmRule);

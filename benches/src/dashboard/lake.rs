@@ -1,5 +1,5 @@
-//! The files of the tables. They are generated once, and kept for later runs. A run links them into a directory of its own, which is
-//! its store.
+//! The data files of the dashboard benchmark. They are generated once, and kept for later runs. Each run links them into its
+//! own directory, which serves as its object store.
 //!
 //! ```text
 //!  DATA/events-1-ROWS/  000000000000-000000500000.parquet …   files by the ids of their rows
@@ -30,7 +30,8 @@ const GENERATION: u32 = 1;
 const HISTORY_US: u64 = 26 * 3_600_000_000;
 /// Approximate number of rows in each initial file. There are always at least two initial files.
 const FILE_ROWS: u64 = 500_000;
-/// Each appended file has the initial row count divided by this number, which is about four minutes of events.
+/// The table's initial row count is divided by this number to get the rows of each appended file. That is about four minutes of
+/// events.
 const APPENDED_PART: u64 = 400;
 const ROW_GROUP_ROWS: u64 = 128 << 10;
 pub(super) const TENANTS_FILE: &str = "tenants.parquet";

@@ -7,7 +7,7 @@ use arrow::temporal_conversions::timestamp_us_to_datetime;
 /// The length of the time window that each panel queries.
 const WINDOW: Duration = Duration::from_hours(24);
 
-/// Classifies a panel's statement by which results a server can reuse for it.
+/// Classifies a dashboard query by the kind of intermediate results that a server can cache for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PanelKind {
     /// Filters and exact aggregates of few groups.
@@ -16,7 +16,7 @@ pub(super) enum PanelKind {
     Sketches,
     /// An aggregate over a join with the dimension table.
     Join,
-    /// A top-k, or an aggregate of too many groups.
+    /// A query whose intermediate results cannot be cached: a top-k, or an aggregation with too many groups.
     NotReusable,
 }
 
@@ -149,8 +149,8 @@ pub(super) const PANELS: [Panel; 12] = [
 pub(super) struct Window {
     /// The end of the window, in microseconds since the Unix epoch. It is not aligned with any time bucket or file.
     pub(super) end_us: i64,
-    /// If set, adds the filter `bytes <> value`. Statistics cannot decide that filter, so each new value gives every row
-    /// group a filter that it has not seen before.
+    /// If set, adds the filter `bytes <> value`. Min/max statistics cannot eliminate that filter, so with a new value, no row
+    /// group has a cached result.
     pub(super) without_bytes: Option<i64>,
 }
 

@@ -21,7 +21,8 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Microseconds by which each new time window is shifted from the previous window, so that no statement occurs twice.
 const VIEWER_OFFSET_US: i64 = 137_003;
-/// The base for the values of `Window::without_bytes`. It lies well within the range of `bytes` in every row group.
+/// The first constant for the filter `bytes <> value` (`Window::without_bytes`). It lies well within every row group's range of
+/// `bytes`, so statistics cannot eliminate the filter.
 const FIRST_WITHOUT_BYTES: i64 = 8_000;
 
 pub(super) const ONE_VIEWER: &str = "1 viewer";
@@ -42,7 +43,7 @@ pub enum Phase {
     Clicks,
 }
 
-/// The times that one side took during a phase.
+/// The times that one engine took during a phase.
 #[derive(Clone, Default)]
 struct Times {
     /// For each panel, the time of each of its statements in milliseconds.
@@ -55,7 +56,7 @@ pub(super) struct Run {
     pub(super) lake: Lake,
     pub(super) sides: Vec<Side>,
     freshness: Freshness,
-    /// Number of turns so far, used to rotate the order in which the sides run.
+    /// Number of measurement rounds so far, used to rotate the order in which the compared engines run.
     turns: usize,
     /// Number of time windows created so far, used to make each window unique.
     windows: i64,
@@ -139,14 +140,14 @@ impl Run {
         Ok(self.phase(name, &times))
     }
 
-    /// Runs the click panels once in their initial, unfiltered state. This is not timed.
+    /// Runs the panels of the click benchmark once in their initial, unfiltered state. This is not timed.
     pub(super) async fn open_click_panels(&mut self) -> Result<()> {
         self.encode_chunks().await?;
         self.click("the opening", OPENING, &mut self.no_times(CLICK_PANELS.len())).await
     }
 
-    /// Measures one series of clicks, and returns a phase for each of [`STAGES`]. The time window slides from click to
-    /// click, and no file is added.
+    /// Measures one sequence of simulated dashboard clicks, and returns the timings for each of [`STAGES`]. The time window
+    /// slides from click to click, and no file is added.
     pub(super) async fn clicks(&mut self, series: &str, clicks: &[Click]) -> Result<Vec<DashboardPhase>> {
         let mut stages = STAGES.map(|stage| (format!("{series}: {stage}"), self.no_times(CLICK_PANELS.len())));
         for (at, &click) in clicks.iter().enumerate() {
@@ -168,8 +169,9 @@ impl Run {
         self.take_turns(phase, &[requests.collect()], |_| true, times).await
     }
 
-    /// Makes every server encode all its chunks. A reused result does not count as a use of its chunks, so without this step
-    /// the newest chunks might be encoded on only one side.
+    /// Makes every server convert all its cached chunks to the fast encoding. Chunks are encoded on their second read, and a
+    /// cached result avoids that read. Without this step, only the servers without result caching might encode the newest
+    /// chunks.
     async fn encode_chunks(&self) -> Result<()> {
         for side in self.sides.iter().filter(|side| side.is_server()) {
             side.use_chunks().await?;
@@ -253,7 +255,7 @@ impl Run {
         Ok(())
     }
 
-    /// Compares each side's result of one statement with the first side's result, and records any difference.
+    /// Compares each engine's result for one statement with the first engine's result, and records any difference.
     fn compare(&mut self, phase: &str, request: &Request, results: &[(usize, &QueryResult)]) -> Result<()> {
         let Some(((first, expected), others)) = results.split_first() else { return Ok(()) };
         let first = &self.sides[*first];

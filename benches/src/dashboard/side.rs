@@ -28,7 +28,8 @@ use crate::server_program::{RunningProgram, ServerProgram};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// The shortest listing interval that a warm rule accepts. The next constant is a warm rule's default interval.
+/// Minimum interval at which a cache warming rule may poll a table for new files. `MAX_WARM_INTERVAL` is a rule's default
+/// interval.
 const MIN_WARM_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_WARM_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -52,7 +53,7 @@ pub enum SideKind {
 pub(super) struct Side {
     pub(super) name: String,
     pub(super) kind: SideKind,
-    /// The label of the external server program that this side runs, if any.
+    /// The label of the external server binary that is being measured, if any.
     pub(super) program: Option<String>,
     pub(super) nodes: usize,
     engine: Engine,
@@ -68,7 +69,7 @@ enum Engine {
     Plain(SessionContext),
 }
 
-/// Starts all sides on the current files of `lake`. Also returns an explanatory note for each side that had to be skipped.
+/// Starts all engines on the current files of `lake`. Also returns an explanatory note for each engine that had to be skipped.
 pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, Vec<String>)> {
     let files = place::open(&lake.directory().display().to_string())?;
     let store = || options.distance.apply_logged(Arc::clone(&files)) as Arc<dyn ObjectStore>;
@@ -173,7 +174,7 @@ impl Side {
         matches!(self.engine, Engine::Peer(_))
     }
 
-    /// Returns the version of the side's engine, or `None` if the engine runs in this process.
+    /// Returns the version of the benchmarked engine, or `None` if the engine runs in this process.
     pub(super) fn version(&self) -> Option<&str> {
         match &self.engine {
             Engine::Program(programs) => Some(&programs[0].version),
@@ -182,7 +183,7 @@ impl Side {
         }
     }
 
-    /// Returns the CPU time used so far by the processes that run this side's engine.
+    /// Returns the CPU time used so far by the processes that run this engine.
     pub(super) fn cpu(&self) -> Duration {
         match &self.engine {
             Engine::Program(programs) => programs.iter().map(RunningProgram::cpu).sum(),
@@ -203,8 +204,8 @@ impl Side {
         self.use_chunks().await
     }
 
-    /// Creates a warm rule for each table, and waits until the tables are loaded. The rules list the files twice per
-    /// staleness bound.
+    /// Creates a cache warming rule for each table, and waits until the tables are loaded. The rules poll for new files twice
+    /// in each `freshness` period.
     async fn keep_warm(&self, freshness: Freshness) -> Result<()> {
         let Some(client) = self.client() else { return Ok(()) };
         let every = (freshness.listing_ttl() / 2).clamp(MIN_WARM_INTERVAL, MAX_WARM_INTERVAL);
@@ -229,7 +230,7 @@ impl Side {
         Ok(())
     }
 
-    /// Notifies the side that the file `appended` was added to the lake. A server needs no notice, as it lists the files
+    /// Notifies the engine that the file `appended` was added to the table. A server needs no notice, as it lists the files
     /// itself.
     pub(super) async fn follow(&mut self, lake: &Lake, appended: &Path) -> Result<()> {
         match &mut self.engine {

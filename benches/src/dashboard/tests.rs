@@ -1,4 +1,4 @@
-//! The files of the lake, the comparison of results, and a small run.
+//! Tests of the generated data files, of the comparison of results, and of a small benchmark run.
 
 use std::fs::File;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Reed-Solomon crates on one core, at the block sizes of a stripe. The feature `reed-solomon-erasure` adds that crate.
+//! Benchmarks Reed-Solomon crates on one core, with the block sizes that the server's erasure coding uses. The cargo feature
+//! `reed-solomon-erasure` adds the crate of that name to the comparison.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};

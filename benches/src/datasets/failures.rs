@@ -77,7 +77,7 @@ async fn prepare(cluster: &mut Cluster, rows: &Rows, code: Redundancy) -> Result
     rows.check_at(cluster.client(), URL).await
 }
 
-/// Empties the caches, so that the next read needs the shards.
+/// Empties the caches, so that the next read has to use the dataset's stored shards.
 async fn evict(cluster: &Cluster) -> Result<()> {
     for node in &cluster.nodes {
         until("the cache is empty", async || {

@@ -1,4 +1,4 @@
-//! Measures the bytes that each redundancy stores, both as the nodes report them and as the size of their files.
+//! Measures the storage that each redundancy setting uses, both as the nodes report them and as the size of their files.
 
 use std::path::Path;
 

@@ -42,8 +42,8 @@ impl Pyarrow {
         Ok(Self { process, version })
     }
 
-    /// Has pyarrow write an object with the same row groups and codec as the object at `url`, and check both against the
-    /// rows.
+    /// Times pyarrow writing the rows with the same row group sizes and codec as the object at `url`. Also verifies that both
+    /// objects contain the expected rows.
     fn write_like(&mut self, url: &str) -> Result<Timed> {
         self.process.send(&json!({ "like": url }))?;
         self.process.receive()

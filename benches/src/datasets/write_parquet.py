@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pyarrow import fs
 
-# The server's level. A footer does not record it.
+# The zstd level that the server uses. It is repeated here because a Parquet footer does not record the level.
 ZSTD_LEVEL = 1
 
 

@@ -68,7 +68,8 @@ async fn a_stalled_server_shows_in_the_latencies_of_all_that_were_due_meanwhile(
     })
     .await;
     assert_eq!((tally.answered(), tally.errors()), (100, 0));
-    // The requests were due 10 ms apart, so at least every tenth waited for 0.9 s, and so on.
+    // The requests were scheduled 10 ms apart, and the stall counts towards their latency. So the slowest 10% waited about 0.9
+    // s or more, and the slowest half about 0.5 s or more.
     for (share, at_least_ms) in [(1.0, 990.0), (0.99, 970.0), (0.9, 880.0), (0.5, 480.0)] {
         assert!(tally.latency_ms(share) >= at_least_ms, "{share}: {}", tally.latency_ms(share));
     }

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from importlib.resources import files
 from typing import Any
 
-# In the order in which they must be loaded.
+# The DuckDB extensions that each table format needs, in the order in which they must be loaded.
 EXTENSIONS = {"parquet": ["httpfs"], "iceberg": ["httpfs", "avro", "iceberg"], "delta": ["httpfs", "delta"]}
 # DuckDB keeps data and footers in memory, and never checks whether a file has changed.
 CACHING = {"enable_http_metadata_cache": "true", "parquet_metadata_cache": "true", "validate_external_file_cache": "NO_VALIDATION"}
-# DataFusion's names for DuckDB's functions, so that all sides get the same statements.
+# Macros that give DuckDB's functions their DataFusion names, so that all engines can run the same SQL.
 MACROS = [
     "date_bin(width, moment, origin) AS time_bucket(width, moment, origin)",
     "approx_distinct(x) AS approx_count_distinct(x)",
@@ -44,16 +44,16 @@ def read_parquet(urls: list[str]) -> str:
 
 class DuckDb:
     def __init__(self, settings: dict[str, Any]) -> None:
-        # Imported here, so that a missing package becomes a response.
+        # Imported here, so that a missing package is reported to the benchmark as an error response.
         import duckdb
 
         self.version = f"DuckDB {duckdb.__version__}"
-        # From version 2 on, the rows of `execute` are copied once more. Before that, `sql` binds a statement twice.
+        # Choose the faster DuckDB API. From version 2 on, `execute` makes an extra copy of the rows. In version 1, `sql` binds each statement twice.
         self.has_fast_relations = not duckdb.__version__.startswith("1.")
         self.format = settings["format"]
         self.timeout_s = settings["timeout_s"]
         self.has_own_tables = settings["engine"] == "duckdb-tables"
-        # Extensions come from their wheels. DuckDB must download none.
+        # Extensions are loaded from installed Python wheels, so DuckDB's automatic downloads are turned off.
         config = {"autoinstall_known_extensions": False, "autoload_known_extensions": False, "temp_directory": settings["spill"]}
         self.connection = duckdb.connect(config=config)
         for name in EXTENSIONS[self.format] if settings["engine"] == "duckdb-s3" else []:
@@ -81,7 +81,7 @@ class DuckDb:
         if self.format == "parquet":
             source = read_parquet(urls)
         elif self.format == "iceberg":
-            # Without a version, DuckDB reads the hint again for each scan.
+            # Read the Iceberg version once and pass it explicitly. Otherwise DuckDB would read `version-hint.text` again for each scan.
             hint = literal(f"{urls[0]}metadata/version-hint.text")
             [(version,)] = session.execute(f"SELECT content FROM read_text({hint})").fetchall()
             source = f"iceberg_scan({literal(urls[0].rstrip('/'))}, version = {literal(version)})"
@@ -121,7 +121,7 @@ class ClickHouse:
         return self.connection
 
     def register(self, name: str, urls: list[str]) -> None:
-        # A pattern that begins with a brace would be taken for a relative path.
+        # Put the common directory before the `{a,b}` pattern, because ClickHouse treats a pattern that begins with a brace as a relative path.
         directory = os.path.commonpath(urls)
         glob = urls[0] if len(urls) == 1 else directory + "/{" + ",".join(os.path.relpath(url, directory) for url in urls) + "}"
         self.connection.query(f"CREATE OR REPLACE VIEW {name} AS SELECT * FROM file({literal(glob)}, Parquet)")

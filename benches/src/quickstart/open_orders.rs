@@ -1,6 +1,6 @@
-//! The lake's Delta table: the open orders of TPC-H, in three versions.
+//! Generates the quickstart's Delta table, which holds the open orders of TPC-H and has three versions.
 //!
-//! Version 0 has the first half of them, version 1 appends the second half, and version 2 deletes the urgent ones.
+//! Version 0 has the first half of the orders, version 1 appends the second half, and version 2 deletes the urgent orders.
 
 use std::sync::Arc;
 

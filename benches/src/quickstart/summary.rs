@@ -33,8 +33,8 @@ pub(super) fn headlines(replays: &[Replay]) -> Vec<String> {
     said
 }
 
-/// Returns a text chart with one line for each trace. A line has each side's mean time for a file that was read before, and
-/// a bar for Flightcache's speedup.
+/// Returns a text chart with one line for each trace. A line has each benchmarked system's mean time for a file that was read
+/// before, and a bar for Flightcache's speedup.
 pub(super) fn chart(replays: &[Replay]) -> String {
     let time = |replay: &Replay, name: &str| replay.sides.iter().find(|side| side.name == name).and_then(|side| side.repeat_ms);
     let ratio = |replay: &Replay| Some(time(replay, "direct")? / time(replay, "flightcache")?);

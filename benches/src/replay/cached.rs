@@ -1,4 +1,4 @@
-//! The Flightcache side of a replay, which uses either servers in this process or servers that are already running.
+//! Replays traces against Flightcache, using either servers in this process or servers that are already running.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -13,7 +13,7 @@ use super::side::{AskError, Read, Side, SideAnswer, StoreCounts};
 use crate::place::SOURCE;
 use crate::slow_store::SlowStore;
 
-/// The side that reads the store directly. Each request has its own `SessionContext`, so nothing is cached, but requests
+/// The baseline that reads the store directly. Each request has its own `SessionContext`, so nothing is cached, but requests
 /// share the store's connection pool.
 #[derive(Debug)]
 pub struct DirectSide {

@@ -84,7 +84,7 @@ mod tests {
         let ask = |index| {
             let last_asked = Arc::clone(&last_asked);
             async move {
-                // The first answer comes only after the last request.
+                // The first request completes only after the last request has been sent.
                 match index {
                     0 => last_asked.notified().await,
                     2 => last_asked.notify_one(),

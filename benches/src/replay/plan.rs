@@ -24,7 +24,8 @@ pub struct Schedule {
     /// The scheduled time of each request, as an offset from the start at replay speed. The offsets are ascending.
     pub due: Vec<Duration>,
     pub reads: Vec<Arc<Read>>,
-    /// For each request, the indexes of the requests that first read its objects. This may include the request itself.
+    /// For each request, the indexes of the requests that were the first in the trace to read each of its objects. A request
+    /// that reads a new object lists itself.
     pub firsts: Vec<Vec<usize>>,
     /// Number of requests that, according to the trace, read only some row groups of an object. The replay reads all row
     /// groups.

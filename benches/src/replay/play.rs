@@ -1,4 +1,4 @@
-//! Replays a trace against each side in turn, and collects failures and disagreements between the sides.
+//! Replays a trace against each benchmarked system in turn, and collects failures and disagreements between the systems.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::cpu::cpu_time;
 use crate::report::{Replay, ResourceUsage};
 use crate::server_program::RunningProgram;
 
-/// Maximum number of disagreements between sides that are reported.
+/// Maximum number of disagreements between benchmarked systems that are reported.
 const MAX_SHOWN: usize = 5;
 
 /// The failed requests and disagreements of a run. They make the run fail after all results have been shown.
@@ -26,7 +26,7 @@ pub struct Problems {
 }
 
 impl Problems {
-    /// Returns an error if any request failed or the sides disagreed.
+    /// Returns an error if any request failed or the benchmarked systems disagreed.
     pub fn into_result(self) -> Result<(), ReplayError> {
         match self.first_failure {
             Some(first) => Err(ReplayError::Failed { count: self.failed, first }),
@@ -47,11 +47,11 @@ impl Problems {
     }
 }
 
-/// For each request, the name of the first side that responded and the number of rows that it returned.
+/// For each request, the name of the first benchmarked system that responded and the number of rows that it returned.
 type Rows = Vec<Option<(&'static str, u64)>>;
 
-/// Replays a trace `rounds` times against each side. Fails if a side panics, or if emptying its cache or reading its
-/// counters fails.
+/// Replays a trace `rounds` times against each benchmarked system. Fails if a system panics, or if emptying its cache or
+/// reading its counters fails.
 ///
 /// If Flightcache runs as the separate process `program`, also measures its CPU time and memory, and those of direct reads.
 pub(super) async fn trace(
@@ -63,7 +63,8 @@ pub(super) async fn trace(
     problems: &mut Problems,
 ) -> Result<Replay, Box<dyn std::error::Error>> {
     let mut measured: Vec<(Vec<Sample>, StoreCounts)> = vec![Default::default(); sides.len()];
-    // The memory of a cache in this process cannot be told apart from that of the other sides.
+    // Cost is measured only for direct reads and for a separate server process. The memory of an in-process cache cannot be
+    // separated from the rest of the benchmark's memory.
     let is_priced = |name: &str| program.is_some() && matches!(name, "direct" | "flightcache");
     let mut usages: Vec<_> = sides.iter().map(|side| is_priced(side.name()).then(ResourceUsage::default)).collect();
     for round in 0..usize::from(rounds) {
@@ -88,7 +89,7 @@ pub(super) async fn trace(
             let now = side.take_counts().await?;
             counts.requests += now.requests;
             counts.bytes += now.bytes;
-            // Free the cache's memory for the next side.
+            // Free the cache's memory for the next benchmarked system.
             side.empty(objects).await?;
         }
         statistics::mark_joined(&schedule.firsts, &mut of_round);
@@ -106,7 +107,7 @@ pub(super) async fn trace(
     Ok(Replay { trace: schedule.trace.clone(), requests, span_s: schedule.span().as_secs_f64(), servers: 1, sides })
 }
 
-/// Replays the schedule once against one side, and returns a sample for each request, in order.
+/// Replays the schedule once against one benchmarked system, and returns a sample for each request, in order.
 async fn one_side(
     schedule: &Schedule,
     side: &Arc<dyn Side>,

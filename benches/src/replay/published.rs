@@ -10,8 +10,8 @@ use crate::report::{Replay, servers_text};
 const PUBLISHED: [(&str, [f64; 2]); 4] =
     [("1m", [116.6, 121.5]), ("100m", [14_203.6, 9_572.5]), ("parallel", [2_508.5, 2_648.6]), ("serial", [1_055.1, 1_021.7])];
 
-/// Returns a table of the published and the measured mean response times, for each side and number of servers. Returns
-/// `None` if none of the replayed traces has published results.
+/// Returns a table of the published and the measured mean response times, for each benchmarked system and number of servers.
+/// Returns `None` if none of the replayed traces has published results.
 pub fn beside(replays: &[Replay]) -> Option<Table> {
     let measured = |trace: &str| replays.iter().filter(|replay| replay.trace == trace).collect::<Vec<_>>();
     let mut columns: Vec<(String, u64)> = Vec::new();
@@ -21,7 +21,7 @@ pub fn beside(replays: &[Replay]) -> Option<Table> {
             columns.push(column);
         }
     }
-    // Group the columns by side, and order each group by the number of servers.
+    // Group the columns by benchmarked system, and order each group by the number of servers.
     let order: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
     columns.sort_by_key(|(name, servers)| (order.iter().position(|other| other == name), *servers));
     let heads = columns.iter().map(|(name, servers)| format!("{name}\n{}", servers_text(*servers)));

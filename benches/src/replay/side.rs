@@ -97,7 +97,7 @@ pub struct SideAnswer {
     pub decode: Duration,
     /// Time that the server spent on anything other than fetching and decoding.
     pub server: Duration,
-    /// Number of cache hits. A lookup is for a column chunk or a whole object, depending on the side.
+    /// Number of cache hits. A lookup is for a column chunk or a whole object, depending on the benchmarked system.
     pub hits: u64,
     pub misses: u64,
 }
@@ -136,7 +136,7 @@ impl From<(u64, u64)> for StoreCounts {
     }
 }
 
-/// An error from a request to a side, or from another operation on that side.
+/// An error from a request to a benchmarked system, or from another operation on that system.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     #[error("DataFusion: {0}")]
@@ -168,19 +168,19 @@ fn chain(error: &reqwest::Error) -> String {
 /// One of the compared ways to serve the requests of a trace.
 #[async_trait]
 pub trait Side: Send + Sync {
-    /// Returns the name of this side in tables and reports.
+    /// Returns the name of this system in tables and reports.
     fn name(&self) -> &'static str;
 
     /// Serves one request, and returns when the last row has been received.
     async fn ask(&self, read: &Read) -> Result<SideAnswer, AskError>;
 
-    /// Evicts `objects` from this side's cache, if it has a cache.
+    /// Evicts `objects` from this system's cache, if it has a cache.
     async fn empty(&self, objects: &[String]) -> Result<(), AskError>;
 
     /// Returns the store requests and bytes since the previous call.
     async fn take_counts(&self) -> Result<StoreCounts, AskError>;
 
-    /// Stops the servers and tasks of this side.
+    /// Stops the servers and tasks of this system.
     async fn stop(&self);
 }
 

@@ -23,17 +23,17 @@ pub struct Sample {
 pub enum Kind {
     /// The request is the first to read at least one of its objects.
     Cold,
-    /// The first request for one of its objects was still in flight.
+    /// The request arrived while the first read of one of its objects was still in flight.
     Joined,
-    /// All of its objects had already been read.
+    /// All objects of the request had already been read by earlier requests.
     Repeat,
 }
 
 /// Reclassifies repeated requests as `Kind::Joined` if the first request for one of their objects was still in flight.
 ///
-/// `round` holds each side's samples, indexed by request. `firsts` lists, for each request, the requests that first read its
-/// objects. A first request counts as in flight until the slowest side has finished it, so all sides get the same
-/// classification.
+/// `round` holds each benchmarked system's samples, indexed by request. `firsts` lists, for each request, the requests that
+/// first read its objects. A first request counts as in flight until the slowest system has finished it, so all systems get the
+/// same classification.
 pub fn mark_joined(firsts: &[Vec<usize>], round: &mut [Vec<Sample>]) {
     let end = |request: usize| round.iter().map(|side| side[request].due + side[request].response).max().unwrap_or_default();
     let ends: HashMap<usize, Duration> = firsts.iter().flatten().map(|first| (*first, end(*first))).collect();
@@ -46,8 +46,8 @@ pub fn mark_joined(firsts: &[Vec<usize>], round: &mut [Vec<Sample>]) {
     }
 }
 
-/// Computes the statistics of one side. Means and percentiles cover only successful requests, and are NaN if all requests
-/// failed.
+/// Computes the statistics of one benchmarked system. Means and percentiles cover only successful requests, and are NaN if all
+/// requests failed.
 pub fn side(name: &str, samples: &[Sample], counts: StoreCounts) -> report::Side {
     let ok = || samples.iter().filter_map(|sample| Some((sample, sample.answer?)));
     let mut times: Vec<f64> = ok().map(|(sample, _)| ms(sample.response)).collect();
@@ -94,8 +94,8 @@ fn response(sample: &Sample) -> report::Response {
     }
 }
 
-/// Sets each side's speedup, which is the direct side's mean response time divided by its own. The speedup is `None` if
-/// there is no direct side.
+/// Sets the speedup of each benchmarked system: the mean response time of direct, uncached reads divided by the system's own
+/// mean. The speedup is `None` if direct reads were not measured.
 pub fn compare(sides: &mut [report::Side]) {
     let direct = sides.iter().find(|side| side.name == "direct").map(|side| side.mean_ms);
     for side in sides {
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_request_joins_while_the_slowest_side_reads_its_objects_first() {
-        // Requests at 0 for a, 10 for b, 20 for a, 30 for b, 40 for a and b, 50 for a, 55 for c and a.
+        // The requests, as time in ms and objects read: 0 (a), 10 (b), 20 (a), 30 (b), 40 (a, b), 50 (a), 55 (c, a).
         let firsts = [vec![0], vec![1], vec![0], vec![1], vec![0, 1], vec![0], vec![6, 0]];
         let due = [0, 10, 20, 30, 40, 50, 55];
         let side = |responses: [u64; 7]| -> Vec<Sample> {
@@ -185,11 +185,12 @@ mod tests {
             round.iter().map(|side| side.iter().map(|sample| sample.kind).collect()).collect()
         };
         let (fast, slow) = (side([5, 5, 1, 1, 1, 1, 1]), side([20, 31, 900, 1, 1, 1, 1]));
-        // Alone, the fast side has answered both first requests when the third comes.
+        // If only the fast system is considered, the first reads of both objects have finished before the third request
+        // arrives.
         let [cold, joined, repeat] = [Kind::Cold, Kind::Joined, Kind::Repeat];
         assert_eq!(kinds(std::slice::from_ref(&fast)), [[cold, cold, repeat, repeat, repeat, repeat, cold]]);
-        // On the slow side, a arrives at 20, just when the third request is due, and b at 41. The latency of repeats does
-        // not matter.
+        // On the slow system, the first read of object a ends at 20 ms, exactly when the third request is due, and the first
+        // read of b ends at 41 ms. The latency of repeated reads does not affect the classification.
         let expected = [cold, cold, repeat, joined, joined, repeat, cold];
         assert_eq!(kinds(&[fast.clone(), slow.clone()]), [expected; 2]);
         assert_eq!(kinds(&[slow, fast]), [expected; 2], "the order of the sides does not matter");

@@ -6,7 +6,7 @@ use comfy_table::{CellAlignment, Table, TableComponent};
 use super::statistics::ratio;
 use crate::report::{Replay, Side};
 
-/// Returns a table with one row of statistics for each side.
+/// Returns a table with one row of statistics for each benchmarked system.
 pub fn sides(replay: &Replay) -> Table {
     let mut table = table([
         "side",
@@ -43,7 +43,8 @@ pub fn sides(replay: &Replay) -> Table {
     table
 }
 
-/// Returns a table of the mean times of cold, joined and repeated requests, with Flightcache's speedup over each other side.
+/// Returns a table of the mean response times by kind of request: first reads (cold), reads that overlap a first read (joined),
+/// and later reads (repeated). It also shows Flightcache's speedup over each other system.
 pub fn by_kind(replay: &Replay) -> Table {
     let mut header = vec!["requests for an object".to_owned()];
     header.extend(replay.sides.iter().map(|side| side.name.clone()));
@@ -64,7 +65,7 @@ pub fn by_kind(replay: &Replay) -> Table {
     table
 }
 
-/// A function that selects one of a side's mean times. It returns `None` if the side had no such requests.
+/// A function that selects one of a benchmarked system's mean times. It returns `None` if the system had no such requests.
 type MeanOfSide = fn(&Side) -> Option<f64>;
 
 const NONE: &str = "–";

@@ -1,4 +1,4 @@
-//! Whole replays of small traces, all sides in this process.
+//! End-to-end tests that replay small traces, with all benchmarked systems running in this process.
 
 use std::time::Duration;
 
@@ -78,7 +78,8 @@ async fn repeats_hit_and_ask_the_store_nothing() {
     assert!(direct.store_bytes > sizes, "{} bytes read, twice {sizes} in the files", direct.store_bytes);
     assert_eq!((whole_file.hits, whole_file.misses, whole_file.store_bytes, whole_file.store_requests), (2, 2, sizes, 2));
     assert_eq!((own.hits, own.misses), (40, 40), "20 columns of each file, cold and again");
-    // Files this small are read whole: by the server that plans, for the footer, and by the one that owns the columns.
+    // Such small files are fetched whole, up to twice each: once by the server that reads the footer to plan the scan, and once
+    // by the server that owns the column data.
     assert!((2..=4).contains(&own.store_requests) && own.store_bytes <= 2 * sizes, "{own:?}");
     for side in [whole_file, own] {
         let shares: Vec<_> = side.responses.iter().map(|response| response.hit_share).collect();
@@ -217,7 +218,7 @@ fn a_schedule_knows_what_is_cold() {
 
 #[test]
 fn the_first_request_is_due_at_once_whenever_it_was_recorded() {
-    // Recording began an hour before.
+    // Simulate a trace whose recording began an hour before its first request.
     let hour_ms = 3_600_000;
     let trace = Trace { accesses: vec![whole(hour_ms, 1, "a"), whole(hour_ms + 40, 2, "a"), whole(hour_ms + 100, 3, "b")] };
     let schedule = Schedule::new("t", &trace, 2.0, None).unwrap();

@@ -1,4 +1,5 @@
-//! A cache of whole objects, as the predecessor was: the server keeps files as they are, the client decodes them.
+//! A baseline cache modelled on Flightcache's predecessor. The server caches whole files unchanged, and the client decodes
+//! them.
 //!
 //! ```text
 //!  client --GET /route/{key}--> any node: the owner's address
@@ -29,8 +30,7 @@ use crate::slow_store::SlowStore;
 /// Number of rows in a decoded batch. `DataFusion` and Flightcache use the same size.
 const BATCH_ROWS: usize = 8_192;
 
-/// The side that caches whole files. Each request first looks up the owner of each object, as the predecessor's requests
-/// did.
+/// The baseline that caches whole files. Each request first looks up the owner of each object, as in Flightcache's predecessor.
 #[derive(Debug)]
 pub struct WholeFileSide {
     /// The long-lived clients that requests share, or `None` if each request creates its own client.

@@ -10,7 +10,7 @@ use super::units;
 const DECADES: RangeInclusive<i32> = -6..=12;
 /// Maximum number of ticks on an axis, so that their labels do not overlap.
 const MAX_TICKS: usize = 7;
-/// The smallest extent of a linear axis. The next constant is the largest.
+/// Minimum range of a linear axis. The constant below is the maximum range.
 const LEAST: f64 = 1e-12;
 const LARGEST: f64 = 1e15;
 

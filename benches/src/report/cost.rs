@@ -1,4 +1,4 @@
-//! Work for a dollar: prices the CPU time, memory and store requests that a benchmark has measured.
+//! Computes how much work a dollar buys, by pricing the CPU time, memory and store requests that a benchmark has measured.
 //!
 //! The method and its limits are in `docs/benchmarks/cost.md`.
 
@@ -47,9 +47,10 @@ impl ResourceUsage {
     }
 }
 
-/// Returns notes with the warm statements that a dollar buys on each side. Each side is paired with its memory in bytes.
+/// Returns report notes that state how many warm-cache statements each engine runs per dollar. `sides` pairs each engine's
+/// results with its memory in bytes.
 ///
-/// Only the queries that succeeded on all of `sides` count, so that every side is priced for the same work.
+/// Only the queries that succeeded on all of `sides` count, so that every engine is priced for the same work.
 pub(crate) fn statements_per_dollar(sides: &[(&SqlSide, u64)]) -> Vec<String> {
     let succeeded_everywhere = |at: usize| sides.iter().all(|(side, _)| side.queries[at].failure.is_none());
     with_prices(sides.iter().map(|(side, memory_bytes)| {
@@ -65,10 +66,10 @@ pub(crate) fn statements_per_dollar(sides: &[(&SqlSide, u64)]) -> Vec<String> {
     }))
 }
 
-/// Returns notes with the GiB that a dollar serves, for each trace and each side whose usage was measured.
+/// Returns report notes that state the GiB served per dollar, for each trace and each system whose resource usage was measured.
 ///
-/// The work of a trace is the number of Parquet bytes that the side without a cache read from the store. A trace has no note
-/// if that side did not run, or if any request failed.
+/// The work of a trace is the number of Parquet bytes that the uncached baseline read from the store. A trace has no note if
+/// that baseline did not run, or if any request failed.
 pub(crate) fn gib_per_dollar(replays: &[Replay]) -> Vec<String> {
     let complete = replays.iter().filter(|replay| replay.sides.iter().all(|side| side.errors == 0));
     with_prices(complete.flat_map(|replay| {

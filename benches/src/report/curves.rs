@@ -16,7 +16,7 @@ pub(super) fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str>
     })
 }
 
-/// Returns one line for each side. The position of the side's name in `names` selects the line style.
+/// Returns one line for each benchmarked system. The position of the system's name in `names` selects the line style.
 pub(super) fn of_sides<'a>(
     names: &[&str],
     sides: impl IntoIterator<Item = &'a Side>,
@@ -68,7 +68,8 @@ pub(super) fn response_times(side: &Side) -> Vec<(f64, f64)> {
     thinned(times.first().map(|first| (*first, 0.0)).into_iter().chain(steps).collect())
 }
 
-/// Returns the running mean y of the hit fraction of successful responses, up to x seconds after the start of the trace.
+/// Returns the cumulative cache hit rate over time, as points (x, y). x is the seconds since the start of the trace, and y is
+/// the mean hit fraction of the successful responses until then.
 pub(super) fn hit_rate(side: &Side) -> Vec<(f64, f64)> {
     let mut shares: Vec<(f64, f64)> = successful(side)
         .map(|response| (response.at_s, response.hit_share))

@@ -55,13 +55,13 @@ impl Dashboard {
         distinct(self.panels.iter().map(|panel| panel.kind.as_str()))
     }
 
-    /// Sums a side's times over the panels of `kind`, or over all panels. Returns `None` if any of those panels has no time.
+    /// Sums an engine's times over the panels of `kind`, or over all panels. Returns `None` if any of those panels has no time.
     pub fn sum_ms(&self, side: &DashboardSide, kind: Option<&str>) -> Option<f64> {
         let of_kind = self.panels.iter().zip(&side.panels_ms).filter(|(panel, _)| kind.is_none_or(|kind| panel.kind == kind));
         of_kind.map(|(_, ms)| *ms).sum()
     }
 
-    /// Returns the rows of a phase's table, each with a time for every side: the panels, the sums by category, and whole
+    /// Returns the rows of a phase's table, each with a time for every engine: the panels, the sums by category, and whole
     /// refreshes.
     pub fn rows(&self, phase: &DashboardPhase) -> Vec<(String, Vec<Option<f64>>)> {
         let row = |name: String, ms: &dyn Fn(&DashboardSide) -> Option<f64>| (name, phase.sides.iter().map(ms).collect());

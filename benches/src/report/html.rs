@@ -292,8 +292,8 @@ fn stages(side: &Side) -> Bar {
     Bar { name: side.name.clone(), parts: vec![side.fetch_ms, side.decode_ms, side.server_ms, rest] }
 }
 
-/// Returns the index of the side with the lowest mean response time. Ignores sides whose requests all failed, and returns
-/// `None` unless at least two sides remain.
+/// Returns the index of the benchmarked system with the lowest mean response time. Ignores systems whose requests all failed,
+/// and returns `None` unless at least two systems remain.
 fn fastest(replay: &Replay) -> Option<usize> {
     let able = || (0..).zip(&replay.sides).filter(|(_, side)| side.mean_ms.is_finite() && side.errors < replay.requests);
     let best = able().min_by(|one, other| one.1.mean_ms.total_cmp(&other.1.mean_ms));

@@ -204,7 +204,8 @@ fn drawing(
     draw(&area)?;
     area.present()?;
     drop(area);
-    // Inside HTML, SVG needs no name space. Quotes in texts are escaped, so only attributes match.
+    // SVG that is embedded in HTML needs no namespace. These replacements can match only attributes, because quotes in text
+    // content are escaped.
     svg = svg.replace(" xmlns=\"http://www.w3.org/2000/svg\"", "");
     for (index, property) in PROPERTIES.iter().enumerate() {
         svg = svg.replace(&format!("\"#FCFC{index:02X}\""), &format!("\"var(--{property})\""));

@@ -13,27 +13,27 @@ pub(crate) const TIMED_OUT: &str = "timed out";
 /// The prefix of the failure message of a query whose result differs from the expected result.
 pub(crate) const ANOTHER_RESULT: &str = "another result";
 
-/// The results of one suite of queries on each side.
+/// The results of one suite of queries on each engine.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sql {
     /// The name of the suite, such as "TPC-H".
     pub suite: String,
     /// The numbers of the queries that were run.
     pub queries: Vec<u64>,
-    /// The results of each side. The first side is the baseline for the others.
+    /// The results of each engine. The first engine is the baseline for the others.
     pub sides: Vec<SqlSide>,
 }
 
 /// The results of one engine or access path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SqlSide {
-    /// The name of the side, such as "provider".
+    /// The name of the engine or access path, such as "provider".
     pub name: String,
     /// The result of each query, in the order of `Sql::queries`.
     pub queries: Vec<SqlQuery>,
 }
 
-/// The measurements of one query on one side. The warm values are medians over the rounds.
+/// The measurements of one query on one engine. The warm values are medians over the rounds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SqlQuery {
     pub cold_ms: f64,
@@ -72,7 +72,7 @@ impl SqlQuery {
 }
 
 impl Sql {
-    /// Returns a sentence that lists how many store requests each side made in the last round.
+    /// Returns a sentence that lists how many store requests each engine made in the last round.
     pub fn last_store_requests(&self) -> String {
         let told = self.sides.iter().map(|side| format!("{} {}", side.name, side.total().last_store_requests));
         format!("Requests to the store in the last round: {}.", told.collect::<Vec<_>>().join(", "))
@@ -85,12 +85,12 @@ impl SqlSide {
         SqlQuery::sum(self.queries.iter())
     }
 
-    /// Returns pairs of this side's and `other`'s measurements, for the queries that succeeded on both sides.
+    /// Returns pairs of this engine's and `other`'s measurements, for the queries that succeeded on both engines.
     pub fn queries_beside<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a SqlQuery, &'a SqlQuery)> {
         self.queries.iter().zip(&other.queries).filter(|(own, other)| own.failure.is_none() && other.failure.is_none())
     }
 
-    /// Returns this side's and `other`'s totals over the queries that succeeded on both sides.
+    /// Returns this engine's and `other`'s totals over the queries that succeeded on both engines.
     pub fn totals_beside(&self, other: &Self) -> (SqlQuery, SqlQuery) {
         let own = SqlQuery::sum(self.queries_beside(other).map(|(own, _)| own));
         (own, SqlQuery::sum(self.queries_beside(other).map(|(_, other)| other)))

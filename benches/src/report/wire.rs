@@ -26,7 +26,8 @@ pub struct WirePoint {
     pub side: String,
     /// Number of rows in each batch that the server sends, or `None` if the server chooses the size itself.
     pub batch_rows: Option<u64>,
-    /// Throughput in GiB per second. It is based on the table's size as Arrow IPC, which is the same for every side.
+    /// Throughput in GiB per second. It is based on the table's size as Arrow IPC, which is the same for every server/client
+    /// pair.
     pub gib_per_s: f64,
     pub server_cpu_s_per_gib: f64,
     pub client_cpu_s_per_gib: f64,
@@ -54,7 +55,8 @@ pub struct WireMemory {
     pub accounted_bytes: u64,
     /// The part of `accounted_bytes` that encoded chunks take.
     pub encoded_bytes: u64,
-    /// Resident set size of the process before anything was read. The next fields have the size afterwards and at its peak.
+    /// Resident set size of the process before anything was read. The following fields hold the size after the reads, and the
+    /// peak size.
     pub idle_rss_bytes: u64,
     pub rss_bytes: u64,
     pub peak_rss_bytes: u64,
@@ -128,7 +130,7 @@ fn cpu(points: &[&WirePoint]) -> Rendered {
     })
 }
 
-/// Returns one line for each side: requests per second against the number of requests in flight.
+/// Returns one line for each server/client pair: requests per second against the number of requests in flight.
 fn lines(rates: &[WireRate]) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     for rate in rates {

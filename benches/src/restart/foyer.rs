@@ -1,4 +1,4 @@
-//! A side that caches whole files with `foyer`, whose disk tier is the baseline for Flightcache's.
+//! A baseline that caches whole files with the `foyer` crate, for comparison with Flightcache's disk tier.
 
 use std::path::Path;
 use std::sync::Arc;

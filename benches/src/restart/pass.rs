@@ -12,7 +12,8 @@ use crate::replay::side::{AskError, ObjectRead, Read, Side};
 const STEP_REQUESTS: usize = 10;
 /// Number of requests in flight.
 const AT_A_TIME: usize = 4;
-/// Number of consecutive steps whose hits are compared together, because a single step may have only one or two hits.
+/// Number of consecutive request groups over which cache hits are summed to decide whether a cache has recovered. A single
+/// group may have only one or two hits.
 const WINDOW: usize = 3;
 
 /// The requests of one pass. Each request reads a whole object, and is paired with that object's size in bytes.
@@ -22,7 +23,7 @@ pub(super) struct Pass(Vec<(Arc<Read>, u64)>);
 /// The measurements of one group of consecutive requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RequestGroup {
-    /// When the last request of the step completed, relative to the `since` that was passed to `Pass::play`.
+    /// When the last request of the group completed, relative to the `since` that was passed to `Pass::play`.
     pub(super) ended: Duration,
     pub(super) asked_bytes: u64,
     pub(super) store_bytes: u64,
@@ -41,7 +42,8 @@ impl Pass {
         Self(trace.accesses.iter().map(|access| (Arc::new(read(&access.url)), access.bytes.iter().sum())).collect())
     }
 
-    /// Sends all requests to `side`, and returns the measurements of each step. Times are relative to `since`.
+    /// Sends all requests to `side`, and returns the measurements of each group of consecutive requests. Times are relative to
+    /// `since`.
     pub(super) async fn play(&self, side: &dyn Side, since: Instant) -> Result<Vec<RequestGroup>, AskError> {
         // Discard the counts from before this pass.
         side.take_counts().await?;
@@ -63,12 +65,14 @@ pub(super) fn hit_rate(steps: &[RequestGroup]) -> f64 {
     sum(RequestGroup::hit_bytes) / sum(|step| step.asked_bytes)
 }
 
-/// Returns the time at which the steps `after` a restart first reach the fraction `share` of the hit bytes that the same
-/// requests had `before`, or `None` if they never do. `after` may span several passes.
+/// Returns how long a restarted cache took to recover, or `None` if it never did. It has recovered when its hit bytes in
+/// `after` reach the fraction `share` of the hit bytes for the same requests in `before`. `after` may span several replays of
+/// the request list.
 pub(super) fn recovered(before: &[RequestGroup], after: &[RequestGroup], share: f64) -> Option<Duration> {
     let hits = |at: usize| {
         let before = before[at % before.len()].hit_bytes();
-        // Cap each step's hits, so that extra hits in one step cannot hide misses in another.
+        // Cap the hits of each request group at their level before the restart, so that extra hits in one group cannot hide
+        // misses in another.
         (before, after[at].hit_bytes().min(before))
     };
     let has_recovered = |end: usize| {

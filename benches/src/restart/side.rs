@@ -29,7 +29,7 @@ pub enum RestartSide {
 }
 
 impl RestartSide {
-    /// Returns the name of this side in result tables.
+    /// Returns the name of this cache in result tables.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Disk => "flightcache, disk",
@@ -40,12 +40,12 @@ impl RestartSide {
         }
     }
 
-    /// Returns whether this side is a Flightcache server, which runs in its own process.
+    /// Returns whether this cache is a Flightcache server, which runs in its own process.
     pub(super) fn is_server(self) -> bool {
         matches!(self, Self::Disk | Self::NoDisk)
     }
 
-    /// Returns the server flags for this side. If the side has a disk tier, it is placed in `directory`.
+    /// Returns the server flags for this cache. If the cache has a disk tier, it is placed in `directory`.
     pub(super) fn flags(self, options: &Options, directory: &Path) -> Vec<String> {
         let mut flags = vec![format!("--capacity={}", options.capacity.as_u64())];
         if self == Self::Disk {
@@ -89,7 +89,7 @@ impl RunningSide {
         Ok(())
     }
 
-    /// Returns the server's metric `name`, or NaN if this side has no server or no such metric.
+    /// Returns the server's metric `name`, or NaN if this cache has no server or no such metric.
     pub(super) async fn metric(&self, name: &str) -> Result<f64> {
         let Some(server) = &self.server else { return Ok(f64::NAN) };
         Ok(server.metric(name).await?.unwrap_or(f64::NAN))

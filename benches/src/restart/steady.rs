@@ -20,7 +20,7 @@ struct TimedPass {
     store_bytes: f64,
 }
 
-/// Times replays of the request list on each warmed-up side in turn, and returns a table with one row for each side.
+/// Times replays of the request list on each warmed-up cache in turn, and returns a table with one row for each cache.
 pub(super) async fn measure(
     options: &Options,
     trace: &Trace,
@@ -61,8 +61,8 @@ pub(super) async fn measure(
     Ok(table)
 }
 
-/// Simulates the server's disk admission rule on all passes so far, and returns the bytes written to disk for each byte of
-/// disk hits.
+/// Simulates the server's disk admission rule on all replays of the trace so far, and returns the bytes written to disk for
+/// each byte of disk hits.
 fn simulated(options: &Options, trace: &Trace) -> f64 {
     let mut all = Trace::default();
     for pass in 0..(WARM_UP + options.rounds.get()) as u64 {

@@ -34,7 +34,7 @@ struct Turn {
     written_per_s: f64,
 }
 
-/// Runs the measurement, and returns a table with a row for each selected server side (with and without a disk tier).
+/// Runs the measurement, and returns a table with a row for each selected server configuration (with and without a disk tier).
 pub(super) async fn measure(options: &Options, data: &str, disk: &Path) -> Result<Table> {
     // Use a store without latency, so that the disk is the bottleneck.
     let near = Distance { latency: Duration::ZERO, bandwidth: ByteSize(0) };

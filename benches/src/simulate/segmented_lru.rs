@@ -69,8 +69,8 @@ impl<'a> SegmentedLru<'a> {
         Self { cache: Cache::new(&Memory::new(memory), partitions), slots, evicted: Evicted::default() }
     }
 
-    /// Looks up an item, and inserts it on a miss. Returns `None` on a miss, and on a hit whether another request had used
-    /// the item before.
+    /// Looks up an item, and inserts it on a miss. Returns `None` for a miss. For a hit, returns whether a different request
+    /// had used the item before.
     pub fn find_or_load(&mut self, key: ItemKey, bytes: u64, request: u64) -> Option<bool> {
         let item = Item { key, slot: self.slots[key as usize] };
         match self.cache.lookup(&item, request, true, &LoadGroup::new()) {

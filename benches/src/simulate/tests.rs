@@ -105,7 +105,7 @@ fn items_have_the_slots_of_their_row_groups() {
 #[test]
 fn a_scan_spares_what_was_used_twice() {
     let request = |(request, object): (u64, u64)| Access::whole_object(0, request, object.to_string(), 1, 1);
-    // Ten objects twice, a scan of a hundred others, the ten again.
+    // Read ten objects twice, then scan a hundred other objects, and then read the first ten again.
     let objects = (0..10).chain(0..10).chain(100..200).chain(0..10);
     let trace = Trace { accesses: (1..).zip(objects).map(request).collect() };
     let simulation = measure("t".to_owned(), &trace, &[20.0], &[0.8]);

@@ -12,7 +12,8 @@ use super::SegmentedLru;
 pub enum DiskRule {
     /// Every chunk that is loaded from the store is written.
     Loaded,
-    /// A chunk is written if another request uses it in memory, or if it is reloaded sooner than the coldest segment is used.
+    /// A chunk is written to disk when a second request uses it in memory. It is also written if it is reloaded from the store
+    /// at a shorter interval than the disk's coldest segment is used.
     Reused,
     /// Like `Reused`, but other chunks are also written while the write rate is below a limit.
     ReusedOrSpare,
@@ -92,7 +93,8 @@ impl<'a> TwoTiers<'a> {
             DiskRule::ReusedOrRoom => self.disk.has_room(),
             DiskRule::Evicted => return false,
         };
-        // A chunk that returns to a disk with room displaces no segment, so it need not outrank one.
+        // While the disk has free space, a chunk that was seen before is always admitted. Writing it evicts nothing, so it does
+        // not have to be hotter than the data already on disk.
         self.disk.admits(hashed(key), bytes, has_room || (!is_new && self.disk.has_room()))
     }
 

@@ -61,8 +61,8 @@ impl QueryAnswer {
         self.with_numbers_of(expected)
     }
 
-    /// Replaces each number with the text of the corresponding number in `expected`, if the two have different types and
-    /// differ by less than the last digit of either.
+    /// Makes nearly equal numbers compare as equal. A number is replaced by the corresponding text from `expected` if the two
+    /// have different types, and differ by less than one unit in the last digit of either.
     ///
     /// This is needed because `DataFusion` truncates quotients of decimals, the server rounds them to more places, and
     /// `DuckDB` computes them in floating point.
@@ -78,7 +78,8 @@ impl QueryAnswer {
         self
     }
 
-    /// Checks that this result has the same columns and rows as `expected`, in the same order of the columns `sorted_by`.
+    /// Checks that this result has the same columns and rows as `expected`, and that both are in the same order with respect to
+    /// the columns `sorted_by`.
     ///
     /// For a query with a limit, `all` is the result without the limit. The row count must then match `expected`, but the
     /// rows may be any rows of `all`.

@@ -13,16 +13,16 @@ use crate::output::table;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// The statements per second of each side, with one connection and with `connections` connections.
+/// The statements per second of each engine, with one connection and with `connections` connections.
 pub(super) struct Throughput {
     connections: usize,
     sides: Vec<(String, [f64; 2])>,
 }
 
 impl Throughput {
-    /// Measures the throughput of each side that supports concurrent sessions.
+    /// Measures the throughput of each engine that supports concurrent sessions.
     ///
-    /// Each connection runs all queries that no side has failed, starting at a different query. For comparison, a single
+    /// Each connection runs all queries that no engine has failed, starting at a different query. For comparison, a single
     /// connection runs the same total number of queries.
     pub(super) async fn measure(
         sides: &mut [Side],

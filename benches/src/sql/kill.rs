@@ -1,4 +1,4 @@
-//! A round in whose middle a server is killed.
+//! A benchmark round that kills one server of the cluster while a query is running.
 
 use flightcache::{Error, ErrorKind};
 

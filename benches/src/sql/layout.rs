@@ -1,4 +1,5 @@
-//! The tables of a suite in four layouts. Each is a store in memory. The first three share the bytes of the Parquet files.
+//! Writes a query suite's tables to four in-memory stores: as plain Parquet, as Iceberg or Delta tables, as such tables with
+//! deleted rows, and as plain Parquet without the deleted rows. The first three stores share the bytes of the Parquet files.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ pub(super) struct Layouts {
     pub(super) parquet: Arc<dyn ObjectStore>,
     /// Iceberg or Delta tables, each with one commit that appends its files.
     pub(super) tables: Arc<dyn ObjectStore>,
-    /// The same tables, with a second commit that deletes rows.
+    /// The Iceberg or Delta tables, with a second commit that deletes rows.
     pub(super) tables_with_deletes: Arc<dyn ObjectStore>,
     /// Plain files that were rewritten without the deleted rows.
     pub(super) remaining_rows: Arc<dyn ObjectStore>,

@@ -1,9 +1,9 @@
-//! The rounds of a run. The sides take turns query by query, and every result is compared with the reference's.
+//! The rounds of a run. The engines take turns query by query, and every result is compared with the reference's.
 //!
-//! 1. The cold round. The reference side runs first, and provides the expected results.
+//! 1. The cold round. The reference engine runs first, and provides the expected results.
 //! 2. The warm-up, which is not timed. Each cache repeats the queries that loaded chunks, since a chunk is encoded on its
 //!    second use.
-//! 3. The warm rounds. The side that runs first rotates from round to round.
+//! 3. The warm rounds. The engine that runs first rotates from round to round.
 //!
 //! All queries run before any query is repeated, because an immediate repeat would give a small cache an unrealistic hit
 //! rate.
@@ -32,33 +32,33 @@ pub(super) struct Expected<'a> {
     pub(super) sorted_by: Vec<usize>,
 }
 
-/// The measurements of one execution of a query on one side.
+/// The measurements of one execution of a query on one engine.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
     pub(super) elapsed: Duration,
-    /// CPU time of this process, plus that of the side's own process if it has one.
+    /// CPU time of the benchmark process, plus that of the engine's process if it runs separately.
     cpu: Duration,
     moved_bytes: u64,
     store_requests: u64,
 }
 
-/// All executions of one query on one side. The first is the cold execution.
+/// All executions of one query on one engine. The first is the cold execution.
 #[derive(Clone, Debug, Default)]
 pub(super) struct QueryTurns {
     pub(super) turns: Vec<Turn>,
-    /// The failure after which this side no longer ran the query, if any.
+    /// The error, if the query failed on this engine. A failed query is not run again.
     pub(super) failure: Option<String>,
 }
 
 pub(super) struct Rounds<'a> {
     pub(super) sides: Vec<Side>,
     queries: &'a [Query],
-    /// The expected results of all queries: first over all rows, and second over the rows that are not deleted.
+    /// The expected results of all queries. Index 0 is for the complete tables, and index 1 for the tables with deleted rows.
     pub(super) known: [Vec<Expected<'a>>; 2],
     /// A session that plans the queries to find out how their results are sorted. It is `None` if all expected results are
-    /// known beforehand. Otherwise the first side is the reference.
+    /// known beforehand. Otherwise the first engine provides the expected results.
     planner: Option<SessionContext>,
-    /// The measurements, indexed by side and then by query.
+    /// The measurements, indexed by engine and then by query.
     pub(super) measured: Vec<Vec<QueryTurns>>,
     /// Descriptions of failed queries and of differing results. If there are any, the run fails at its end.
     pub(super) differences: Vec<String>,
@@ -153,7 +153,8 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
-    /// Compares the result of side `of` for query `at` with the expected result. The inner error describes a difference.
+    /// Compares `answer` with the expected result. `of` is the index of the engine, and `at` is the index of the query. The
+    /// inner error describes a difference.
     async fn check(&mut self, of: usize, at: usize, answer: QueryAnswer) -> Result<std::result::Result<(), String>> {
         let is_of_other_engine = self.sides[of].peer().is_some() || self.has_peer_as_reference();
         let expected = &mut self.known[usize::from(self.sides[of].has_deletes)][at];
@@ -199,7 +200,7 @@ impl<'a> Rounds<'a> {
     }
 }
 
-/// Builds the expected result of `query` from the reference's `answer`, adding its sort order and its result without a
+/// Builds the expected result of `query` from the reference engine's `answer`, adding its sort order and its result without a
 /// limit.
 pub(super) async fn expectation<'a>(
     reference: &mut Side,
@@ -207,7 +208,7 @@ pub(super) async fn expectation<'a>(
     query: &'a Query,
     answer: QueryAnswer,
 ) -> Result<Expected<'a>> {
-    // A statement of the sweep breaks all ties, so every column must match row by row.
+    // The generated queries of the `sweep` suite have a fully deterministic order, so every column must match row by row.
     if query.kind.is_some() {
         let sorted_by = (0..answer.column_count()).collect();
         return Ok(Expected { query, answer, all: None, sorted_by });

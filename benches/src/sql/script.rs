@@ -24,7 +24,8 @@ pub(super) fn statements(text: &str) -> Result<Vec<Statement>, String> {
         let length = match first {
             '-' if is_comment => rest.find(['\n', '\r']).unwrap_or(rest.len()),
             '/' if is_comment => rest[2..].find("*/").ok_or_else(|| unclosed("a comment"))? + 4,
-            // A doubled quote reads as two quoted texts in a row, which are copied as they are.
+            // An escaped (doubled) quote needs no special case: it is treated as two adjacent quoted strings, which are both
+            // copied unchanged.
             '\'' | '"' | '`' => rest[1..].find(first).ok_or_else(|| unclosed("a quote"))? + 2,
             _ => first.len_utf8(),
         };

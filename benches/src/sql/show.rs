@@ -6,7 +6,7 @@ use comfy_table::Table;
 use crate::output::table;
 use crate::report::{Sql, SqlQuery, SqlSide};
 
-/// Returns a table of each side's cold time, warm time, CPU time and transferred bytes for every query.
+/// Returns a table of each engine's cold time, warm time, CPU time and transferred bytes for every query.
 pub(super) fn figures(sql: &Sql) -> Table {
     let header = ["cold, ms", "warm, ms", "CPU, ms", "moved"];
     let heads =
@@ -70,7 +70,7 @@ pub(super) fn headline(ours: &SqlSide, other: &SqlSide) -> String {
     )
 }
 
-/// Returns a sentence for each query that failed on a side.
+/// Returns a sentence for each query that failed on an engine.
 pub(super) fn failures(sql: &Sql) -> Vec<String> {
     let mut lines = Vec::new();
     for side in &sql.sides {

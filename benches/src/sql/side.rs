@@ -1,4 +1,5 @@
-//! The sides that run the queries: plain `DataFusion`, the ways to query the cache, server programs, and external engines.
+//! The engines (*sides*) that the SQL benchmark compares: plain `DataFusion`, the ways to query the cache, server programs, and
+//! external engines.
 
 pub(super) mod peers;
 
@@ -77,15 +78,15 @@ const PYTHON: &str = include_str!("python.py");
 /// One of the compared engines, with its own store and servers.
 pub(super) struct Side {
     pub(super) name: String,
-    /// Whether this side's tables have deleted rows, in which case different results are expected.
+    /// Whether this engine's tables have deleted rows, in which case different results are expected.
     pub(super) has_deletes: bool,
     engine: Engine,
-    /// The side's simulated remote store, or `None` if the side reads local files directly.
+    /// The engine's simulated remote store, or `None` if the engine reads local files directly.
     store: Option<Arc<SlowStore>>,
     cache: Option<ServedCache>,
 }
 
-/// The in-process servers of a side, each with a client.
+/// The in-process Flightcache servers of one benchmarked configuration, each with a client.
 struct ServedCache {
     servers: Vec<(LocalServer, Client)>,
     /// The index of the server that got the last Flight SQL query. Queries rotate over the servers.
@@ -95,7 +96,7 @@ struct ServedCache {
     _disk: Option<TempDir>,
 }
 
-/// The engine that executes a side's queries.
+/// The engine that executes the queries for one benchmarked configuration.
 enum Engine {
     Here(SessionContext),
     Server,
@@ -111,7 +112,8 @@ struct Reply {
     error: Option<String>,
 }
 
-/// Starts all sides: first the reference, then the `--doors` in the given order, and then the server programs.
+/// Starts all engines to compare: first the one that provides the expected results, then those listed in `--doors`, in order,
+/// and then the external server binaries.
 pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
     let data = place::open(&options.data)?;
     let distant = || options.distance.apply(Arc::clone(&data));
@@ -148,7 +150,7 @@ pub(super) async fn sorted_by(planner: &SessionContext, sql: &str) -> Result<Vec
     Ok(order.map_while(|by| by.expr.downcast_ref::<Column>()).map(Column::index).collect())
 }
 
-/// Starts the side for the query path `door` over the tables in `store`.
+/// Starts the engine that `door` selects, over the tables in `store`.
 pub(super) async fn open(options: &Options, door: QueryPath, store: Arc<SlowStore>) -> Result<Side> {
     match door {
         QueryPath::Plain => plain(options, store).await,
@@ -200,9 +202,10 @@ pub(super) async fn parquet_files(store: &dyn ObjectStore, table: &str) -> Resul
 
 fn config() -> SessionConfig {
     let mut config = SessionConfig::new();
-    // On every side, read strings that were written as binary columns as strings.
+    // On every engine, read strings that were written as binary columns as strings.
     config.options_mut().execution.parquet.binary_as_string = true;
-    // The plain side provides the expected results, and these dynamic filters can make its results wrong.
+    // Turn off dynamic filters for aggregates. They can make `DataFusion` return wrong results, and plain `DataFusion` provides
+    // the expected results.
     without_aggregate_dynamic_filters(config)
 }
 
@@ -352,7 +355,7 @@ impl Side {
         Self { name: name.to_owned(), has_deletes: false, engine, store, cache }
     }
 
-    /// Returns whether this side reads through Flightcache.
+    /// Returns whether this engine reads through Flightcache.
     pub(super) fn is_cache(&self) -> bool {
         self.cache.is_some() || self.is_program()
     }
@@ -361,7 +364,7 @@ impl Side {
         matches!(self.engine, Engine::Program { .. })
     }
 
-    /// Returns whether an in-process server executes this side's queries.
+    /// Returns whether an in-process server executes this engine's queries.
     pub(super) fn runs_in_server(&self) -> bool {
         matches!(self.engine, Engine::Server)
     }
@@ -370,7 +373,7 @@ impl Side {
         if let Engine::Peer(peer) = &self.engine { Some(peer.kind) } else { None }
     }
 
-    /// Returns the version of a server program or an external engine, and `None` for other sides.
+    /// Returns the version of a server program or an external engine, and `None` for all other engines.
     pub(super) fn version(&self) -> Option<&str> {
         match &self.engine {
             Engine::Program { program, .. } => Some(&program.version),
@@ -398,7 +401,7 @@ impl Side {
         }
     }
 
-    /// Returns whether this side can [run concurrent sessions](Self::run_sessions). Embedded `ClickHouse` has only one
+    /// Returns whether this engine can [run concurrent sessions](Self::run_sessions). Embedded `ClickHouse` has only one
     /// session.
     pub(super) fn takes_sessions(&self) -> bool {
         self.is_program() || self.runs_in_server() || self.peer().is_some_and(|kind| kind != PeerKind::ClickHouse)
@@ -438,7 +441,7 @@ impl Side {
         Ok(QueryAnswer::new(&result.schema, &result.batches)?)
     }
 
-    /// Like `answer`, but kills the side's last server `after` the given time from the start of the query.
+    /// Like `answer`, but kills the engine's last server `after` the given time from the start of the query.
     pub(super) async fn answer_killing(&mut self, sql: &str, after: Duration) -> Result<QueryAnswer> {
         let killed = self.cache.as_mut().and_then(|cache| cache.servers.pop());
         let killing = tokio::spawn(async move {
@@ -450,13 +453,13 @@ impl Side {
         answer
     }
 
-    /// Returns, for each server, the number of tasks of distributed statements that it has run.
+    /// Returns, for each server, how many tasks it has executed for distributed queries.
     pub(super) fn tasks(&self) -> Vec<u64> {
         let servers = self.cache.iter().flat_map(|cache| &cache.servers);
         servers.map(|(server, _)| server.engine().metrics().stage_tasks.get()).collect()
     }
 
-    /// Returns the CPU time used so far by this process, plus that of the side's own process if it has one.
+    /// Returns the CPU time used so far by the benchmark process, plus that of the engine's process if it runs separately.
     pub(super) fn cpu(&self) -> Duration {
         let elsewhere = match &self.engine {
             Engine::Python(process) => process.cpu(),
@@ -467,9 +470,10 @@ impl Side {
         cpu_time() + elsewhere
     }
 
-    /// Returns the memory that counts towards this side's cost, which is the peak of its own process if it has one.
+    /// Returns the memory to use in this engine's cost estimate. For an engine that runs in a separate process, this is that
+    /// process's peak memory.
     ///
-    /// Returns `None` if the side cannot be priced: it reads no object store, or its cache shares this process's memory.
+    /// Returns `None` if the engine cannot be priced: it reads no object store, or its cache shares this process's memory.
     pub(super) fn priced_memory_bytes(&self) -> Option<u64> {
         match &self.engine {
             Engine::Program { program, .. } => program.peak_memory_bytes(),

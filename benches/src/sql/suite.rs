@@ -36,7 +36,7 @@ pub(super) struct Query {
     /// The query's position in its suite, counted from 1.
     pub(super) number: usize,
     pub(super) sql: String,
-    /// The kind of a statement of the sweep, and `None` in other suites.
+    /// The query's category in the generated `sweep` suite. `None` in other suites.
     pub(super) kind: Option<String>,
 }
 

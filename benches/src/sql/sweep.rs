@@ -20,7 +20,7 @@ use super::{Options, side};
 const TEMPLATES: &str = include_str!("sweep/templates.txt");
 const DEFAULT_SEED: u64 = 7;
 
-/// The alternatives of each placeholder, and the templates of each kind, by name.
+/// Named lists of SQL fragments: the possible values of each placeholder, and the templates of each query category.
 type Lists = HashMap<String, Vec<String>>;
 
 /// Returns the statements that `options` select, for the size of the tables in `options.data`.
@@ -47,7 +47,8 @@ fn select(all: QuerySet, kinds: &[String], numbers: &[usize]) -> Result<QuerySet
     Ok(selected)
 }
 
-/// Generates all statements for fact tables of `rows` rows. A statement's number has the same kind with every seed.
+/// Generates all statements for fact tables of `rows` rows. The statement at a given position belongs to the same category for
+/// every seed.
 fn generate(seed: u64, rows: usize) -> Result<Vec<Query>, String> {
     let offsets = [1, 5, 9].map(|tenths| (rows * tenths / 10).to_string());
     let mut lists = Lists::from([("offset".to_owned(), offsets.to_vec())]);
@@ -71,7 +72,8 @@ fn generate(seed: u64, rows: usize) -> Result<Vec<Query>, String> {
     let mut seeds = StdRng::seed_from_u64(seed);
     let mut queries = Vec::new();
     for (kind, count) in kinds {
-        // Each kind has its own random numbers, so that a change to its templates does not change the other kinds.
+        // Each query category has its own random number generator, so that a change to its templates does not affect the other
+        // categories.
         let mut sampler = Sampler { lists: &lists, unused: Lists::new(), random: StdRng::seed_from_u64(seeds.random()) };
         for _ in 0..count {
             let sql = sampler.expand(&kind, &mut HashMap::new())?;
@@ -81,10 +83,11 @@ fn generate(seed: u64, rows: usize) -> Result<Vec<Query>, String> {
     Ok(queries)
 }
 
-/// Draws the statements of one kind.
+/// Generates random statements of one query category from its templates.
 struct Sampler<'a> {
     lists: &'a Lists,
-    /// The shuffled alternatives that each placeholder must use before it repeats one.
+    /// For each placeholder, the values that have not been used yet, in random order. All values are used before any is
+    /// repeated.
     unused: Lists,
     random: StdRng,
 }

@@ -1,7 +1,8 @@
-//! The sides of `--format iceberg` and `--format delta`. Each door reads three layouts: plain Parquet, the tables, and the tables with
-//! deleted rows.
+//! Sets up the engines for `--format iceberg` and `--format delta`. Each engine is measured on three layouts: plain Parquet,
+//! the tables, and the tables with deleted rows.
 //!
-//! Plain `DataFusion` is no side here. It computes the expected results before the measurement, from plain files without latency.
+//! Plain `DataFusion` is not measured here. It computes the expected results before the measurement, from plain files without
+//! latency.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::table_writer::TableFormat;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Number of table layouts that each query path reads. Each layout is a separate side.
+/// Number of table layouts on which each engine is measured: plain Parquet, Iceberg or Delta tables, and such tables with
+/// deleted rows.
 const LAYOUTS: usize = 3;
 
 /// Rejects the options that only work with plain Parquet.
@@ -47,7 +49,7 @@ pub(super) fn check(options: &Options, format: TableFormat) -> std::result::Resu
     Ok(())
 }
 
-/// Starts the sides. Also returns the expected results over all rows, and over the rows that are not deleted.
+/// Starts the engines. Also returns the expected results over all rows, and over the rows that are not deleted.
 pub(super) async fn start<'a>(
     options: &Options,
     format: TableFormat,
@@ -101,7 +103,8 @@ pub(super) fn note(options: &Options, format: TableFormat) -> String {
     )
 }
 
-/// Returns a sentence for each Iceberg or Delta side, with its time relative to the same query path over plain Parquet.
+/// Returns a sentence for each measurement on Iceberg or Delta tables, with its time relative to the same engine on plain
+/// Parquet.
 pub(super) fn ratios(measured: &Sql) -> Vec<String> {
     let mut lines = Vec::new();
     for door in measured.sides.chunks(LAYOUTS) {

@@ -148,7 +148,7 @@ async fn every_side_answers_and_leaves_its_figures() {
         seed: None,
         format: Format::Parquet,
         deleted: 0.01,
-        // The Python door is omitted: it needs the Python package, and is tested there.
+        // The Python query path is omitted: it needs the Python package, and is tested there.
         doors: vec![QueryPath::Plain, QueryPath::Provider, QueryPath::Rule, QueryPath::FlightSql],
         reference: QueryPath::Plain,
         programs: ProgramOptions::default(),
@@ -188,7 +188,7 @@ fn another_engines_quotients_match_to_the_last_expected_digit() {
     assert_eq!(check(Arc::new(Float64Array::from(vec![2.0 / 3.0]))), Ok(()));
     assert!(check(Arc::new(Float64Array::from(vec![0.6668]))).is_err());
     assert!(check(decimal(6_667)).is_err());
-    // The other engine may be the reference.
+    // The comparison must also work in reverse, with a float as the expected value and a decimal as the result.
     let expected = of("avg(a)", Arc::new(Float64Array::from(vec![2.0 / 3.0])));
     let check = |numbers: ArrayRef| of("avg(t.a)", numbers).aligned_with(&expected).check(&expected, None, &[]);
     assert_eq!(check(decimal(6_666)), Ok(()));

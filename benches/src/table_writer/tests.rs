@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// 2025-01-01.
+/// The date 2025-01-01, in days since the Unix epoch.
 const DAY: i32 = 20_089;
 
 /// Writes a Parquet file with two rows in each row group.

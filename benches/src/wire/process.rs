@@ -82,7 +82,7 @@ impl Launcher {
         Ok(Self { program: std::env::current_exe()?, python })
     }
 
-    /// Returns the note that the pyarrow sides are skipped, if pyarrow is not available.
+    /// Returns a note that the pyarrow measurements are skipped, if pyarrow is not available.
     pub(super) fn missing(&self) -> Option<&str> {
         self.python.as_ref().err().map(String::as_str)
     }

@@ -31,7 +31,7 @@ struct Turn {
     client_cpu_us: f64,
 }
 
-/// Measures the request rate and the CPU cost of each side, for each number of requests in flight.
+/// Measures the request rate and the CPU cost of each server/client pair, for each number of requests in flight.
 pub(super) async fn measure(
     launcher: &Launcher,
     options: &Options,

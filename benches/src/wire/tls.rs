@@ -6,7 +6,8 @@ use flightcache::{Client, ConnectOptions};
 use flightcache_server::access::{AccessSettings, Role};
 use tempfile::TempDir;
 
-/// The token that readers present. The next constant is its digest, with which the server is configured.
+/// The bearer token with which the benchmark's clients authenticate. The server is configured with its digest, which is the
+/// constant below.
 const SECRET: &str = "flightcache-bench";
 const DIGEST: &str = "sha256:ef176a31ea8dfaae9c2a627764418d089a1e5feab6fcbb50a4c7e0e4e71abd27";
 

@@ -34,7 +34,7 @@ struct Side {
     samples: Vec<Sample>,
 }
 
-/// The throughput and the CPU cost of one side in one round.
+/// The throughput and the CPU cost of one server/client pair in one round.
 #[derive(Clone, Copy)]
 struct Sample {
     gib_per_s: f64,
@@ -50,7 +50,7 @@ struct EndProcesses {
     certificate: Option<Certificate>,
 }
 
-/// Measures the throughput and the CPU cost of each side for one table.
+/// Measures the throughput and the CPU cost of each server/client pair for one table.
 pub(super) fn measure(
     launcher: &Launcher,
     options: &Options,
@@ -161,7 +161,7 @@ fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable, is_linked: bo
     Ok(sides.into_iter().flatten().collect())
 }
 
-/// Warms up every side, and checks that all sides read the same row count and checksum.
+/// Warms up every server/client pair, and checks that all pairs read the same row count and checksum.
 fn check(ends: &mut EndProcesses, sides: &[Side], served: &ServedTable) -> Result<()> {
     let mut first = None;
     for side in sides {

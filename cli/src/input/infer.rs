@@ -109,7 +109,8 @@ impl NumberRange {
 /// Detects whether trailing zeros in a column's fractions are significant, as in the version numbers 1.1 and 1.10.
 #[derive(Default)]
 pub(super) struct TrailingZeros {
-    /// Maps a number (its integer part, and its fraction in ten-thousandths) to the count of fractional digits that it first had.
+    /// For each number seen, how many fractional digits its first occurrence had. The key is the integer part, and the fraction
+    /// in ten-thousandths.
     lengths: HashMap<(u16, u16), usize>,
     /// The first value that differs from an earlier value only in its trailing zeros.
     pub(super) twin: Example,
@@ -140,8 +141,8 @@ impl TrailingZeros {
         }
     }
 
-    /// Returns a value whose trailing zero may be significant. That is the case if another value has fewer fractional digits, so
-    /// that the zeros are not padding to a fixed width.
+    /// Returns an example of a value whose trailing zero may be significant, such as `1.10`. There is one only if the column's
+    /// values differ in their number of fractional digits, because the zeros could otherwise be padding.
     pub(super) fn doubtful(&self) -> Option<&Example> {
         (self.shortest? < self.longest_padded).then_some(&self.padded)
     }
@@ -180,7 +181,8 @@ pub(super) struct Evidence {
     addresses: u64,
     /// How the values parse as dates, for each order of day and month in [`ORDERS`].
     pub(super) dates: Ways,
-    /// The separator, `/` or `-`, of the first date in which either the day or the month could come first.
+    /// The separator (`/` or `-`) of the column's first date with an ambiguous format, in which either the day or the month
+    /// could come first.
     pub(super) separator: Option<char>,
     has_time: bool,
     has_nanoseconds: bool,

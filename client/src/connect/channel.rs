@@ -38,11 +38,11 @@ pub(crate) struct AuthorizedChannel {
     context: CallContext,
 }
 
-/// The context that a call inherits from the request that it is a part of.
+/// The context that an outgoing gRPC call inherits from the request that caused it, such as the user and the tracing span.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CallContext {
-    /// Receives the demand that another node's responses report: what they would have read from the store without a cache. The
-    /// lock guards the value only.
+    /// Receives another node's report of how much it would have read from the object store without a cache. The lock guards
+    /// only this value.
     pub(crate) demand: Option<std::sync::Arc<std::sync::Mutex<flightcache_proto::action::StoreReads>>>,
     pub(crate) span: Option<SpanContext>,
     /// The user on whose behalf a server makes the call.

@@ -35,8 +35,8 @@ enum Listener {
     Unknown,
 }
 
-/// Adds the fix to the error of a first request. If something other than the intended server replied, the error is marked as
-/// stated, like an error that a server has sent.
+/// Diagnoses why the first request to `location` failed, and adds advice to the error. If the port replied but is the wrong
+/// one, such as a port of another protocol, sets the error's `is_stated` flag as if a server had sent the error.
 pub(crate) async fn explain(location: &str, error: Error) -> Error {
     if error.is_stated || !matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Internal | ErrorKind::ResourceExhausted) {
         return error;

@@ -1,4 +1,4 @@
-//! Connections that the caller opens itself, to one server on this host.
+//! A hook that lets the caller open the client's connections to a single local server.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,7 +10,8 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 
-/// Opens every connection of a client, whichever address a slot map names.
+/// A custom way to connect to a server. If a client has a dialer, it opens all connections through the dialer and ignores the
+/// addresses that the cluster advertises.
 #[doc(hidden)]
 pub trait Dialer: fmt::Debug + Send + Sync {
     /// Connects to the server, and starts it first if it has ended and `may_start` is set. The client applies no timeout.

@@ -26,7 +26,7 @@ use super::location::host;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// Prefix of the error message of a failed handshake.
 pub(super) const HANDSHAKE_FAILED: &str = "TLS: ";
-/// The fix for a connection to the admin port.
+/// Advice that is added to the error message when the client has connected to the admin port by mistake.
 pub(super) const USE_FLIGHT_PORT: &str = "use the Flight port, which is 50051 by default";
 
 /// The files that configure TLS: the trusted certificate authorities and the client certificate.

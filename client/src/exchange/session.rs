@@ -27,8 +27,8 @@ use crate::routes::Routes;
 
 /// Maximum bytes of requests in one message, unless a single request is larger.
 const TARGET_MESSAGE_BYTES: usize = 1 << 20;
-/// Bytes of a message that are reserved for its descriptor, and for the ids of cancelled requests and of row read templates to
-/// close.
+/// Bytes reserved in each message for everything but the requests: the Flight descriptor, the ids of cancelled requests, and
+/// the ids of templates to close.
 const MAX_BESIDE_BYTES: usize = 64 << 10;
 
 pub(super) enum SessionRequest {
@@ -40,7 +40,8 @@ pub(super) enum SessionRequest {
 struct QueuedRequest {
     tag: u64,
     request: SessionRequest,
-    /// Bytes that the request takes in a message, without the URL and columns that it shares with other row reads.
+    /// Encoded size of the request, in bytes. For a read by row number, this excludes the URL and columns, which are sent once
+    /// in a template.
     bytes: usize,
 }
 
@@ -63,7 +64,7 @@ struct ExchangeState {
     queued: VecDeque<QueuedRequest>,
     cancelled: Vec<u64>,
     closed_templates: Vec<u32>,
-    /// Ids of the row read templates (each an object and its columns) that have been sent to the server and are not closed.
+    /// Ids of the `RowTemplate`s that have been sent to the server and have not been closed yet.
     open_templates: HashSet<u32>,
     waiting: HashMap<u64, ReplyWaiter>,
     /// Wakes the request body when there is something to send.
@@ -140,8 +141,8 @@ impl ExchangeState {
                     && !self.open_templates.contains(&template.number())
                 {
                     bytes += template.encoded_bytes();
-                    // The server opens a message's templates before it closes any, so a template that is being closed still
-                    // counts against the limit.
+                    // The server processes a message's new templates before the templates that it closes. So a template that is
+                    // being closed still counts against the limit on open templates.
                     let closing = requests.close.len() + self.closed_templates.len();
                     if closing > 0 && self.open_templates.len() + closing >= MAX_TEMPLATES {
                         break;
@@ -240,7 +241,7 @@ impl Session {
         }
     }
 
-    /// Queues a template that is no longer used to be closed with the next message.
+    /// Queues the id of an unused `RowTemplate`, so that the next message tells the server to close that template.
     pub(super) fn close_template(&self, number: u32) {
         let mut state = self.lock();
         if state.open_templates.remove(&number) {
@@ -344,7 +345,7 @@ impl Session {
 pub(super) async fn receive(session: Arc<Session>, mut answers: AnswerStream, routes: Arc<Routes>, server: Connection) {
     let mut schemas = HashMap::new();
     let error = loop {
-        // A silent server is suspicious only while a request waits for its response.
+        // An idle stream is expected to be silent, so the server's health is checked only while a request waits for a response.
         let is_awaited = || !session.lock().waiting.is_empty();
         match routes.unless_lost_while(&server, is_awaited, answers.next_message()).await {
             Ok(Some(message)) => {

@@ -1,14 +1,16 @@
-//! Decides which peers are set aside, and when each peer is probed. This module does no I/O, and reads no clock.
+//! Decides which peers are set aside (avoided as unhealthy), and when each peer is probed. This module does no I/O, and reads
+//! no clock.
 //!
 //! 1. A peer's *pace* is the time that its last probe took, or that the current probe has taken so far.
-//! 2. A peer is an *outlier* while its pace is over 100 ms, and over five times the median of its siblings. A peer is also an
-//!    outlier while it reports that the store is far slower for it than for its siblings.
+//! 2. A peer is an *outlier* while its pace is over 100 ms, and over five times the median of its siblings (the other nodes in
+//!    the zone). A peer is also an outlier while it reports that the store is far slower for it than for its siblings.
 //! 3. A peer's *lag* grows while the peer is an outlier, and shrinks while it is not. The lag shrinks more slowly for a peer
-//!    whose link comes and goes.
+//!    with an intermittent connection.
 //! 4. A peer is set aside at a lag of 2.5 s, unless a third of the nodes are set aside already. For a silent peer, the limit is
 //!    just under half of the nodes. A peer returns at a lag of zero.
 //!
-//! Example: three nodes take 2, 3 and 400 ms. The third is set aside. Then the others take 300 ms too, and it returns.
+//! Example: the probes of three nodes take 2, 3 and 400 ms, so the third node is set aside. If the first two then slow down to
+//! 300 ms, the third is no longer an outlier, and is used again.
 
 use std::time::Duration;
 
@@ -22,32 +24,32 @@ const FACTOR: u32 = 5;
 /// Accumulated time for which a peer must be much slower than the others before requests avoid it. With the wait before the
 /// first probe, detection takes about 3 s.
 const MAX_LAG: Duration = Duration::from_millis(2_500);
-/// For a peer that is still in use, accumulated slow time decays this many times more slowly than it grows, so repeated stalls
-/// add up.
+/// A peer accumulates lag while it is slow, and loses lag while it is fast. Until the peer is marked unhealthy, the rate of
+/// loss is divided by this number, so that repeated stalls add up.
 const DOUBT_DIVISOR: u32 = 2;
 /// A peer that is marked unhealthy again within this time after its recovery has relapsed, and takes longer to recover again.
 const RELAPSE_WITHIN: Duration = Duration::from_mins(2);
-/// For a peer that became unhealthy again soon after recovering, accumulated slow time decays this many times more slowly than
-/// it grows.
+/// Factor by which recovery is slowed down for a peer that became unhealthy again soon after its previous recovery.
 const RELAPSE_DIVISOR: u32 = 8;
 /// Time for which the result of a probe stays valid, and for which probes of a peer continue after a request has waited for it.
 const FRESH: Duration = Duration::from_secs(3);
-/// A peer that has sent no byte of a probe for this long is silent, and not just slow.
+/// Time without any response to a health probe after which a peer counts as unresponsive rather than slow.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// Number of other peers that are probed for comparison with a peer that seems slow.
 const REFERENCES: usize = 3;
-/// Pause between two probes of a peer that is becoming slow or recovering. The next two pauses apply while other peers are
-/// compared with the peer, and while a request waits for the peer.
+/// Pause between health probes of a peer that is becoming slow or is recovering. `REFERENCE_PAUSE` applies instead to a peer
+/// that serves as a latency baseline, and `WATCHED_PAUSE` to a peer that a request is waiting for.
 const LAGGING_PAUSE: Duration = Duration::from_millis(200);
 const REFERENCE_PAUSE: Duration = Duration::from_secs(1);
 const WATCHED_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 
-/// The probe results of one peer, and the verdict on that peer.
+/// The health probe results of one peer, and whether that peer is considered unhealthy.
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(super) struct Record {
-    /// `None` for an address that the slot map does not name, such as a load balancer's.
+    /// The cluster node at this address. `None` if the address belongs to no known node, such as the address of a load
+    /// balancer.
     pub(super) node: Option<Node>,
     /// Whether the node is in this process's zone, so that other peers are compared with it.
     pub(super) is_sibling: bool,
@@ -92,7 +94,8 @@ impl Record {
         self.unanswered_since.is_some_and(|since| now - since >= SILENT_AFTER)
     }
 
-    /// Sets the peer aside without a probe: a request could not reach it, or a server has judged it. Probes bring it back.
+    /// Marks the peer as unhealthy without probing it, because a request could not reach it or a server has reported it as
+    /// unhealthy. Successful probes later clear the mark.
     pub(super) fn set_aside(&mut self, sickness: Sickness, now: Instant) {
         if self.aside.is_none() {
             self.is_unreachable = sickness == Sickness::Unreachable;
@@ -112,7 +115,7 @@ impl Record {
     }
 
     pub(super) fn end_probe(&mut self, outcome: Outcome, now: Instant) {
-        // A probe that was sent before a request failed does not show that the peer is back.
+        // If the probe was sent before the peer was marked unhealthy, its success does not prove that the peer has recovered.
         let is_outdated = self.sent_at.zip(self.aside).is_some_and(|(sent_at, (_, since))| sent_at < since);
         self.last = self.sent_at.take().map(|sent_at| (now, now - sent_at));
         self.is_unreachable = outcome == Outcome::Unreachable || self.is_unreachable && is_outdated;
@@ -128,7 +131,8 @@ impl Record {
         waiting.max(self.last.filter(|(ended_at, _)| now - *ended_at < FRESH).map(|(_, took)| took))
     }
 
-    /// Returns how many times more slowly the peer's accumulated slow time decays than it grows.
+    /// Returns the factor by which the peer's recovery is slowed down. With a factor of 2, it takes two seconds of normal
+    /// latency to make up for one second of slowness.
     fn recovery_divisor(&self) -> u32 {
         match self.aside {
             None => DOUBT_DIVISOR,
@@ -147,14 +151,14 @@ impl Record {
         let ended_at = self.last.map(|(ended_at, _)| ended_at);
         let pause = match self.aside {
             _ if self.sent_at.is_some() => return None,
-            // The pause grows with the time that the peer has been set aside.
+            // The longer the peer has been unhealthy, the less often it is probed.
             Some((_, since)) if self.lag == MAX_LAG || self.is_unreachable || self.lacks_store => {
                 let from = ended_at.map_or(since, |ended_at| ended_at.max(since));
                 return Some(from + ((from - since) / 2).clamp(REFERENCE_PAUSE, MAX_PAUSE));
             }
             _ if !self.lag.is_zero() && self.lag < MAX_LAG => LAGGING_PAUSE,
             _ if self.is_reference => REFERENCE_PAUSE,
-            // Probes take at most a twentieth of a narrow link.
+            // Pause for 20 times the last probe's duration, so that probes use at most 5% of a slow link's bandwidth.
             _ if self.lag == MAX_LAG || self.watched_at.is_some_and(|at| now - at < FRESH) => {
                 self.last.map_or(WATCHED_PAUSE, |(_, took)| (took * 20).clamp(WATCHED_PAUSE, MAX_PAUSE))
             }
@@ -163,7 +167,7 @@ impl Record {
         Some(ended_at.map_or(now, |ended_at| ended_at + pause))
     }
 
-    /// Returns whether the verdict on the peer is settled, which means that no probe that could set the peer aside is due or in
+    /// Returns whether the peer's health check is complete: no probe that could still mark the peer as unhealthy is due or in
     /// flight.
     pub(super) fn is_vetted(&self, now: Instant) -> bool {
         let is_judged = match self.sent_at {
@@ -178,7 +182,7 @@ impl Record {
     }
 }
 
-/// Advances all records by the time that has `elapsed` since the last call.
+/// Re-evaluates the health of all peers. `elapsed` is the time since the previous call.
 pub(super) fn judge(records: &mut [&mut Record], now: Instant, elapsed: Duration) {
     for at in 0..records.len() {
         let is_outlier = is_outlier(records, at, now);
@@ -198,7 +202,8 @@ pub(super) fn judge(records: &mut [&mut Record], now: Instant, elapsed: Duration
         }
         record.aside = sickness.map(|sickness| (sickness, record.aside.map_or(now, |(_, since)| since)));
     }
-    // A peer that is set aside needs no comparison until its probe has ended.
+    // While any peer looks slow, healthy peers are probed too, as a latency baseline. A peer that is already marked unhealthy
+    // needs no baseline until its own probe has ended.
     let needs_references = records.iter().any(|record| {
         record.pace(now).is_some() && record.is_outlier != Some(false) && (record.aside.is_none() || record.sent_at.is_none())
     });
@@ -213,7 +218,7 @@ pub(super) fn judge(records: &mut [&mut Record], now: Instant, elapsed: Duration
 fn is_outlier(records: &[&mut Record], at: usize, now: Instant) -> Option<bool> {
     let pace = records[at].pace(now)?;
     let siblings = || records.iter().enumerate().filter(|(other, record)| *other != at && record.can_be_reference());
-    // A peer in another zone may be far away, so only its silence counts.
+    // A peer in another zone may be slow just because it is far away, so it counts as unhealthy only if it stops responding.
     let is_excused = !records[at].is_sibling && !records[at].is_silent(now);
     if records[at].has_slow_store && records[at].is_sibling && siblings().next().is_some() {
         return Some(true);
@@ -223,7 +228,8 @@ fn is_outlier(records: &[&mut Record], at: usize, now: Instant) -> Option<bool> 
     }
     let mut paces: Vec<Duration> = siblings().filter_map(|(_, record)| record.pace(now)).collect();
     paces.sort_unstable();
-    // The upper median is low only if most siblings are fast.
+    // Compare with the upper median of the other peers' latencies, so that a peer counts as slow only if most other peers are
+    // fast.
     paces.get(paces.len() / 2).map(|usual| pace > *usual * FACTOR)
 }
 
@@ -267,7 +273,8 @@ mod tests {
             Self { records, probes: vec![0; nodes], slow_store: None, now: Instant::now() }
         }
 
-        /// Advances the clock by `seconds`, while requests wait for the first `watched` peers. Returns the final verdicts.
+        /// Advances the clock by `seconds`, while requests wait for the first `watched` peers. Returns each peer's final health
+        /// status.
         fn run(&mut self, seconds: u32, watched: usize, took_ms: &[u64]) -> Vec<Option<Sickness>> {
             for _ in 0..seconds * 20 {
                 self.now += STEP;

@@ -108,7 +108,8 @@ fn map_columns(batch: &RecordBatch, map: fn(&ArrayRef) -> Result<ArrayRef, Arrow
     columns.and_then(|columns| RecordBatch::try_new_with_options(batch.schema(), columns, &options)).map_err(|e| unencodable(&e))
 }
 
-/// Copies the rows, unless the type is flat and the writer slices its buffers.
+/// Copies the array into buffers that hold only its own rows. Arrays that are neither nested nor views are returned unchanged,
+/// because Arrow's IPC writer slices their buffers itself.
 fn own_buffers(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let data = array.to_data();
     if data.child_data().is_empty() && !matches!(data.data_type(), DataType::Utf8View | DataType::BinaryView) {
@@ -138,7 +139,7 @@ fn trim_dictionaries(array: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     if !has_dictionary(&data) {
         return Ok(Arc::clone(array));
     }
-    // The children of a copy have only the elements of these rows.
+    // Copy the array first, so that its child arrays hold only the elements that this slice uses.
     let mut copied = MutableArrayData::new(vec![&data], false, data.len());
     copied.try_extend(0, 0, data.len())?;
     let copied = copied.freeze();

@@ -75,8 +75,8 @@ async fn call(channel: AuthorizedChannel, body: RequestBody) -> Result<Written> 
 
 /// The request stream of one attempt.
 ///
-/// The transport may poll the body after its attempt has ended. So the commit message is passed on only while the attempt is
-/// alive to see `is_commit_sent`.
+/// The transport may still poll the body after the attempt has ended. In that case `is_commit_sent` has been dropped, and the
+/// commit message is withheld, so that a put never commits without the caller's knowledge.
 struct RequestBody {
     messages: mpsc::Receiver<FlightData>,
     is_commit_sent: Weak<AtomicBool>,

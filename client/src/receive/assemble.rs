@@ -1,5 +1,5 @@
-//! Reassembles `FlightData` messages from the pieces that a connection delivers. A piece may end anywhere in a gRPC prefix or a
-//! field.
+//! Reassembles `FlightData` messages from the byte buffers (pieces) that a connection delivers. A piece may end anywhere in a
+//! gRPC prefix or a field.
 
 use arrow::buffer::{Buffer, MutableBuffer};
 use bytes::{Buf as _, Bytes};
@@ -21,7 +21,8 @@ pub(crate) struct Message {
     pub(crate) body: Buffer,
 }
 
-/// Turns pieces into messages. Each byte of a body is copied once at most.
+/// Reassembles Flight messages from the byte buffers that a connection delivers. Each byte of a message body is copied at most
+/// once.
 #[derive(Debug)]
 pub(super) struct Assembler {
     max_message_bytes: usize,
@@ -96,7 +97,8 @@ impl Assembler {
         Self { max_message_bytes, piece: Bytes::new(), left: 0, state: START, message: Message::default() }
     }
 
-    /// Adds a received piece. The previous piece must be used up, which it is once `next` has returned `None`.
+    /// Adds bytes received from the connection. Call this only after `next` has returned `None`, which means that all earlier
+    /// bytes have been consumed.
     pub(super) fn push(&mut self, piece: Bytes) {
         debug_assert!(self.piece.is_empty(), "the previous piece still has unread messages");
         self.piece = piece;
@@ -241,14 +243,14 @@ impl Assembler {
         NEXT_FIELD
     }
 
-    /// Takes up to `count` bytes from the current piece. The message must have at least `count` bytes left.
+    /// Takes up to `count` bytes from the input buffer. The message must have at least `count` bytes left.
     fn take(&mut self, count: usize) -> Bytes {
         let part = self.piece.split_to(count.min(self.piece.len()));
         self.left -= part.len();
         part
     }
 
-    /// Takes the next byte. Both the current piece and the message must have a byte left.
+    /// Takes the next byte. Both the input buffer and the message must have a byte left.
     fn byte(&mut self) -> u8 {
         self.left -= 1;
         self.piece.get_u8()

@@ -1,5 +1,5 @@
-//! Receives rows that are sent as column chunks. Each chunk set is assembled from its parts, and then decoded in a background
-//! task.
+//! Receives rows that the server sends as encoded column chunks instead of Arrow batches. The chunks for a range of rows form a
+//! *chunk set*. Each set is reassembled from its messages, and then decoded in a background task.
 
 #[cfg(feature = "encoded")]
 mod decoder;
@@ -19,29 +19,31 @@ use tokio_util::task::AbortOnDropHandle;
 use self::decoder::decode_set;
 use crate::memory::{HeldBytes, ReceiveMemory};
 
-/// Maximum number of chunk sets that a response holds. One set is being read, and the other sets are decoded ahead of the reader.
+/// Maximum number of sets of column chunks that are buffered for one response. One set is being read, and the other sets are
+/// decoded ahead of the reader.
 pub const SETS_AHEAD: usize = 4;
-/// Maximum number of batches of a set of column chunks that are being decoded or wait for the reader.
+/// Maximum number of batches that are decoded ahead of the reader, for each set of column chunks.
 const BATCHES_AHEAD: usize = 3;
 
-/// The memory account of a set of column chunks, if there is one, and the guard for the set's own bytes.
+/// The memory tracker, together with the guard that accounts for one received set of column chunks. `None` if memory is not
+/// tracked.
 type SetAccount = Option<(Arc<dyn ReceiveMemory>, HeldBytes)>;
 
 /// A decoded batch, and the guard that accounts for its memory until the reader takes the batch.
 type HeldBatch = (RecordBatch, Option<HeldBytes>);
 
-/// The chunk sets of a response that have not been read yet.
+/// A queue of the sets of column chunks that a response has delivered, but that the reader has not consumed yet.
 #[derive(Debug, Default)]
 pub(super) struct ChunkSetQueue {
     memory: Option<Arc<dyn ReceiveMemory>>,
     partial: Option<PartialChunkSet>,
     decoding: VecDeque<DecodeTask>,
-    /// Number of rows of a partly sent, abandoned set of column chunks that the server must send as record batches before
-    /// anything else.
+    /// Number of rows that the server still has to resend. If the server aborts a set of column chunks midway, it must send
+    /// that set's rows as record batches before anything else.
     missing_rows: u64,
 }
 
-/// A chunk set whose parts have not all arrived.
+/// A set of column chunks that spans several messages, not all of which have arrived yet.
 #[derive(Debug)]
 struct PartialChunkSet {
     /// The header of the first message of this set of column chunks.
@@ -78,7 +80,7 @@ impl ChunkSetQueue {
         self.partial.is_none()
     }
 
-    /// Returns whether rows of a partly sent, abandoned set of column chunks are still to come.
+    /// Returns whether the server has aborted a set of column chunks, and has not yet resent all of its rows as record batches.
     pub(super) fn awaits_rows(&self) -> bool {
         self.missing_rows > 0
     }
@@ -150,7 +152,8 @@ impl DecodeTask {
     }
 }
 
-/// Never runs: without a decoder, no request accepts chunk sets.
+/// A stub for builds without the `encoded` feature. It is never called, because such builds never request encoded column
+/// chunks.
 #[cfg(not(feature = "encoded"))]
 async fn decode_set(announced: ChunkSetPart, _: Buffer, _: SchemaRef, _: SetAccount, sender: &mpsc::Sender<Result<HeldBatch>>) {
     let message = format!("{}: decoding column chunks needs the cargo feature `encoded`", what(&announced));

@@ -69,21 +69,23 @@ pub enum Transfer {
 pub struct AnswerStream {
     messages: MessageStream,
     decoder: Decoder,
-    /// Whether the request accepted column chunks.
+    /// Whether the request allowed the server to send encoded column chunks instead of Arrow batches.
     takes_chunks: bool,
     chunks: ChunkSetQueue,
-    /// An event that arrived after chunk sets that have not been read yet. It is delivered after their rows.
+    /// An event that is held back to preserve order. It is delivered once the column chunks that arrived before it have been
+    /// read.
     ahead: Option<Result<StreamEvent>>,
     /// Statistics that came with chunks. They are delivered with the next decoded batch.
     stats: Option<ScanStats>,
-    /// The owning node's control message that came with the last frame. The released type [`Frame`] has no field for it.
+    /// The control message that the remote node sent with the last frame. It is stored here because adding a field to the
+    /// public type [`Frame`] would be a breaking change.
     note: Option<Note>,
 }
 
 /// The undecoded messages of a response.
 #[derive(Debug)]
 struct MessageStream {
-    /// The cause that the server stated for the error with which the response ended.
+    /// The machine-readable cause of the error, if the response ended with an error and the server reported a cause.
     cause: Option<Cause>,
     /// The HTTP body. `None` after the end of the response, or after an error.
     body: Option<Body>,
@@ -94,7 +96,8 @@ struct MessageStream {
     lane: Option<LaneGuard>,
     /// Number of other responses that the server is sending, if the server reports it.
     beside: Option<u64>,
-    /// See [`CallContext::demand`].
+    /// Receives the server's report of how much it would have read from the object store without a cache. See
+    /// [`CallContext::demand`].
     demand: Option<Arc<Mutex<StoreReads>>>,
 }
 
@@ -127,7 +130,7 @@ pub struct PeerFrame {
 pub enum PeerPayload {
     /// The schema of the columns that follow.
     Schema(SchemaRef),
-    /// One part of a chunk set: its header and its bytes.
+    /// One part of a serialized set of column chunks: its header and its bytes.
     Chunks(ChunkSetPart, Buffer),
     /// A message with statistics only.
     Nothing,
@@ -149,8 +152,8 @@ where
     get_with(service, ticket, None, Transfer::Arrow, None).await
 }
 
-/// Sends a `DoGet` request over `connection`, as a part of `context`. `epoch` is the epoch of the slot map by which the server
-/// was chosen.
+/// Sends a `DoGet` request over `connection`, with the headers of `context`. `epoch` is the version of the slot map (the
+/// routing table) that was used to choose the server.
 pub(crate) async fn get(
     connection: &Connection,
     context: &CallContext,
@@ -193,7 +196,7 @@ where
     Ok(AnswerStream { takes_chunks, chunks: ChunkSetQueue::new(memory), ..call(service, request).await? })
 }
 
-/// Requests column chunks from another server of the cluster, as a part of `context`.
+/// Requests column chunks from another server of the cluster, with the headers of `context`.
 pub(crate) async fn pull(
     connection: &Connection,
     context: &CallContext,
@@ -313,12 +316,13 @@ impl AnswerStream {
         next
     }
 
-    /// Like [`AnswerStream::next`], but also returns the owning node's control message if the frame has one.
+    /// Like [`AnswerStream::next`], but also returns the control message (`Note`) that the server attached to the frame, if
+    /// any.
     pub(crate) async fn next_with_note(&mut self) -> Result<Option<(Frame, Option<Note>)>> {
         Ok(self.next().await?.map(|frame| (frame, self.note.take())))
     }
 
-    /// Adds the cause that the server stated to the error with which this response ended.
+    /// Combines `error`, which ended this response, with the machine-readable cause that the server reported.
     pub(crate) fn caused(&self, error: Error) -> CausedError {
         error.because(self.messages.cause)
     }
@@ -361,7 +365,7 @@ impl AnswerStream {
         }
     }
 
-    /// Queues the event if it is a part of a chunk set, and returns `None`. Returns any other event unchanged.
+    /// If the event carries column chunks, queues them for decoding and returns `None`. Returns any other event unchanged.
     fn without_chunks(&mut self, received: StreamEvent) -> Result<Option<StreamEvent>> {
         let part = match &received {
             StreamEvent::Message(message) if self.takes_chunks => ChunkSetPart::parse(&message.header)?,
@@ -446,7 +450,8 @@ impl MessageStream {
         }
     }
 
-    /// Hedges and retries report the same demand again, so only the largest counts.
+    /// Records how much the server would have read from the object store without a cache, as reported in `stats`. Hedged and
+    /// retried requests report the same reads again, so the maximum is kept instead of the sum.
     fn note_demand(&self, stats: &[u8]) {
         if let Some(known) = &self.demand
             && let Ok(NodeScanStats { demand: Some(demand), .. }) = serde_json::from_slice(stats)

@@ -9,8 +9,8 @@ use arrow::error::ArrowError;
 
 use super::cut::shuffle;
 
-/// Minimum mean size of a value at which a column's parts are not concatenated before the shuffle, because that copy would be
-/// most of the work.
+/// Mean value size, in bytes, from which a column counts as wide. The arrays of a wide column are not concatenated before
+/// shuffling, because that copy would dominate the cost.
 const MIN_WIDE_BYTES: usize = 256;
 
 pub(super) struct Buffer {

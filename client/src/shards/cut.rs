@@ -6,7 +6,8 @@
 //! 2. Their rows are cut into ranges. The first shard has the first row group, and one row of the second.
 //! 3. With a filter, a row group stays whole, because the number of its matching rows is unknown.
 //!
-//! Stored states rely on this order. So the random numbers are our own, and no release may change them.
+//! Saved checkpoints depend on this order. So this module has its own random number generator, whose output must never change
+//! between releases.
 
 use std::ops::Range;
 
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Run {
     pub(super) object: usize,
     pub(super) row_group: u32,
-    /// The live rows of the whole row group, as row numbers within the object.
+    /// The row numbers, within the object, of the whole row group. Deleted rows are not counted.
     pub(super) group_rows: Range<u64>,
     pub(super) rows: Range<u64>,
     /// Estimated bytes of one row as Arrow.
@@ -53,7 +54,7 @@ pub(super) fn cut(objects: &[LayoutObject], n: usize, seed: Option<u64>, keeps_r
     let mut placed = 0;
     for mut group in groups {
         while !group.rows.is_empty() {
-            // A whole row group goes to the shard of its middle row.
+            // If row groups must not be split, each one is assigned to the shard that would contain its middle row.
             let row = if keeps_row_groups { placed + group.len() / 2 } else { placed };
             while end_of(shard) <= row {
                 shard += 1;
@@ -111,8 +112,8 @@ pub(super) fn shuffle<T>(items: &mut [T], key: &[u64]) {
     }
 }
 
-/// Returns a hash of the inputs that determine the rows of all shards, except for the arguments that a state stores itself. Size
-/// estimates are not hashed.
+/// Returns a hash of the objects' URLs, versions and row groups, and of the predicate. It detects whether a checkpoint belongs
+/// to different data. Size estimates are not hashed, nor are the options that a checkpoint stores directly.
 pub(super) fn digest(objects: &[LayoutObject], predicate: &[u8]) -> u64 {
     let of_bytes = |bytes: &[u8]| hash(bytes.iter().copied().map(u64::from));
     let of_object = |object: &LayoutObject| {
@@ -183,7 +184,7 @@ mod tests {
             shuffle(&mut items, &[seed]);
             *counts.entry(items).or_insert(0) += 1;
         }
-        // The standard deviation is 31.
+        // Each of the 24 permutations is expected 1,000 times, with a standard deviation of 31.
         assert!(counts.len() == 24 && counts.values().all(|count| (850..1_150).contains(count)), "{counts:?}");
     }
 }

@@ -1,12 +1,13 @@
 //! Reading a shard.
 //!
-//! 1. Each run becomes a share, which is requested from an owner of its row group. Several shares are prefetched.
+//! 1. Each row range (run) of the shard becomes a request (share) to a server that owns its row group. Several requests are
+//!    prefetched.
 //! 2. A task collects the shares' rows in a buffer, shuffles the buffer, and cuts it into batches. Without a seed, a buffer is
 //!    one batch.
 //! 3. A buffer's worth of batches waits for the reader, while the task fills the next buffer.
 //!
-//! A resumed read starts with the buffer that holds its first batch. Dropping the stream ends the task, and with it the shares.
-//! An error or a panic of the task is the stream's last item.
+//! A resumed read starts with the buffer that holds its first batch. Dropping the stream ends the task, and cancels its
+//! requests. An error or a panic of the task is the stream's last item.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -28,16 +29,16 @@ use crate::client::Client;
 use crate::receive::{Payload, Transfer};
 use crate::share::{self, ShareRequest};
 
-/// Minimum number of row group requests that a shard's reader keeps in flight. Above this minimum, the number is as many as
-/// fill the row buffer, up to a maximum.
+/// Minimum number of row group requests that a shard's reader keeps in flight. If row groups are small, the reader sends more
+/// requests, up to a maximum, to fill its shuffle buffer.
 const MIN_SHARES_AHEAD: u64 = 4;
 const MAX_SHARES_AHEAD: u64 = 32;
 const MAX_BATCHES_AHEAD: u64 = 1_024;
 const BATCHES_CUT_TOGETHER: u64 = 128;
-/// Maximum number of row numbers in one share.
+/// Maximum number of row numbers in one request.
 const MAX_ROW_NUMBERS: u64 = 65_536;
 
-/// The batches of a [`Shard`]. Dropping it stops the work on both sides.
+/// The batches of a [`Shard`]. Dropping the stream cancels the work on both the client and the server.
 pub struct ShardStream {
     schema: SchemaRef,
     state: ShardState,
@@ -95,19 +96,22 @@ impl Client {
     }
 }
 
-/// A batch of rows from the run with index `run`. `row` is the number of rows that the run has yielded before this batch.
+/// A batch read from one of a shard's row ranges. `run` is the index of that range, and `row` is the number of rows read from
+/// it before this batch.
 struct RunRows {
     run: usize,
     row: u64,
     rows: RecordBatch,
 }
 
-/// Reads the shard's rows in the order of its runs, starting at the shuffle buffer that the shard's state points to.
+/// Reads the shard's row ranges in order. A resumed shard starts at the position saved in its checkpoint, which is the start of
+/// a shuffle buffer.
 fn rows(client: Client, shard: Shard, template: Share) -> impl Stream<Item = Result<RunRows>> + Send {
     let Progress { run: first_run, row: first_row, .. } = shard.start.progress;
     let (row_groups, bytes) = shard.size();
     let ahead = (BUFFER_BYTES.saturating_mul(row_groups) / bytes.max(1)).clamp(MIN_SHARES_AHEAD, MAX_SHARES_AHEAD);
-    // With a filter, the positions of the matching rows are unknown, so the delivered rows are read again and skipped.
+    // When resuming without a filter, the request leaves out the rows that were already delivered. With a filter, their
+    // positions are unknown, so they are read again and discarded.
     let left_out = if shard.batches.is_some() { first_row } else { 0 };
     let requests = shard.runs.into_iter().enumerate().skip(first_run).flat_map(move |(at, mut run)| {
         run.rows.start += if at == first_run { left_out } else { 0 };
@@ -136,7 +140,8 @@ fn rows(client: Client, shard: Shard, template: Share) -> impl Stream<Item = Res
 
 type Requests = Box<dyn Iterator<Item = (usize, ShareRequest)> + Send>;
 
-/// Returns the shares that read the rows of a run. `whole` is the share of the run's whole row group.
+/// Returns the requests that read `run`, a range of rows within one row group. `whole` is the request for that entire row
+/// group.
 ///
 /// A run that starts in the middle of its row group is requested by row numbers, so that the earlier rows are not read.
 fn shares(whole: Share, run: Run) -> impl Iterator<Item = Share> {
@@ -153,7 +158,8 @@ fn shares(whole: Share, run: Run) -> impl Iterator<Item = Share> {
     })
 }
 
-/// Cuts rows into the shard's batches, each with the progress after it.
+/// Groups rows into the shard's output batches. Each batch is paired with the position from which a read would resume after
+/// that batch.
 fn batches(
     shard: Shard,
     schema: SchemaRef,

@@ -101,8 +101,8 @@ async fn a_server_is_reached_by_tls_if_its_certificate_names_it() {
 async fn credentials_do_not_go_where_others_may_read_them_whatever_a_slot_map_says() {
     let fake = Fake::start().await;
     let front = TlsFront::of(&fake, "127.0.0.1").await;
-    // The client treats this address as another host, but a call would stay on this host. Nothing listens there, so an attempt to
-    // connect would give a different error.
+    // The client treats `0.0.0.0` as a remote host, although no traffic would leave this machine. Nothing listens on the port,
+    // so the test would see a different error if the client tried to connect.
     fake.answer_map(&halves(1, None, Some("grpc+tcp://0.0.0.0:1".into())));
     fake.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     for (options, location) in

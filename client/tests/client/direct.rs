@@ -11,7 +11,7 @@ use crate::fake::{
     Counts, Fake, HIGH, LOW, Step, URL, endpoint, failure, frames, halves, numbers, plan, plan_of, rows, then, values, whole,
 };
 
-/// Returns the ticket that a scan in one request sends.
+/// Returns the ticket that the client sends when it plans and reads a scan in a single request.
 fn ticket() -> String {
     String::from_utf8(Ticket::Scan(ScanRequest::new(URL)).encode()).unwrap()
 }
@@ -71,7 +71,7 @@ async fn a_client_that_knows_nothing_yet_asks_for_nothing_else() {
     let client = Client::lazy(&fake.uri()).unwrap();
     assert_eq!(read(&client).await, (vec![1, 2], None));
     assert_eq!((fake.counts().maps - before, fake.counts().plans.len(), fake.counts().gets.len()), (0, 0, 1));
-    // Routes are learned when they are needed.
+    // The client fetches the slot map only now, when a scan first needs it.
     fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
     fake.answer_get("a", rows([3]));
     assert_eq!(values(&client.scan(URL).send().await.unwrap().collect().await.unwrap()), [3]);

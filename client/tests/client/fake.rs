@@ -27,11 +27,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// The object of every test.
+/// The URL of the object that all tests scan.
 pub(crate) const URL: &str = "s3://lake/t.parquet";
-/// A slot that the owner of the footer of [`URL`] owns as well.
+/// A hash slot that belongs to the same test server as the Parquet footer of [`URL`].
 pub(crate) const LOW: u16 = 0;
-/// A slot of another owner, where there are two.
+/// A hash slot that belongs to the second server, in tests with two servers.
 pub(crate) const HIGH: u16 = SLOT_COUNT - 1;
 
 /// One step in the script of a `DoGet` response.
@@ -44,7 +44,7 @@ pub(crate) enum Step {
     Endless(FlightData),
     /// Waits until all parties have reached the barrier.
     Meet(Arc<Barrier>),
-    /// Waits for the test.
+    /// Pauses the response until the test notifies it.
     Await(Arc<Notify>),
     Hang,
 }
@@ -71,7 +71,7 @@ pub(crate) struct Counts {
     pub(crate) open: usize,
     /// Streams that were dropped before their script's end.
     pub(crate) abandoned: usize,
-    /// Streams whose script was played to its end.
+    /// Number of `DoGet` streams that sent their whole scripted response.
     pub(crate) finished: usize,
     /// Frames given to the transport.
     pub(crate) frames: usize,
@@ -505,9 +505,11 @@ impl FlightService for Service {
     }
 }
 
-/// Stops the clock while the result lives, so a slow machine causes no hedged request and no probe. Needs a runtime of one thread.
+/// Pauses Tokio's clock until the returned sender is dropped, so that a slow machine triggers no hedged requests or health
+/// probes. Requires a current-thread runtime.
 ///
-/// A paused clock alone jumps to the next timer while tasks wait for sockets. It does not while a blocking task runs.
+/// A paused clock normally advances to the next timer whenever all tasks wait for sockets. Keeping a blocking task running
+/// prevents that.
 pub(crate) fn stop_clock() -> std::sync::mpsc::Sender<()> {
     tokio::time::pause();
     let (hold, released) = std::sync::mpsc::channel::<()>();

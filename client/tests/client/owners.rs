@@ -1,4 +1,4 @@
-//! Tests of slots with two owners: which owner gets a request, and what happens to a share when an owner fails.
+//! Tests of hash slots that two servers own: which server gets a request, and how a read continues when a server fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use crate::fake::{
     Fake, HIGH, Step, URL, endpoint, failure, gone, halves, nodes, plan, rows, shared, stop_clock, then, values, versioned, whole,
 };
 
-/// Starts two servers that both own the slot `HIGH`, and connects a client to the first. Each plan has one share, in that slot.
+/// Starts two servers that both own the slot `HIGH`, and connects a client to the first. Every scan consists of a single
+/// request for that slot.
 async fn two() -> (Fake, Fake, Client) {
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&shared(1, Some(low.uri()), Some(high.uri())));
@@ -63,7 +64,7 @@ async fn where_one_owner_cannot_reach_the_store_another_may() {
     low.answer_get("a", rows([1, 2]));
     assert_eq!(read(&client).await, (vec![1, 2], None));
     assert_eq!((high.counts().gets.len(), low.counts().gets.len(), low.counts().maps), (1, 1, 1), "the map is right");
-    // The failure does not count against the owner, so the next scan tries that owner again.
+    // The failure does not mark the server as unhealthy, so the next scan tries the same server again.
     assert_eq!(read(&client).await, (vec![1, 2], None));
     assert_eq!(high.counts().gets.len(), 2);
 }
@@ -94,7 +95,8 @@ async fn a_store_that_is_gone_is_not_waited_for() {
         for fake in [&low, &high] {
             fake.answer_get("a", vec![without_store()]);
         }
-        // Only the first attempt could be hedged. The third needs the clock for its back-off.
+        // The clock is paused so that the first attempt is not hedged. Resume it after the second attempt, because the third
+        // attempt waits for a back-off timer.
         let resume = async {
             low.until("the second attempt arrives", |counts| !counts.gets.is_empty()).await;
             tokio::time::resume();
@@ -170,7 +172,7 @@ async fn where_the_only_owner_is_gone_who_comes_next_is_asked_at_once() {
     let rude = rude().await;
     let locations = [low.uri(), rude, next.uri(), last.uri()].map(Some);
     let map = SlotMap::new(1, nodes(&locations, |slot| usize::from(slot.get() == HIGH)), 1, BTreeMap::new()).unwrap();
-    // The slot map ranks the successors, regardless of their order in `locations`.
+    // The slot map decides which node takes over a slot, regardless of the order of the nodes in `locations`.
     let successor = map.successors(Slot::try_from(HIGH).unwrap()).next().unwrap();
     let fakes = [&low, &next, &last];
     let asked = fakes.iter().position(|fake| successor.uri == Some(fake.uri())).unwrap();
@@ -237,7 +239,7 @@ async fn where_nobody_answers_it_is_asked_again() {
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     low.answer_get("a", vec![broken()]);
-    // The share is retried more often than with a single server, because the cluster needs time to notice the failure.
+    // The request is retried more often than with a single server, because the cluster needs time to notice the failure.
     for _ in 0..5 {
         high.answer_get("a", vec![broken()]);
     }
@@ -277,7 +279,8 @@ async fn the_owner_with_less_to_do_is_asked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_owner_does_not_keep_a_share() {
     let (low, high, client) = two().await;
-    // The hedged request must not win before the first has arrived: the slow owner would have nothing to cancel.
+    // The hedged request must not finish before the original request reaches the slow server. Otherwise there would be no
+    // cancellation to observe.
     let both = Step::Meet(Arc::new(Barrier::new(2)));
     high.answer_get("a", vec![both.clone(), Step::Hang]);
     low.answer_get("a", [vec![both], rows([1, 2])].concat());
@@ -304,7 +307,7 @@ async fn an_owner_that_says_nothing_is_left_once_the_others_have_lost_it() {
     assert_eq!(client.failed_requests(), 1);
 }
 
-/// Reads a share whose response pauses for a long time before the frame at index `pauses_at`. Asserts that the slot map is
+/// Runs a scan whose response pauses for a long time before the frame at index `pauses_at`. Asserts that the slot map is
 /// fetched only when the client connects.
 async fn read_slowly(map: fn(u64, Option<String>, Option<String>) -> SlotMap, pauses_at: usize) {
     let (low, high) = (Fake::start().await, Fake::start().await);
@@ -330,14 +333,15 @@ async fn read_slowly(map: fn(u64, Option<String>, Option<String>) -> SlotMap, pa
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_data_has_no_map_fetched() {
-    // The response pauses before its first frame, in the middle, and with a second owner to hedge to.
+    // Three cases: a pause before the first frame, a pause in the middle of the response, and a pause while a second server is
+    // available for hedging.
     tokio::join!(read_slowly(halves, 0), read_slowly(halves, 2), read_slowly(shared, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_says_that_a_slot_moved_is_asked_where_to() {
     let (seed, low, high) = (Fake::start().await, Fake::start().await, Fake::start().await);
-    // The seed itself does not know yet.
+    // The server that the client first connects to still has the old slot map.
     seed.answer_map(&halves(1, Some(low.uri()), Some(low.uri())));
     low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
@@ -356,7 +360,7 @@ async fn servers_that_send_each_other_the_client_get_it_twice_only() {
     for fake in [&low, &high] {
         fake.answer_get("a", vec![Step::Fail(failure(ErrorKind::Moved, "not here"))]);
         fake.answer_get("a", vec![Step::Fail(failure(ErrorKind::Moved, "not here either"))]);
-        // The third request carries `NO_EPOCH`, so any server serves it.
+        // The third request carries `NO_EPOCH`, which tells the server to serve it even if it does not own the slot.
         fake.answer_get("a", rows([7]));
     }
     assert_eq!(read(&low.connect().await).await, (vec![7], None));
@@ -403,7 +407,7 @@ async fn the_map_is_fetched_once_for_all_shares_that_moved() {
     low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
     let shares = ["0", "1", "2", "3"];
     low.answer_plan(Ok(plan(shares.map(|share| endpoint(share, HIGH, 1)))));
-    // All four shares get `Moved` at the same time.
+    // All four requests get the error `Moved` at the same time.
     let all = Arc::new(Barrier::new(shares.len()));
     for (value, share) in shares.iter().enumerate() {
         let moved = Step::Fail(failure(ErrorKind::Moved, "not here"));
@@ -421,8 +425,8 @@ async fn the_map_of_a_part_that_is_lost_is_left() {
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
-    // `high` was cut off, assumed that it was the last node, and sent a map whose epoch the other nodes will not reach for a long
-    // time.
+    // Simulate a network partition: `high` believes that it is the only node left, and sends a slot map with a far higher
+    // version than the other nodes have.
     high.answer_map(&whole(1_000, &high));
     high.answer_get("a", vec![Step::Fail(failure(ErrorKind::Moved, "all is mine, as of epoch 1000"))]);
     high.answer_get("a", vec![broken()]);

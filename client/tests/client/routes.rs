@@ -91,9 +91,9 @@ async fn shares_go_to_their_owners_over_kept_connections() {
     for _ in 0..8 {
         scan(&client).await;
     }
-    // There is at most one connection for each lane, however many scans run.
+    // The client opens at most four connections (the pool size) to each server, however many scans run.
     assert!([&low, &high].iter().all(|fake| (1..=4).contains(&fake.counts().connections)));
-    // The footer's owner plans.
+    // Scans are planned by the server that owns the object's Parquet footer.
     assert_eq!([&seed, &low, &high].map(|fake| fake.counts().plans.len()), [0, 10, 0]);
 }
 

@@ -18,7 +18,7 @@ use crate::fake::{
 
 /// Maximum number of times that the client sends a request.
 const ATTEMPTS: usize = 3;
-/// Number of shares that the client reads concurrently from one server.
+/// Number of parts of a scan that the client reads concurrently from one server.
 const SHARES_AT_A_TIME: usize = 4;
 const MIB: usize = 1 << 20;
 
@@ -41,7 +41,8 @@ async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
     }
 }
 
-/// Starts a server whose plan has one share. Successive requests for the share play `scripts` in order.
+/// Starts a server that plans each scan as a single `DoGet` request. Successive attempts at that request get the responses in
+/// `scripts`, in order.
 async fn one_share(scripts: impl IntoIterator<Item = Vec<Step>>) -> (Fake, Client) {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
@@ -110,7 +111,8 @@ async fn shares_of_two_owners_are_read_concurrently_and_delivered_in_order() {
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("first", LOW, 1), endpoint("second", HIGH, 1)])));
-    // Each share waits until the other is being read. The first share then also waits until the second has finished.
+    // The scan has two parts. Each part's response waits until the other has been requested. The first response then also waits
+    // until the second has finished.
     let (both, second_is_through) = (Arc::new(Barrier::new(2)), Arc::new(Notify::new()));
     let start = vec![Step::Meet(Arc::clone(&both))];
     low.answer_get("first", [start.clone(), vec![Step::Await(Arc::clone(&second_is_through))], rows([1, 2])].concat());
@@ -128,7 +130,7 @@ async fn so_many_shares_are_read_at_a_time_and_no_more() {
     let (fake, client) = Fake::alone().await;
     let tickets: Vec<String> = (0..10).map(|i| i.to_string()).collect();
     fake.answer_plan(Ok(plan(tickets.iter().map(|ticket| endpoint(ticket, LOW, 1)))));
-    // The first shares wait at a barrier, so the test would hang if fewer were read concurrently.
+    // The first responses wait at a barrier, so the test would hang if fewer were read concurrently.
     let barrier = Arc::new(Barrier::new(SHARES_AT_A_TIME));
     let gate = Arc::new(Notify::new());
     for (i, ticket) in tickets.iter().enumerate() {
@@ -148,7 +150,7 @@ async fn so_many_shares_are_read_at_a_time_and_no_more() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_that_is_unavailable_is_asked_for_again() {
-    // Refused outright, and refused after the schema.
+    // One attempt fails immediately, and another fails after the schema has been sent.
     let late = then(rows([]), fail(ErrorKind::Unavailable, "late"));
     assert_eq!(late.len(), 2);
     let (fake, client) = one_share([vec![fail(ErrorKind::Unavailable, "early")], late, rows([1, 2])]).await;
@@ -176,7 +178,7 @@ async fn each_kind_of_error_is_tried_again_or_not() {
     for kind in ErrorKind::ALL {
         let (gets, plans) = match kind {
             ErrorKind::Unavailable | ErrorKind::Moved => (ATTEMPTS, 1),
-            // Another attempt at the share cannot help: the plan is old.
+            // `Changed` means that the plan is out of date, so each retry plans the scan again.
             ErrorKind::Changed => (ATTEMPTS, ATTEMPTS),
             _ => (1, 1),
         };
@@ -244,7 +246,7 @@ async fn an_object_overwritten_before_its_first_row_is_planned_anew() {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("old 0", LOW, 1), endpoint("old 1", LOW, 1)])));
     fake.answer_plan(Ok(plan([endpoint("new 0", LOW, 1), endpoint("new 1", LOW, 1)])));
-    // The second share of the old plan arrives before the first share reports that the object has changed.
+    // The rows of the scan's second part arrive before the first part reports that the object has changed.
     let gate = Arc::new(Notify::new());
     fake.answer_get("old 0", vec![Step::Await(Arc::clone(&gate)), fail(ErrorKind::Changed, "overwritten")]);
     let stats = |rows| ScanStats { rows, ..ScanStats::default() };
@@ -327,7 +329,7 @@ async fn dropping_the_stream_cancels_every_call() {
     drop(client.scan(URL).send().await.unwrap());
     let mut stream = client.scan(URL).send().await.unwrap();
     assert_eq!(low.counts().gets.len() + high.counts().gets.len(), 0, "nothing is read before it is asked for");
-    // The first share is being read; five others are read ahead, of two owners.
+    // While the first part of the scan is read, five more parts are prefetched from the two servers.
     assert_eq!(stream.try_next().await.unwrap(), Some(numbers([1])));
     for fake in [&low, &high] {
         fake.until("three shares are open", |counts| counts.open == 3 && counts.frames == 6).await;
@@ -370,7 +372,8 @@ async fn an_error_cancels_the_other_shares() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_pauses_blocks_its_server_and_nobody_else() {
-    // A stream's window is 16 MiB; the rest waits as batches and as frames on both sides.
+    // Maximum MiB that the server may send to a paused reader: 16 for the HTTP/2 stream window, plus 8 for the client's and the
+    // server's buffers.
     const BOUND: usize = 16 + 8;
     const VOLUME: i64 = 4 * BOUND as i64;
     let (fake, client) = Fake::alone().await;
@@ -395,7 +398,7 @@ async fn a_reader_that_pauses_blocks_its_server_and_nobody_else() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shares_read_ahead_never_starve_the_one_being_read() {
-    // Each share is larger than its buffers, and all shares together are larger than what a connection lets through unread.
+    // Each part of the scan is larger than its buffers, and all parts together exceed what a connection can hold unread.
     const SHARE_MIB: i64 = 24;
     let (fake, client) = Fake::alone().await;
     let tickets = ["0", "1", "2", "3", "4"];
@@ -407,7 +410,7 @@ async fn shares_read_ahead_never_starve_the_one_being_read() {
         fake.answer_get(ticket, [wait, mebibytes(i as i64 * share_rows, SHARE_MIB)].concat());
     }
     let reading = tokio::spawn(async move { read(&client).await });
-    // The prefetched shares fill their buffers before the first share sends anything.
+    // The prefetched parts of the scan fill their buffers before the first part sends anything.
     fake.until("the others were sent much", |counts| counts.frames >= 3 * 8).await;
     gate.notify_one();
     let (rows, error) = within_a_minute("the scan", reading).await.unwrap();
@@ -415,8 +418,8 @@ async fn shares_read_ahead_never_starve_the_one_being_read() {
     assert!(rows.into_iter().eq(0..5 * share_rows));
 }
 
-/// Starts two owners. Shutting down the returned runtime kills the owner of the share "a", and the next slot map names the other
-/// owner.
+/// Starts two servers. Shutting down the returned runtime kills the server that serves the ticket "a". The next slot map points
+/// to the surviving server.
 async fn mortal_owner(script: Vec<Step>) -> (Fake, Fake, Runtime) {
     let runtime = Runtime::new().unwrap();
     let (low, high) = (Fake::start().await, runtime.spawn(Fake::start()).await.unwrap());
@@ -481,7 +484,7 @@ async fn the_figures_of_the_shares_are_summed() {
     };
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", LOW, 1)])));
-    // Each batch carries the cumulative statistics of its share.
+    // Each batch carries the cumulative statistics of its response.
     let share = |figures: &[u64]| -> Vec<Step> {
         let batches: Vec<_> = figures.iter().map(|&factor| (numbers([1]), stats(factor))).collect();
         frames(numbers([]).schema_ref(), &batches).into_iter().map(Step::Frame).collect()
@@ -494,7 +497,8 @@ async fn the_figures_of_the_shares_are_summed() {
     assert_eq!(stream.stats(), stats(1010));
 }
 
-/// Returns the result of a scan whose plan has `endpoint`, and whose share responds with `frames`. The scan must not panic.
+/// Returns the result of a scan whose plan has `endpoint`, and whose `DoGet` call responds with `frames`. The scan must not
+/// panic.
 async fn outcome(endpoint: FlightEndpoint, frames: Vec<FlightData>) -> Result<Vec<i64>> {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint])));

@@ -10,7 +10,7 @@ use crate::fake::{Fake, LOW, URL, endpoint, halves, plan, rows, values, whole};
 /// A timeout that is longer than it takes to detect a stopped server, and shorter than the client's other timeouts.
 const BOUND: Duration = Duration::from_secs(20);
 
-/// Returns two servers, and a client whose contact server has stopped. The other server's slot map already omits the stopped
+/// Returns two servers, and a client whose default server has stopped. The other server's slot map already omits the stopped
 /// server.
 async fn stopped() -> (Fake, Fake, Client) {
     let (low, high) = (Fake::start().await, Fake::start().await);

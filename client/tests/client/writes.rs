@@ -69,7 +69,7 @@ async fn a_put_starts_again_only_if_it_is_whole_and_uncommitted() {
 
     fake.fail_put(150, Status::unavailable("gone"));
     assert!(put(&client, batches(usize::MAX)).send().await.unwrap_err().message.contains("nothing was written"));
-    // The schema, a batch and the commit.
+    // Fail the put after three messages: the schema, a batch and the commit.
     fake.fail_put(3, Status::unavailable("gone"));
     assert!(put(&client, batches(1)).send().await.unwrap_err().message.contains("unknown whether"));
     assert_eq!(fake.counts().puts, 4);

@@ -1,4 +1,4 @@
-//! Builds one array from the rows of several pieces.
+//! Builds one array from the rows of several pieces (separately encoded row ranges of a column).
 //!
 //! Kernels append directly to the buffers of the result. Only rows that arrive as a finished array have to be concatenated.
 
@@ -23,7 +23,7 @@ use crate::rows::Rows;
 /// length.
 pub(crate) const COPY_BYTES: usize = 32;
 
-/// A builder for an array whose rows come from one or more pieces.
+/// A builder for an Arrow array whose rows are decoded from one or more encoded arrays.
 pub(crate) struct Assembly<'a> {
     data_type: &'a DataType,
     /// Number of rows that have not been appended yet.
@@ -64,8 +64,8 @@ impl<'a> Assembly<'a> {
         self.parts.is_empty() && self.open.is_none()
     }
 
-    /// Appends the validity of `rows` rows, and returns the buffers to which the caller must append their values. The assembly's
-    /// type must be a number, `Utf8` or `Binary`.
+    /// Appends the validity of `rows` rows, and returns the buffers to which the caller must append their values. The type of
+    /// the array being built must be a number, `Utf8` or `Binary`.
     pub(crate) fn extend(&mut self, rows: usize, nulls: Option<&NullBuffer>) -> &mut Values {
         let capacity = self.rows_left;
         self.rows_left = capacity.saturating_sub(rows);
@@ -82,7 +82,8 @@ impl<'a> Assembly<'a> {
         if let Values::Texts(texts) = self.extend(rows, nulls) { Ok(texts) } else { Err(failed(&"text is read as numbers")) }
     }
 
-    /// Appends the given rows of a numeric array that has the assembly's type. Rows that are NULL in `nulls` also become NULL.
+    /// Appends the given rows of a numeric array of the same type as the array being built. Rows that are NULL in `nulls` also
+    /// become NULL.
     pub(crate) fn copy_numbers(&mut self, array: &dyn Array, rows: &Rows, nulls: Option<&NullBuffer>) {
         fn copy<T: ArrowNativeType>(data: &ArrayData, rows: &Rows, out: &mut Vec<T>) {
             let values: &[T] = &stored(data);

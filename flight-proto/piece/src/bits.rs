@@ -93,7 +93,8 @@ pub(crate) fn place(words: &[u64], start: usize, all: &mut [u64]) {
 
 /// Returns the positions of the set bits, where the first bit of `words` has the position `first`.
 ///
-/// Both loops write more positions than they keep, which avoids a mispredicted branch for each word.
+/// Both loops write a fixed number of positions at a time, and then discard the excess. This avoids a mispredicted branch for
+/// each word.
 pub(crate) fn positions(words: &[u64], first: usize) -> Vec<u32> {
     let count = count(words);
     let mut positions = vec![0_u32; count + 72];

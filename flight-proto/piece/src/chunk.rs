@@ -1,4 +1,4 @@
-//! A column chunk, held either as Parquet pages or as encoded pieces.
+//! A column chunk, held either as Parquet pages or as a list of separately encoded row ranges, called pieces.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,14 +18,16 @@ use crate::piece::Piece;
 use crate::rows::Rows;
 use crate::selection::Selection;
 
-/// Maximum number of rows in a piece. A piece has fewer rows if they would take more than `MAX_PIECE_BYTES`.
+/// Maximum number of rows in a piece (a separately encoded row range of a column chunk). A piece has fewer rows if they would
+/// take more than `MAX_PIECE_BYTES`.
 pub const PIECE_ROWS: usize = 64 << 10;
-/// Maximum size of a piece's rows as Arrow, in bytes, unless a single row is larger.
+/// Maximum decoded (Arrow) size of one separately encoded row range of a column chunk, in bytes, unless a single row is larger.
 const MAX_PIECE_BYTES: usize = 16 << 20;
 /// An array with at most this many rows is not split further, even if it exceeds `MAX_PIECE_BYTES`.
 const MIN_PIECE_ROWS: usize = 64;
-/// Minimum Parquet bytes per row at which a chunk is cut into smaller pieces, of at most `WIDE_PIECE_BYTES` of Parquet each. The
-/// disk tier reads whole pieces, so large pieces would make reads of a few rows expensive.
+/// Average Parquet bytes per row from which a column chunk counts as wide. A wide chunk is encoded in smaller row ranges
+/// (pieces), each covering at most `WIDE_PIECE_BYTES` of Parquet. The disk cache reads whole pieces, so large pieces would make
+/// reads of a few rows expensive.
 const WIDE_ROW_BYTES: usize = 128;
 const WIDE_PIECE_BYTES: usize = 256 << 10;
 /// Maximum size of a decoded dictionary that a reader keeps between batches. A larger dictionary is decoded again for each batch.
@@ -38,11 +40,11 @@ const FIRST_ROWS_STEPS: u64 = 4;
 pub enum Chunk {
     /// The Parquet pages, as they were read from the object.
     Parquet(ParquetChunk),
-    /// The rows in consecutive pieces.
+    /// The rows, split into consecutive ranges that are encoded separately.
     Pieces(PieceList),
 }
 
-/// Consecutive pieces of one column chunk.
+/// Rows of one column chunk, stored as consecutive, separately encoded row ranges (pieces).
 #[derive(Clone, Debug)]
 pub struct PieceList {
     pieces: Arc<[Piece]>,
@@ -109,8 +111,8 @@ impl PieceList {
         assembly.finish()
     }
 
-    /// Appends selected rows of `range` to `assembly`. For each piece, `select` receives the part of `range` that lies in the
-    /// piece and the piece's first row, and returns the rows to read from that piece.
+    /// Appends selected rows of `range` to the array builder `assembly`. `select` is called for each piece (encoded row range)
+    /// that overlaps `range`. It receives the overlap and the piece's first row number, and returns the rows to read.
     pub(crate) fn append(
         &self,
         range: Range<usize>,
@@ -127,7 +129,7 @@ impl PieceList {
                 self.pieces[at].append(&rows, decoded, assembly)?;
             }
         }
-        // A paused reader keeps the decoded dictionary, whose memory is not accounted for, so a large dictionary is dropped.
+        // Drop a large decoded dictionary. Its memory is not tracked, and a paused reader could otherwise hold it indefinitely.
         last.take_if(|(_, decoded)| decoded.weight_bytes() > MAX_KEPT_DICTIONARY_BYTES);
         Ok(())
     }
@@ -291,7 +293,8 @@ impl ColumnReader {
     }
 }
 
-/// Encodes a Parquet chunk into pieces, step by step. Each step keeps a core busy for a few milliseconds.
+/// An incremental conversion of a Parquet column chunk into the cache's own encoding. Each step takes a few milliseconds of CPU
+/// time.
 pub struct Encoding {
     reader: ParquetReader,
     rows: usize,
@@ -308,7 +311,8 @@ impl Encoding {
     pub fn begin(chunk: &ParquetChunk, data_type: &DataType) -> Result<Self> {
         let reader = chunk.read(&Selection::all(chunk.rows()), PIECE_ROWS, data_type)?;
         let row_bytes = chunk.weight_bytes() / chunk.rows().max(1);
-        // A chunk that its dictionary compresses well keeps large pieces, because each piece would repeat the dictionary.
+        // Do not split a well-compressed dictionary chunk into small pieces, because each piece would store its own copy of the
+        // dictionary.
         let is_wide = row_bytes >= WIDE_ROW_BYTES && !(chunk.is_dictionary() && chunk.row_bytes() > 2 * row_bytes as u64);
         let piece_rows = if is_wide { 1 << (WIDE_PIECE_BYTES / row_bytes).max(1).ilog2() } else { PIECE_ROWS };
         Ok(Self { reader, rows: chunk.rows(), piece_rows, encoded_rows: 0, pieces: Vec::new(), plain_bytes: 0 })

@@ -1,8 +1,8 @@
 //! Direct access to Vortex's encodings.
 //!
-//! Vortex executes a tree of encodings one node at a time, with an array between any two. Here the tree is parsed once, when a piece is
-//! opened, and kernels go from the stored bytes to the result in steps that stay in the processor's cache. Vortex still decodes what has
-//! no [`ParsedEncoding`] here.
+//! Vortex executes a tree of encodings one node at a time, and materializes an intermediate array after each node. Here the
+//! tree is parsed once, when a piece is opened, and kernels go from the stored bytes to the result in steps that stay in the
+//! processor's cache. Vortex still decodes any encoding that has no [`ParsedEncoding`] here.
 //!
 //! Reading order: `tree.rs`, `packed.rs`, `numbers.rs`, `parse.rs`.
 
@@ -34,10 +34,11 @@ use crate::error::failed;
 use crate::rows::Rows;
 use crate::session::SESSION;
 
-/// Maximum number of rows that our kernels read, so that positions fit in 32 bits. Vortex decodes longer arrays, but no piece is
-/// that long.
+/// Maximum number of rows that our kernels read, so that positions fit in 32 bits. Vortex decodes longer arrays, but the cache
+/// never creates such arrays.
 const MAX_ROWS: usize = 1 << 20;
-/// If fewer than one in this many rows are selected, our FSST kernel decompresses them even if the result then has to be cast.
+/// A selection is sparse if it has fewer than one in this many rows. Sparse selections of FSST-compressed strings are decoded
+/// by this crate's kernel instead of by Vortex, even if the result then needs a cast.
 const SPARSE_SHARE: usize = 4;
 
 /// An encoded array, ready to be read.
@@ -82,7 +83,7 @@ impl Decoder {
         self.array.len()
     }
 
-    /// Returns the bytes that the decoder may allocate as it is used, not counting the piece's buffer and a few tree nodes.
+    /// Returns the bytes that the decoder may allocate as it is used, not counting the encoded bytes and a few small structs.
     pub(crate) fn weight_bytes(&self) -> usize {
         match &self.layout {
             ParsedEncoding::Numbers(numbers) => numbers.weight_bytes(),
@@ -127,7 +128,8 @@ impl Decoder {
             ParsedEncoding::Numbers(numbers) if is_direct => numbers.append(rows, assembly),
             ParsedEncoding::Dictionary(dictionary) if is_direct => dictionary.append(rows, decoded, assembly),
             ParsedEncoding::Fsst(fsst) if is_direct => fsst.append(rows, assembly),
-            // Vortex builds views faster, but it decodes the offsets of all rows in the range, which is slower for a sparse mask.
+            // For a sparse selection, use this crate's FSST kernel and cast the result. Vortex builds string views faster, but
+            // it decodes the offsets of unselected rows too.
             ParsedEncoding::Fsst(_)
                 if let Some(direct) = bytes_type(assembly.data_type())
                     && matches!(rows, Rows::Masked { range, .. } if rows.len() * SPARSE_SHARE < range.len()) =>

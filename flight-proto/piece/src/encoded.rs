@@ -29,7 +29,8 @@ use crate::session::{READ_CONTEXT, SESSION};
 const MIN_BYTES: usize = 4 << 10;
 /// Approximate bytes of memory that an opened array takes in addition to its buffer.
 const OVERHEAD_BYTES: usize = 1 << 10;
-/// An encoding must save at least one in this many bytes. Otherwise the Arrow array is cached, which is served without decoding.
+/// An encoding is used only if it saves at least `1 / MIN_SAVED_SHARE` of the array's size. Otherwise the plain Arrow array is
+/// cached, which needs no decoding.
 const MIN_SAVED_SHARE: usize = 8;
 /// Sizes, in rows, of the sample that decides whether floats are worth encoding. The largest size that is at most a quarter of
 /// the array is used.

@@ -1,11 +1,11 @@
-//! Filters on pieces.
+//! Evaluates filters directly on pieces, the separately encoded row ranges of a column chunk.
 //!
 //! Each filter takes an optional mask of candidate rows, `within`, and returns a mask of the candidates that pass. Both masks
 //! have a bit for each row of the piece list. Most other rows are not decoded. Compared values have the column's type, and
 //! compare as in Arrow's kernels.
 //!
-//! Each filter is a test of decoded arrays, which works for any piece (`values.rs`). Most also have a test of keys, which runs on encoded
-//! integers (`keys.rs`).
+//! Every filter has an implementation for decoded arrays, which works for any encoding (`values.rs`). Most filters also have an
+//! implementation that runs directly on encoded integers (`keys.rs`).
 
 mod keys;
 mod like;
@@ -239,8 +239,8 @@ impl PieceList {
         self.narrowed_at(within, &mut |at, words| narrow(&self.as_slice()[at], words))
     }
 
-    /// Calls `narrow` with the index and the mask of each piece that has candidate rows, and joins the masks that `narrow`
-    /// leaves.
+    /// Filters each piece (encoded row range) that has a row selected in `within`, and returns the concatenated row masks.
+    /// `narrow` receives the piece's index and row mask, and must clear the bits of the rows that fail the filter.
     fn narrowed_at(
         &self,
         within: Option<&BooleanBuffer>,
@@ -263,7 +263,8 @@ impl PieceList {
     }
 }
 
-/// A filter that clears the bits of the failing rows in a piece's mask.
+/// A filter function. It receives an encoded array and a bitmask of its rows, and clears the bits of the rows that do not
+/// match.
 type Narrow<'a> = dyn FnMut(&Piece, &mut [u64]) -> Result<()> + 'a;
 
 fn is_null(value: &ArrayRef) -> Result<bool> {

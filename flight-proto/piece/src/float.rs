@@ -2,7 +2,8 @@
 
 use std::ops::Add;
 
-/// Maps `-0.0` to `0.0`, and each NaN to one positive NaN. Arrow compares floats by their bits, and then agrees with SQL.
+/// Maps `-0.0` to `0.0`, and each NaN to one positive NaN. After this normalization, Arrow's bitwise comparison of floats gives
+/// the results that SQL requires.
 #[doc(hidden)]
 #[inline]
 #[expect(clippy::eq_op, reason = "only NaN differs from itself")]

@@ -1,4 +1,5 @@
-//! Rows in the form that is cheapest to compute on.
+//! Partly decoded representations of a column, such as constants, runs and dictionaries, which are cheaper to compute on than
+//! plain arrays.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ pub enum Form {
     },
     /// Dictionary-encoded rows. A row is NULL if its code or its value is NULL.
     Dictionary {
-        /// Each row's index into `values`. The base is 0, and `max` is the last index.
+        /// Each row's index into `values`. `codes.base` is 0, and `codes.max` is the last index of `values`.
         codes: Integers,
         /// The dictionary, which may have unused values and duplicates. A reader returns the same `Arc` for each read.
         values: ArrayRef,
@@ -43,14 +44,16 @@ pub enum Form {
     Arrow(ArrayRef),
 }
 
-/// The [keys](is_integer_like) of integer-like rows, stored as offsets from a base.
+/// The values of an [integer-like](is_integer_like) column, such as integers, dates or decimals, stored as offsets from a base
+/// value.
 #[derive(Clone, Debug)]
 pub struct Integers {
-    /// A lower bound on all keys, including the keys stored for NULL rows.
+    /// A lower bound on all values, including the placeholders stored for NULL rows.
     pub base: i64,
-    /// An upper bound on all keys, including the keys stored for NULL rows. Every offset can therefore index a table.
+    /// An upper bound on all values, including the placeholders stored for NULL rows. Every offset is therefore a valid index
+    /// into a table of `max - base + 1` entries.
     pub max: i64,
-    /// Each row's key minus `base`.
+    /// Each row's value minus `base`.
     pub offsets: Offsets,
     /// The validity bitmap, which marks the NULL rows.
     pub nulls: Option<NullBuffer>,
@@ -83,8 +86,8 @@ impl Form {
 }
 
 impl Integers {
-    /// Returns the keys of an array, with exact bounds. Returns `None` if the array is not integer-like, or if a value does not
-    /// fit in `i64`.
+    /// Returns the underlying integers of an array, with their exact minimum and maximum. Returns `None` if the array is not
+    /// integer-like, or if a value does not fit in `i64`.
     pub fn of_array(array: &dyn Array) -> Option<Self> {
         let keys = Keys::of(array).filter(|keys| !keys.has_wide)?;
         let (base, max) = bounds_of(&keys.present()).unwrap_or((0, 0));
@@ -118,19 +121,19 @@ impl Integers {
         self.max.abs_diff(self.base)
     }
 
-    /// Returns the key of a row.
+    /// Returns the integer value of a row.
     #[inline]
     pub fn value(&self, row: usize) -> i64 {
         self.base.wrapping_add(each_lane!(Offsets, &self.offsets, offsets => offsets[row].widen()) as i64)
     }
 
-    /// Returns the keys of all rows.
+    /// Returns the integer values of all rows.
     pub fn to_i64(&self) -> Vec<i64> {
         let base = self.base;
         each_lane!(Offsets, &self.offsets, offsets => offsets.iter().map(|offset| base.wrapping_add(offset.widen() as i64)).collect())
     }
 
-    /// Returns the rows as an array of `data_type`, which must be an integer-like type that can hold all the keys.
+    /// Returns the rows as an array of `data_type`, which must be an integer-like type that can hold all the values.
     pub fn to_array(&self, data_type: &DataType) -> Result<ArrayRef> {
         fn narrow<T: Lane>(keys: Vec<i64>, out: &mut Vec<T>) {
             out.extend(keys.into_iter().map(|key| T::truncate(key as u64)));

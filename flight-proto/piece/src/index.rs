@@ -21,7 +21,8 @@ use crate::keys::Keys;
 /// The low bits of an index entry, which hold its block number. The other bits come from the value's hash.
 const BLOCK_MASK: u64 = (1 << 24) - 1;
 const BUCKET_VALUES: usize = 32;
-/// Minimum average number of rows per distinct value at which the index lists the blocks of each value.
+/// If the chunk averages at least this many rows per distinct value, the index also records which blocks of rows contain each
+/// value.
 const MIN_ROWS_PER_VALUE: usize = 4;
 
 /// The hashes of the values that a filter looks for.
@@ -66,10 +67,11 @@ pub struct ChunkIndex {
     /// Bucket `b` has the fingerprints from `buckets[b]` up to `buckets[b + 1]`, in ascending order.
     buckets: Box<[u32]>,
     fingerprints: Box<[u16]>,
-    /// Fingerprint `f` has its block list in `gaps`, from `lists[f]` up to `lists[f + 1]`. `lists` and `gaps` are empty if values
-    /// hardly repeat.
+    /// Offsets into `gaps`. The list of row blocks that contain the value with fingerprint number `f` is
+    /// `gaps[lists[f]..lists[f + 1]]`. Both fields are empty if values rarely repeat.
     lists: Box<[u32]>,
-    /// The block lists. Each block number is stored as its distance from the previous block, in LEB128.
+    /// For each indexed value, the list of row blocks that contain it. Each block number is stored as its distance from the
+    /// previous block, in LEB128.
     gaps: Box<[u8]>,
 }
 
@@ -121,8 +123,8 @@ impl ChunkIndex {
         sought.0.iter().all(|&hash| self.find(hash).is_none())
     }
 
-    /// Returns a mask that includes every row with a sought value, and possibly other rows. Returns `None` if the index lists no
-    /// blocks.
+    /// Returns a mask that includes every row with a sought value, and possibly other rows. Returns `None` if the index records
+    /// only which values exist, and not where.
     pub fn candidates(&self, sought: &SoughtValues) -> Option<BooleanBuffer> {
         self.lists.first()?;
         let mut words = vec![0; self.rows.div_ceil(64)];
@@ -145,7 +147,8 @@ impl ChunkIndex {
     }
 }
 
-/// Appends the block list of one fingerprint to `gaps`. The entries may come from several values that share the fingerprint.
+/// Appends to `gaps` the delta-encoded numbers of the row blocks in `entries`. All entries have the same hash fingerprint, but
+/// may come from different values.
 fn write_blocks(entries: &mut [u64], gaps: &mut Vec<u8>) {
     entries.sort_unstable_by_key(|entry| entry & BLOCK_MASK);
     let mut last = 0;

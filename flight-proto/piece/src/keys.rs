@@ -26,17 +26,18 @@ pub fn is_integer_like(data_type: &DataType) -> bool {
         )
 }
 
-/// The keys of an array's rows.
+/// The underlying `i64` values (keys) of an array of integers, dates, times or decimals.
 pub(crate) struct Keys {
     pub(crate) values: ScalarBuffer<i64>,
-    /// Marks the rows that have no key: NULLs, and values that do not fit in `i64`.
+    /// Marks the rows that have no `i64` value: NULLs, and values that do not fit in `i64`.
     pub(crate) nulls: Option<NullBuffer>,
     /// Whether any value does not fit in `i64`.
     pub(crate) has_wide: bool,
 }
 
 impl Keys {
-    /// Returns the keys of an array, or `None` unless the array is integer-like or a dictionary of integer-like values.
+    /// Returns an array's underlying values as `i64`, or `None` unless the array is integer-like or a dictionary of
+    /// integer-like values.
     pub(crate) fn of(array: &dyn Array) -> Option<Self> {
         if let Some(dictionary) = array.as_any_dictionary_opt().filter(|it| is_integer_like(it.values().data_type())) {
             return Self::of(&take(dictionary.values(), dictionary.keys(), None).ok()?);
@@ -69,7 +70,7 @@ impl Keys {
         Some(Self { values, nulls, has_wide })
     }
 
-    /// Returns the keys, omitting the rows that have no key.
+    /// Returns the `i64` values, omitting NULLs and values that do not fit in `i64`.
     pub(crate) fn present(&self) -> ScalarBuffer<i64> {
         match &self.nulls {
             None => self.values.clone(),

@@ -78,7 +78,7 @@ macro_rules! each_lane {
 }
 pub(crate) use each_lane;
 
-/// Calls a generic function with the narrowest lane that holds `$span`.
+/// Calls a generic function with the narrowest unsigned integer type that holds `$span`.
 macro_rules! narrowest {
     ($span:expr, $function:ident($($argument:expr),*)) => {
         match $span {

@@ -6,9 +6,9 @@
 //!        +--Encoding--> Pieces --+
 //! ```
 //!
-//! A chunk starts as the Parquet pages that were read from the object. If it is used again, it is encoded in pieces. Pieces are
-//! smaller and several times faster to read, and they support filters, grouping and reads of single rows without being decoded
-//! first.
+//! A chunk starts as the Parquet pages that were read from the object. If it is used again, it is re-encoded in row ranges
+//! called pieces. Pieces are smaller and several times faster to read, and they support filters, grouping and reads of single
+//! rows without being decoded first.
 //!
 //! Reading order: [`Selection`] (which rows), [`Chunk`], [`ParquetChunk`], [`EncodedArray`], `decoder.rs` (kernels for the encodings),
 //! `filter.rs`, [`PieceReader`] and [`Form`] (what aggregation computes on).

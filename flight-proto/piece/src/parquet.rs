@@ -38,11 +38,11 @@ const HEADER_WINDOW_BYTES: u64 = 64 << 10;
 const MAX_STEP_BYTES: u64 = 64 << 20;
 /// Maximum number of decoding steps that are joined into one array, when long values limit each step to a few rows.
 const MAX_STEPS: usize = 4;
-/// Assumed size in bytes of the longest value, when the metadata does not bound it. This size keeps steps small enough for 32-bit
-/// offsets, for any values that could be sent as Arrow.
+/// Assumed size in bytes of the longest value, when the metadata does not bound it. The assumption limits the rows decoded at a
+/// time, so that Arrow's 32-bit offsets do not overflow for any values that are small enough to send.
 const UNSURE_VALUE_BYTES: u64 = 128 << 10;
-/// Maximum total size of a chunk's values at which their mean size is trusted. In a larger chunk, a few values may hold most of
-/// the bytes.
+/// Maximum total bytes of a column chunk's values for which the mean value size is used to size batches. In a larger chunk, the
+/// mean is unsafe, because a few values may hold most of the bytes.
 const SURE_CHUNK_BYTES: u64 = 1 << 30;
 /// Size of the trailer after Parquet's metadata, which holds the metadata's length and the four magic bytes.
 const TRAILER_BYTES: usize = 8;
@@ -204,7 +204,8 @@ impl ParquetChunk {
             if let Some(selection) = selection.for_parquet(self.rows) {
                 reader = reader.with_row_selection(selection);
             }
-            // The mask policy also decodes the rows between the selected rows, whose pages may be missing here.
+            // The Parquet reader's mask selection policy also decodes unselected rows, so it cannot be used if only some pages
+            // are in memory.
             if !matches!(self.extent, Extent::All) {
                 reader = reader.with_row_selection_policy(RowSelectionPolicy::Selectors);
             }
@@ -245,7 +246,8 @@ impl ParquetChunk {
 /// Decodes the selected rows of a Parquet chunk into arrays.
 pub(crate) struct ParquetReader {
     reader: ParquetRecordBatchReader,
-    /// A second reader of the same rows with other types, for values that must be read twice. See `two_readings.rs`.
+    /// A second reader that decodes the same rows as a different Arrow type. It is needed for INTERVAL and INT96 columns, where
+    /// one read returns only part of each value. See `two_readings.rs`.
     second: Option<ParquetRecordBatchReader>,
     /// The number of structs around the field that is read.
     depth: usize,

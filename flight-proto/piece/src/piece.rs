@@ -1,4 +1,4 @@
-//! The unit in which a column chunk is encoded.
+//! Defines a piece: a range of consecutive rows of a column chunk that is encoded on its own.
 
 use arrow::array::{Array as _, ArrayRef};
 use flightcache_size::{compact, held_bytes};

@@ -1,4 +1,4 @@
-//! A reader for repeated reads of one piece.
+//! A reader for repeated reads of one piece (a separately encoded row range of a column chunk).
 
 use std::ops::Range;
 
@@ -17,12 +17,13 @@ use crate::keys::is_integer_like;
 use crate::piece::Piece;
 use crate::rows::Rows;
 
-/// Maximum number of dictionary values per requested row at which rows are returned as `Form::Dictionary`. A dictionary with at
-/// most `FEW_VALUES` values qualifies for any number of rows.
+/// Rows are returned dictionary-encoded (`Form::Dictionary`) only if the dictionary has at most this many values per requested
+/// row. A dictionary with at most `FEW_VALUES` values qualifies for any number of rows.
 const MAX_VALUES_PER_ROW: usize = 16;
 const FEW_VALUES: usize = 256;
 
-/// Reads rows of a piece. It decodes the piece's dictionary once, and keeps it.
+/// Reads rows from one encoded row range (piece) of a column. If the piece has a dictionary, the reader decodes it once and
+/// reuses it.
 ///
 /// Each method returns the rows in `rows` for which `mask` is true. The first bit of `mask` stands for `rows.start`. All methods
 /// are CPU-bound.
@@ -57,7 +58,8 @@ impl PieceReader {
         Ok(Integers::of_array(&self.view(&rows)?))
     }
 
-    /// Returns the selected rows in the form that is cheapest to compute on. Arrays in the result may share the piece's memory.
+    /// Returns the selected rows in the representation that is cheapest to compute on, such as a constant, runs or a
+    /// dictionary. Arrays in the result may share the piece's memory.
     pub fn form(&mut self, rows: Range<usize>, mask: Option<&BooleanBuffer>) -> Result<Form> {
         let rows = self.checked(rows, mask)?;
         match self.encoded_form(&rows)? {
@@ -104,7 +106,7 @@ impl PieceReader {
         Ok(Rows::new(range, mask))
     }
 
-    /// Returns the rows as an array that may keep the whole piece in memory.
+    /// Returns the rows as an array that may share the source's buffers, and so keep all of them in memory.
     pub(crate) fn view(&mut self, rows: &Rows) -> Result<ArrayRef> {
         match &self.piece {
             Piece::Arrow(array) => as_type(select(array, rows)?, &self.data_type),
@@ -133,14 +135,14 @@ impl Piece {
             return Err(failed(&"a row is out of range"));
         }
         let data_type = assembly.data_type();
-        // If one range is the whole result, it is not copied here. `compact` shares the piece's buffer if the range covers most
-        // of it.
+        // If the whole result is one contiguous range, skip the copy here. `compact` later shares the source buffer if the
+        // range covers most of it.
         let is_alone = matches!(rows, Rows::Range(_)) && assembly.is_empty() && assembly.rows_left() == rows.len();
         if array.data_type() == data_type && is_number(data_type) && !is_alone {
             assembly.copy_numbers(array, rows, None);
             return Ok(());
         }
-        // Without compaction, slices and list views would keep the whole piece in memory.
+        // Without compaction, slices and list views would keep the whole source array in memory.
         assembly.push(as_type(compact(select(array, rows)?), data_type)?)
     }
 }

@@ -1,4 +1,4 @@
-//! The rows of one piece that a kernel reads.
+//! Selections of the rows to decode from one encoded array.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use crate::bits;
 /// Maximum number of values that a kernel computes at a time, chosen so that they stay in the L1 cache.
 pub(crate) const STEP_ROWS: usize = 2 << 10;
 
-/// A selection of rows within one piece.
+/// A selection of rows within one encoded array.
 pub(crate) enum Rows {
     Range(Range<usize>),
     /// The rows of `range` for which `mask` is true. The first bit of `mask` stands for `range.start`. `positions` lists the same

@@ -7,7 +7,8 @@ use vortex_edition::{EDITION_DECLARATIONS, EDITION_FAMILIES, EditionSessionExt a
 use vortex_session::VortexSession;
 use vortex_session::registry::{Id, ReadContext};
 
-/// The encodings that a piece may use. Serialized pieces refer to an encoding by its index here, so add new encodings at the end.
+/// The encodings that cached arrays may use. Serialized arrays refer to an encoding by its index here, so add new encodings at
+/// the end.
 pub(crate) const ENCODINGS: &[&str] = &[
     "vortex.null",
     "vortex.bool",
@@ -32,7 +33,7 @@ pub(crate) const ENCODINGS: &[&str] = &[
 pub(crate) static SESSION: LazyLock<VortexSession> = LazyLock::new(|| {
     let session = vortex_array::array_session().with::<vortex_btrblocks::CompressionSession>();
     vortex_arrow::initialize(&session);
-    // Vortex compresses nothing unless an edition is enabled.
+    // Vortex compresses nothing unless an edition (a named set of allowed encodings) is enabled.
     let editions = session.editions();
     for family in EDITION_FAMILIES {
         editions.declare_family(family).expect("families are declared once");

@@ -18,7 +18,7 @@ use crate::encoded::EncodedArray;
 use crate::parquet::ParquetChunk;
 use crate::piece::Piece;
 
-/// Serializes a chunk set, and returns its bytes as a list of buffers that share the chunks' memory.
+/// Serializes a set of column chunks, and returns its bytes as a list of buffers that share the chunks' memory.
 pub fn write_chunks(chunks: &[Chunk]) -> Result<Vec<Buffer>> {
     let mut buffers = Vec::new();
     let mut heads = Vec::with_capacity(chunks.len());
@@ -97,7 +97,7 @@ fn of_ipc(bytes: &[u8]) -> Result<ArrayRef> {
     batch.columns().first().cloned().ok_or_else(|| malformed("no column"))
 }
 
-/// Reads the chunks of a chunk set whose columns have the given types. The chunks share the memory of `set` if it is aligned.
+/// Deserializes a set of column chunks that have the given types. The chunks share the memory of `set` if it is aligned.
 ///
 /// The decoders trust the encoded bytes. Accept chunk sets only from your own servers, and call this function where panics are
 /// caught.

@@ -16,7 +16,8 @@ pub struct SlotMapRequest {
     pub ranges: bool,
 }
 
-/// Output of [`SLOT_MAP`](super::SLOT_MAP). A client that can rank nodes itself deserializes the output as a [`SlotMap`].
+/// Output of [`SLOT_MAP`](super::SLOT_MAP). A client that computes the owner of each slot itself deserializes the output as a
+/// [`SlotMap`].
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct SlotMapAnswer<'a> {
     #[serde(flatten)]
@@ -24,7 +25,7 @@ pub struct SlotMapAnswer<'a> {
     /// The owners of every slot. Present if they were requested, or if one node owns all slots.
     #[serde(skip_serializing_if = "Option::is_none")]
     slots: Option<&'a [SlotRange]>,
-    /// The bytes that nodes have yet to move to other owners, by node id.
+    /// The cached bytes that each node still has to transfer to the data's new owners, by node id.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_to_move: Option<&'a BTreeMap<String, u64>>,
     /// The nodes that the server avoids as unhealthy, by node id, each with the reason.

@@ -1,6 +1,6 @@
 use serde::{Deserialize, Serialize};
 
-/// One result of [`DUMP`](super::DUMP). The texts of all results, each on a new line, are the script.
+/// One result of [`DUMP`](super::DUMP). Joining the texts of all results with newlines gives the complete SQL script.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DumpPart {

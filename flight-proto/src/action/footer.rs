@@ -27,7 +27,8 @@ pub struct FooterAnswerHead {
     pub version: String,
     /// Size of the object, in bytes.
     pub size: u64,
-    /// Upper bound on the time since the request with which the store confirmed the version, in milliseconds.
+    /// Upper bound on the time since the object's version was last validated against the store, in milliseconds. It is measured
+    /// from the start of that request.
     pub age_ms: u64,
     /// The offset in the object and the length of each byte range that follows.
     pub pieces: Vec<(u64, u64)>,

@@ -18,7 +18,7 @@ pub struct ObjectInfo {
     pub size_bytes: u64,
     /// Number of rows in the object.
     pub rows: u64,
-    /// Columns, as the schema announces them.
+    /// The columns of the object's schema.
     pub columns: Vec<ColumnInfo>,
     /// The object's row groups.
     pub row_groups: Vec<RowGroupInfo>,
@@ -27,7 +27,7 @@ pub struct ObjectInfo {
     /// Number of files that are excluded from the table, by reason. Set only on the first object of a prefix or a glob.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub left_out: BTreeMap<String, u64>,
-    /// Rows of the object that its table has deleted. `rows` does not count them.
+    /// Number of the object's rows that its Iceberg or Delta table marks as deleted. `rows` excludes them.
     #[serde(skip_serializing_if = "crate::scan::is_zero")]
     pub deleted_rows: u64,
     /// The snapshot of an Iceberg or Delta table. Set only on the table's first object. A table without files returns one result

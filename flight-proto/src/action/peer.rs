@@ -18,7 +18,7 @@ pub struct ObjectChunks {
     pub footer: u64,
     /// Row groups, by number.
     pub row_groups: Vec<u32>,
-    /// Root columns, by number.
+    /// The indexes of the top-level columns.
     pub columns: Vec<u32>,
 }
 

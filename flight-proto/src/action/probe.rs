@@ -12,11 +12,12 @@ pub struct ProbeRequest {
     /// The id of a node that the sender suspects to be unhealthy. The receiver probes that node too, so all nodes reach a verdict
     /// at the same time.
     pub doubted: Option<String>,
-    /// The root of a source to check, which only servers send. If it is set, the action returns no results, and fails unless the
-    /// receiver's store responds.
+    /// The root URL of a data source whose reachability the receiver should check. Only servers set this field. The action then
+    /// returns no results, and fails if the receiver cannot reach that object store.
     pub source: Option<String>,
-    /// The URL of an object, which only servers send. If it is set, the receiver reads a sample of the object from its store, and
-    /// then returns one result, `true`. The sender compares the time with that of its own read.
+    /// The URL of an object with which to measure the store's latency. Only servers set this field. The receiver reads a sample
+    /// of the object from its store, and then returns one result, `true`. The sender compares the time with that of its own
+    /// read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sample: Option<String>,
 }
@@ -43,7 +44,7 @@ pub enum Sickness {
     Silent,
     /// The node responds, or reads from its store, far more slowly than the other nodes.
     Slow,
-    /// See [`ProbeResponse::lacks_store`].
+    /// The node cannot reach an object store that other nodes can reach. See [`ProbeResponse::lacks_store`].
     LacksStore,
 }
 
@@ -68,7 +69,7 @@ impl Sickness {
         }
     }
 
-    /// Returns whether requests to such a node are slow. With the other kinds of sickness, requests fail immediately.
+    /// Returns whether this condition makes requests to the node slow. Under the other conditions, requests fail immediately.
     pub const fn is_lag(self) -> bool {
         matches!(self, Self::Silent | Self::Slow)
     }

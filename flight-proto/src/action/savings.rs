@@ -1,5 +1,5 @@
-//! These types add the cache's savings to released types, which cannot gain fields. Their JSON is that of the released type,
-//! with more keys.
+//! Wrappers that extend the statistics types with the object store reads that the cache avoided. Adding fields to those public
+//! types would be a breaking change. A wrapper serializes as the wrapped type's JSON with additional keys.
 
 use std::collections::BTreeMap;
 use std::ops::{AddAssign, Deref};
@@ -34,18 +34,19 @@ impl AddAssign for StoreReads {
 pub struct NodeScanStats {
     #[serde(flatten)]
     pub stats: ScanStats,
-    /// The reads that the request would have made without a cache. Clients get none, and older nodes send none.
+    /// The object store reads that the request would have made without a cache. `None` in responses to clients, and in
+    /// responses from older nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub demand: Option<StoreReads>,
 }
 
-/// Statistics, and the reads of the store that the cache saved. Older servers report no savings.
+/// The statistics `T`, together with the object store reads that the cache avoided. Older servers report no savings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WithSavings<T> {
     #[serde(flatten)]
     pub base: T,
     pub saved_bytes: Option<u64>,
-    /// [`Self::net_saved_requests`], or 0 if that is negative. Released clients reject a negative number here.
+    /// [`Self::net_saved_requests`], or 0 if that is negative. Older clients reject a negative number here.
     pub saved_requests: Option<u64>,
     /// Number of store reads that would have been needed without a cache, minus all reads and listings that were sent.
     pub net_saved_requests: Option<i64>,
@@ -58,7 +59,7 @@ pub struct WithSavings<T> {
     /// Number of times that an index ruled out a row group, or most of its rows. Set only in a server's statistics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub indexes_used: Option<u64>,
-    /// Bytes of the cached results that are indexes. Set only in a server's statistics.
+    /// Bytes of the result cache that are taken by indexes. Set only in a server's statistics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index_bytes: Option<u64>,
 }
@@ -105,7 +106,8 @@ impl<T> WithSavings<T> {
         }
     }
 
-    /// Returns the net number of saved requests, or the non-negative count if the server reports only that count.
+    /// Returns the net number of store requests that the cache saved, which may be negative. Falls back to `saved_requests` if
+    /// the server reports no net number.
     pub fn net_requests(&self) -> Option<i64> {
         self.net_saved_requests.or(self.saved_requests.map(u64::cast_signed))
     }
@@ -144,7 +146,7 @@ impl<T: AddAssign> AddAssign for WithSavings<T> {
     }
 }
 
-/// A [`Usage`] whose rows have their savings.
+/// A [`Usage`] report in which each row also has the object store reads that the cache avoided.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsageReport {
@@ -191,7 +193,7 @@ impl UsageReport {
         rows.chain(concealed).chain(tables).chain(statements).chain([last]).collect()
     }
 
-    /// Adds a part, or another node's report.
+    /// Merges `part` into this report. `part` is either a further message of the same report, or another node's report.
     #[must_use]
     pub fn merged(mut self, part: Self) -> Self {
         self.rows.extend(part.rows);

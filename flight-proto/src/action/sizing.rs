@@ -36,14 +36,15 @@ impl SizingTier {
     }
 }
 
-/// The estimated cost of the requests so far at one capacity. At the scale 1 it is their real cost.
+/// An estimate of what the requests so far would have cost with a given cache capacity. If `scale` is 1, this is the actual
+/// cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct SizingPoint {
     /// The tier that has this capacity.
     pub tier: SizingTier,
-    /// The capacity as a multiple of the real one.
+    /// The simulated cache capacity, as a multiple of the actual capacity.
     pub scale: f64,
     /// The capacity in bytes.
     pub capacity_bytes: u64,
@@ -71,7 +72,7 @@ impl SizingPoint {
 }
 
 impl Sizing {
-    /// Adds a node's points.
+    /// Adds one node's estimates to the cluster's totals.
     #[doc(hidden)]
     pub fn add(&mut self, points: Vec<SizingPoint>) {
         for point in points {

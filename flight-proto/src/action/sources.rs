@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
-/// Maximum number of sources whose incomplete searches an error names.
+/// Maximum number of messages about incomplete table discovery that are appended to an "unknown table" error.
 const MAX_NAMED_GAPS: usize = 3;
 
 /// Input of [`SOURCES`](super::SOURCES). It may be left out. Servers without catalogs ignore it.
@@ -28,7 +28,7 @@ impl Default for SourcesRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SourcesInfo {
-    /// Canonical URLs of the roots, which end in `/`.
+    /// The canonical root URL of each data source. Each URL ends in `/`.
     pub sources: Vec<String>,
     /// Maps each SQL table name to its URL. A catalog's table maps to its own name, such as `prod.sales.orders`, because only the
     /// catalog knows which files at its location are committed.
@@ -39,7 +39,8 @@ pub struct SourcesInfo {
     pub aggregation_version: u32,
 }
 
-/// Output of [`SOURCES`](super::SOURCES), with a field that the released [`SourcesInfo`] cannot get.
+/// Output of [`SOURCES`](super::SOURCES), extended with messages about incomplete table discovery. Adding that field to
+/// [`SourcesInfo`] itself would be a breaking change.
 #[doc(hidden)]
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SourcesWithGaps {
@@ -51,7 +52,8 @@ pub struct SourcesWithGaps {
 }
 
 impl Error {
-    /// Appends the first [`SourcesWithGaps::search_gaps`] to the error for an unknown table.
+    /// Appends the first few messages about incomplete table discovery ([`SourcesWithGaps::search_gaps`]) to an "unknown table"
+    /// error.
     #[doc(hidden)]
     #[must_use]
     pub fn with_search_gaps(mut self, gaps: &[String]) -> Self {

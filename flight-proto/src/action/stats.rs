@@ -75,7 +75,7 @@ pub struct Stats {
     pub scans: u64,
     /// Requests served from the cache beyond their freshness bound, under `--stale-if-error`.
     pub stale_responses: u64,
-    /// Bytes of the capacity that reusable results may take. It is 0 with `--reuse off`.
+    /// Maximum bytes of the cache that may hold computed query results. It is 0 with `--reuse off`.
     pub result_capacity_bytes: u64,
     /// Resident bytes that hold reusable results.
     pub result_bytes: u64,
@@ -85,11 +85,11 @@ pub struct Stats {
     pub states_reused: u64,
     /// Statements whose whole result was cached.
     pub answers_reused: u64,
-    /// Masks, states and whole results that were computed and offered to the cache.
+    /// Number of filter masks, partial aggregates and complete query results that were computed and offered to the cache.
     pub results_published: u64,
-    /// Number of masks, states and whole results that were computed, but were too large to cache.
+    /// Number of filter masks, partial aggregates and complete query results that were computed, but were too large to cache.
     pub results_bypassed: u64,
-    /// Scratch datasets; `None` without `--scratch-capacity`.
+    /// Statistics of the temporary (scratch) datasets that the server stores. `None` without `--scratch-capacity`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scratch: Option<crate::write::ScratchStats>,
 }

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::table::{deserialize_version, table_text};
 
-/// Input of [`TABLE`](super::TABLE) that can request only a part of the table. Servers that report no snapshot in a table's
-/// schema reject such requests.
+/// Input of [`TABLE`](super::TABLE) that can request only a part of the table. Older servers, which do not put a snapshot into
+/// a table's schema, reject requests for a part.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "TableJson")]
 pub struct TableRequest {
@@ -14,7 +14,8 @@ pub struct TableRequest {
     /// Whether to revalidate with the store, as in [`UrlRequest::now`](super::UrlRequest::now).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
-    /// This flag is ignored, as it is in a [`UrlRequest`](super::UrlRequest) for this action.
+    /// Whether another server forwarded the request. This action ignores the flag, as it does in a
+    /// [`UrlRequest`](super::UrlRequest).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passed_on: bool,
     /// The part of the table to describe. `None` describes all objects.
@@ -52,7 +53,8 @@ pub enum TablePart {
     /// The data that a planner needs to open the table: only the schema of an Iceberg or Delta table, and all objects of any
     /// other table.
     Open,
-    /// At least the objects that a scan reads. If the scan will have to read from the store, the store confirms their versions first.
+    /// Describes the objects that a given scan reads, and possibly others. If the scan will need uncached data, the objects'
+    /// versions are first revalidated with the store.
     Scan {
         /// The columns that the scan reads.
         columns: Vec<String>,
@@ -71,14 +73,15 @@ pub struct TableInfo {
     /// aggregations.
     #[serde(default)]
     pub aggregation_version: u32,
-    /// The newest version of a ticket's options that the server supports, or zero if it supports none. With these options, a
-    /// scan below `ORDER BY … LIMIT` returns only the first rows.
+    /// The newest version of the scan options in a Flight ticket that the server supports, or zero if it supports none. These
+    /// options push `ORDER BY … LIMIT` down into a scan.
     #[serde(default)]
     pub options_version: u32,
     /// The columns, as an Arrow IPC message's metadata.
     #[serde(with = "crate::base64_bytes")]
     pub schema: Vec<u8>,
-    /// Whether the schema is not that of a single object. If so, the ticket for each part of a scan must carry the schema.
+    /// Whether the schema belongs to the table as a whole, rather than coming from a single object. If so, the ticket for each
+    /// part of a scan must carry the schema.
     pub spans_objects: bool,
     /// The table's objects, in row order.
     pub objects: Vec<TableObject>,

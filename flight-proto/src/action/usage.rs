@@ -1,4 +1,4 @@
-//! What each user has used of each table, in the whole cluster.
+//! Resource usage by user and by table, for the whole cluster.
 
 use std::ops::AddAssign;
 
@@ -20,8 +20,8 @@ use super::StatementInfo;
 pub struct Usage {
     /// One row for each user and table.
     pub rows: Vec<UsageRow>,
-    /// The usage rows of requests that read granted views, sent only between nodes. This usage depends on hidden data, so only
-    /// managers receive it, as part of `rows`.
+    /// The usage of requests that read a view through a grant. These rows are sent only between nodes. They could reveal data
+    /// that the view hides, so only users with the `manage` permission receive them, merged into `rows`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub concealed_rows: Vec<UsageRow>,
     /// The usage summed for each table, including tables that are cached but unused. Sorted by descending CPU time.
@@ -32,7 +32,7 @@ pub struct Usage {
     pub missing_nodes: Vec<String>,
 }
 
-/// What one user has used of one table.
+/// The resources that one user's requests have consumed on one table.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UsageRow {
     /// The user's name as in the audit log. Without credentials, the name is `everybody@` followed by the client's host.
@@ -90,13 +90,14 @@ pub struct Totals {
     pub chunks: u64,
     /// Number of needed chunks that came from memory, a disk or another node.
     pub chunks_cached: u64,
-    /// Bytes in memory now. Users share a table's bytes in proportion to their `chunks`.
+    /// Bytes that are currently cached in memory. A table's bytes are attributed to its users in proportion to the number of
+    /// column chunks that each user needed.
     pub resident_bytes: u64,
 }
 
 impl Totals {
-    /// The share of chunks that did not come from the store. `None` if no chunk was needed. The column `hit_rate` of
-    /// `system.usage` goes by bytes instead, and counts reused results.
+    /// Returns the fraction of column chunks that were served without reading the store, or `None` if no chunk was needed. The
+    /// `hit_rate` column of `system.usage` differs: it is based on bytes, and includes cached query results.
     pub fn hit_rate(&self) -> Option<f64> {
         (self.chunks > 0).then(|| (self.chunks_cached as f64 / self.chunks as f64).min(1.0))
     }

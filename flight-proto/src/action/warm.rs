@@ -1,4 +1,4 @@
-//! Rules that keep tables warm.
+//! Warm rules, which make the cluster keep a table loaded in the cache as the table changes.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::error::{Error, Result};
 use crate::write::parse_ttl;
 
-/// The most rules in a configuration file, and the most that can be created at run time.
+/// Maximum number of cache warming rules. The limit applies separately to the configuration file and to rules created at run
+/// time.
 pub const MAX_WARM_RULES: usize = 256;
 const MAX_NAME_BYTES: usize = 240;
 /// Maximum combined length of a rule's table, columns and filter, in bytes.
@@ -117,7 +118,7 @@ pub struct WarmRuleStatus {
     pub is_configured: bool,
     /// The rule's state, as returned by [`WarmFigures::state`].
     pub state: String,
-    /// The node that lists the table, or `None` before the rule has first run.
+    /// The node that polls the table for new files, or `None` before the rule has first run.
     pub leader: Option<String>,
     /// The rule's statistics, summed over all nodes.
     #[serde(flatten)]
@@ -130,20 +131,20 @@ pub struct WarmRuleStatus {
 #[serde(default)]
 #[non_exhaustive]
 pub struct WarmFigures {
-    /// Total bytes that the rule selects.
+    /// Total bytes that the rule should keep cached.
     pub wanted_bytes: u64,
-    /// Selected bytes that are in memory.
+    /// Bytes of the rule's data that are in memory.
     pub resident_bytes: u64,
-    /// Selected bytes that are pinned in memory.
+    /// Bytes of the rule's data that are pinned in memory.
     pub pinned_bytes: u64,
-    /// Selected bytes that are on local disks.
+    /// Bytes of the rule's data that are on local disks.
     pub disk_bytes: u64,
-    /// Selected bytes that are still to be loaded.
+    /// Bytes of the rule's data that are still to be loaded.
     pub pending_bytes: u64,
-    /// Bytes of the oldest data, which fits neither in memory nor on disk.
+    /// Bytes that are not cached because they fit neither in memory nor on disk. The table's oldest data is left out first.
     pub unfit_bytes: u64,
-    /// Age in milliseconds of the newest listing whose data was loaded as far as it fits. `None` until the first listing is
-    /// loaded.
+    /// How far the cache lags behind the table, in milliseconds. This is the age of the latest file listing for which loading
+    /// has finished, ignoring data that does not fit. `None` until the first listing is loaded.
     pub behind_ms: Option<u64>,
     /// The error of the rule's last run, if that run failed.
     pub error: Option<String>,

@@ -7,7 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::{Error, Result};
 
-/// How many shards a dataset has: `"3"` copies, or `"4+2"` data and parity shards. Copies are a code with one data shard.
+/// How many shards a dataset has: `"3"` copies, or `"4+2"` data and parity shards. Full copies are represented as an erasure
+/// code with one data shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Redundancy {
     data: u8,

@@ -19,7 +19,8 @@ use super::Engine;
 #[derive(FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct SavedSession {
-    /// The statements that changed the settings of `Cache.query`. `sql_settings` holds those of `Cache.sql`.
+    /// The `SET` and `RESET` statements that were run through `Cache.query`. `sql_settings` holds the ones that were run
+    /// through `Cache.sql`.
     query_settings: Vec<String>,
     sql_settings: Vec<String>,
     /// The URL or server-side name of each registered table. `views` holds the statement of each view, and `rows` holds each
@@ -37,8 +38,8 @@ pub(super) struct ViewText {
 }
 
 impl ViewText {
-    /// Discards the statement if it refers to `name`, whose table has been replaced or removed. The view keeps reading the old
-    /// table, so running the statement in a restored session would create a different view.
+    /// Discards the view's saved `CREATE VIEW` statement if it refers to the table `name`, which has just been replaced or
+    /// removed. The view still reads the old table, so replaying the statement after unpickling would create a different view.
     pub(super) fn note_change_of(&mut self, name: &str) {
         if self.inputs.contains(&name.to_lowercase()) {
             *self = Self::default();
@@ -46,8 +47,8 @@ impl ViewText {
     }
 }
 
-/// Returns whether a table is a placeholder. A placeholder reserves the name of a restored table that each statement opens anew,
-/// or of a view that could not be recreated.
+/// Returns whether `table` is a placeholder that only reserves a name in an unpickled session. Placeholders stand for tables
+/// that are reopened for each statement, and for views that could not be recreated.
 pub(super) fn is_placeholder(table: &Arc<dyn TableProvider>) -> bool {
     table.is::<EmptyTable>()
 }
@@ -91,8 +92,8 @@ impl Engine {
         for statement in sql_settings {
             Box::pin(self.statement(&statement, None)).await?;
         }
-        // Creating a view fails while a view that it reads is still a placeholder. So each round creates the views whose inputs
-        // exist.
+        // Views may depend on other views, so restore them in rounds. Each round creates the views whose dependencies have been
+        // restored.
         loop {
             let mut left = BTreeMap::new();
             for (name, statement) in &views {

@@ -1,4 +1,5 @@
-//! A codec that encodes tables and functions as handles, for a plan that stays in its process.
+//! A codec for serializing a plan within one process. It keeps the plan's tables and functions in a list, and encodes only
+//! their indexes (handles).
 
 use std::any::Any;
 use std::ffi::CStr;
@@ -22,7 +23,8 @@ use crate::runtime::lock;
 pub(super) struct HandleCodec {
     /// The tables and functions that were encoded. A handle is an index. The lock is held for one push or one read.
     encoded: Mutex<Vec<Box<dyn Any + Send>>>,
-    /// The context that holds this module's own copies of DataFusion's functions. Only these copies can be pushed down.
+    /// The context that holds the DataFusion functions compiled into this module. Only these can be pushed down to the server,
+    /// unlike the `datafusion` package's equivalents.
     built_in: Arc<TaskContext>,
     /// An instance of `Functions` in `flightcache/_push_down.py`.
     functions: Py<PyAny>,
@@ -50,7 +52,8 @@ impl HandleCodec {
         value.ok_or_else(|| internal_datafusion_err!("the plan has the unknown handle {handle}"))
     }
 
-    /// Returns `built_in` if the encoded function is DataFusion's function of that name, and otherwise the user's function.
+    /// Decodes a reference to the function `name`. Returns `built_in` if it refers to the DataFusion built-in of that name, and
+    /// otherwise returns the user-defined function.
     fn function<F: 'static, Ffi: From<Arc<F>> + Send + 'static>(
         &self,
         (kind, capsule_name): (&str, &'static CStr),
@@ -65,7 +68,8 @@ impl HandleCodec {
             self.functions.bind(py).call_method1("identify", (kind, name, capsule, handle))?.extract()
         });
         match identified.map_err(|e| plan_datafusion_err!("{e}"))? {
-            // Two FFI wrappers are never equal, so all calls of one function must share a wrapper.
+            // Reuse the wrapper from the function's first occurrence. Separate FFI wrappers never compare equal, even if they
+            // wrap the same function.
             Some(first_handle) => self.get(first_handle),
             None => built_in.map_err(|_| plan_datafusion_err!("this package was built without the function {name}")),
         }

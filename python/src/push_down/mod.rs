@@ -77,7 +77,8 @@ impl PlanReceiver {
     fn receive(&self, bytes: &[u8], encoder: &Bound<'_, PyAny>, schema: &Bound<'_, PyAny>) -> PyResult<(Table, Vec<Vec<u8>>)> {
         let py = encoder.py();
         let schema = import_schema(schema)?;
-        // The encoder wraps each handle in a frame of its own, which only its codec can remove.
+        // Decode with the codec of the session that encoded the plan. That session adds its own framing around each encoded
+        // table and function, which only its codec can remove.
         let codec: Arc<dyn LogicalExtensionCodec> = (&table::codec(encoder)?).into();
         let decode = || logical_plan_from_bytes_with_extension_codec(bytes, &self.session.task_ctx(), &*codec);
         // The decoder panics on a file format that it was built without.

@@ -22,7 +22,8 @@ use crate::exact::ExactTable;
 /// The number of rows that protobuf writes for an `OFFSET` without a `LIMIT`.
 const NO_LIMIT: usize = usize::MAX >> 1;
 
-/// Returns the plan over this module's own tables. Fails with the cause if the plan is better left to the user's session.
+/// Rewrites a decoded plan to scan this module's tables directly instead of through the FFI. Returns an error with the reason
+/// if the plan should instead run unchanged in the user's session.
 pub(super) fn adapt(
     plan: LogicalPlan,
     expected: &Schema,
@@ -90,7 +91,8 @@ fn other_scan(mut scan: TableScan, table: &Arc<dyn TableProvider>, codec: &FFI_L
         if files.table_paths().iter().any(|path| path.scheme() != "file") {
             return plan_err!("{name} needs an object store of the session; register it with Cache.table instead");
         }
-        // Protobuf keeps only the folder of a glob, so a folder may have files that the user's table lacks.
+        // Serializing a plan reduces a glob to its folder. A scan of a folder is therefore rejected, because it could read
+        // files that the user's glob excluded.
         if files.table_paths().iter().any(ListingTableUrl::is_collection) {
             return plan_err!("{name} is a local folder or glob; register a single file, or a pyarrow dataset");
         }

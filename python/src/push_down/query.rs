@@ -16,7 +16,7 @@ use futures::{StreamExt as _, TryFutureExt as _};
 
 use crate::engine::execute_plan;
 
-/// Returns the table's name for a column. A result may have two columns of one name, but a table may not.
+/// Returns a unique name for the column at `index`. A query result may have duplicate column names, but a table may not.
 pub(super) fn column_name(index: usize) -> String {
     format!("column_{index}")
 }

@@ -34,7 +34,8 @@ impl Names {
         Some(Columns { time: only(self.time)?, object: only(self.object)?, size })
     }
 
-    /// Returns whether `header` gives one of `columns` a name that belongs to another, such as `size` for the time column.
+    /// Returns whether `header` conflicts with the positions in `columns`, for example if the expected time column is named
+    /// `size`.
     pub(super) fn contradict(&self, header: &[&str], columns: Columns) -> bool {
         let roles =
             [(self.time, Some(columns.time)), (self.object, Some(columns.object)), (self.size.unwrap_or(&[]), columns.size)];
@@ -92,13 +93,14 @@ pub(super) fn cell<'a>(cells: &[&'a str], column: usize) -> &'a str {
 /// Detects values that an unquoted comma has split into several cells. For example, `0,a,1,048,576` must not be read as a
 /// request for 1 byte.
 ///
-/// Such a comma makes its row wider than other rows, and pushes a value out of the last column that is read. Rows that
-/// differ only in the text after that column are accepted.
+/// Such a comma gives its row more cells than the other rows, and shifts a value past the last column that the importer reads.
+/// Rows that differ only in text after that column are accepted.
 #[derive(Debug, Default)]
 pub(super) struct SplitCells {
     /// Number of cells in the narrowest row so far.
     narrowest: Option<usize>,
-    /// The cell count and the line number of the widest row whose cells an unquoted comma may have shifted.
+    /// The cell count and line number of a row that may contain an unquoted comma. If there are several such rows, this is the
+    /// one with the most cells.
     suspect: Option<(usize, u64)>,
     has_header: bool,
 }

@@ -1,4 +1,5 @@
-//! Files as spreadsheets save them give the trace of the plain file, or an error with the line and the cause.
+//! Tests that a CSV file saved by a spreadsheet imports to the same trace as the plain file, or else fails with the line number
+//! and the cause.
 
 use std::io::BufReader;
 

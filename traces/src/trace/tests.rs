@@ -112,7 +112,7 @@ fn lines_with_the_same_number_are_a_request_wherever_they_are() {
         columns: Arc::new([column.into()]),
         ..Access::whole_object(at_us, request, url, 8, 1)
     };
-    // The second request ends first, and is written between two pieces of the third.
+    // The second request ends first, so its line is written between two lines of the third request.
     let accesses =
         vec![line(12, 3, "t", "a"), line(10, 2, "t", "b"), line(30, 3, "u", "a"), line(20, 3, "t", "c"), line(0, 1, "t", "a")];
     let trace = Trace::read(&written(&Trace { accesses })[..]).unwrap();
@@ -160,7 +160,7 @@ fn the_recorded_version_is_read_and_a_newer_one_is_refused() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/trace-2/trace.jsonl");
     let recorded = std::fs::read_to_string(path).unwrap();
     for line in recorded.lines() {
-        // This is how released readers parse a line.
+        // Parse the line with plain `serde_json`, as older releases do.
         let access: Access = serde_json::from_str(line).unwrap();
         assert_eq!(Access::from_line(line).unwrap(), access);
         assert_eq!(access.to_recorded_line().unwrap(), line);

@@ -1,4 +1,5 @@
-//! The tables of the suite `sweep`: a fact table with keys of many types, its dimensions, and readings in three orders.
+//! The tables of the suite `sweep`: a fact table with keys of many types, its dimensions, and sensor readings in three
+//! different row orders.
 
 use std::convert::identity;
 use std::sync::Arc;
@@ -11,7 +12,8 @@ use super::{Columns, DAY_US, FIRST_DAY, Rows, SECTIONS, Table, mix};
 const STORES: u64 = 200;
 const PROMOTIONS: u64 = 1_000;
 
-/// Expands to the names of the grouping keys of one size, in the order of the columns of `Rows::keys`.
+/// Expands to the column names of the grouping keys for one cardinality (`$size`), in the order in which `Rows::keys` returns
+/// the columns.
 macro_rules! key_names {
     ($size:literal) => {
         key_names!($size: "int" "id" "text" "time" "skewed_id" "skewed_url" "nullable_decimal" "nullable_text")
@@ -91,7 +93,8 @@ fn dimension(name: &'static str, count: u64, keys: fn(&Rows) -> ArrayRef) -> Tab
     })
 }
 
-/// Returns a table with `steps` readings of each device. `rank` maps a row to its position in the order of device and time.
+/// Returns a table with `steps` sensor readings for each device. `rank` sets the row order: it maps a row number to the
+/// position that the row would have if the table were sorted by device and time.
 fn readings(name: &'static str, devices: u64, steps: u64, rank: impl Fn(u64) -> u64 + Send + Sync + 'static) -> Table {
     Table::new(name, devices * steps, move |rows| {
         let device = |row| rank(row) / steps;
@@ -107,7 +110,8 @@ fn readings(name: &'static str, devices: u64, steps: u64, rank: impl Fn(u64) -> 
 }
 
 impl Rows {
-    /// Returns independent grouping keys with at most `count` values each. They use ten random streams from `first_draw` on.
+    /// Generates eight independent columns of grouping keys, each with at most `count` distinct values. They use ten random
+    /// number streams, starting with stream `first_draw`.
     fn keys(&self, count: u64, first_draw: u64) -> [ArrayRef; 8] {
         let uniform = |row: u64, draw: u64| self.below(count, row, first_draw + draw);
         // A key's frequency is about inversely proportional to its rank, as in Zipf's law.

@@ -15,7 +15,7 @@ use super::cache::Cache;
 use crate::replay::side::{AskError, Read, Side, SideAnswer, StoreCounts};
 use crate::slow_store::SlowStore;
 
-/// A side that caches whole objects from a store as files in a local directory.
+/// A baseline that caches whole objects from a store as files in a local directory.
 #[derive(Debug)]
 pub struct WholeFilesOnDisk {
     store: Arc<SlowStore>,

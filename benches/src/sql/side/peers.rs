@@ -1,4 +1,4 @@
-//! `DuckDB` and `ClickHouse` as sides.
+//! Starts `DuckDB` and `ClickHouse` as engines to compare with.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub(in crate::sql) fn load(options: &Options, kind: PeerKind) -> Result<Peer> {
     Peer::start(kind, format.get_name(), &options.peers)
 }
 
-/// Starts a side in which `DuckDB` reads `store` through an S3 endpoint.
+/// Starts `DuckDB`, configured to read `store` through an S3 endpoint.
 pub(super) async fn over_s3(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
     let mut peer = load(options, PeerKind::DuckDbS3)?;
     peer.read_from(Arc::clone(&store) as Arc<dyn ObjectStore>).await?;
@@ -32,7 +32,7 @@ pub(super) async fn over_s3(options: &Options, store: Arc<SlowStore>) -> Result<
     Ok(Side::new(peer.kind.name(), Engine::Peer(peer), Some(store), None))
 }
 
-/// Starts a side in which an external engine reads the local files in `--local`, or else in `--data`.
+/// Starts an external engine that reads the local files in `--local`, or else in `--data`.
 pub(super) async fn over_files(options: &Options, kind: PeerKind) -> Result<Side> {
     let directory = options.local.as_ref().unwrap_or(&options.data);
     if directory.contains("://") {

@@ -1,4 +1,4 @@
-//! Ranks the statements and the kinds of the sweep by their warm time relative to another side.
+//! Ranks the statements and query categories of the `sweep` suite by their warm time relative to another engine.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::sql::suite::Query;
 
 /// Milliseconds that are added to both times of a ratio, so that very short statements do not dominate the mean.
 const PADDING_MS: f64 = 10.0;
-/// The ratio from which a statement counts as slower than on the other side.
+/// A statement counts as slow if it takes at least this many times as long as on the engine that it is compared with.
 const SLOW_RATIO: f64 = 1.2;
 
-/// The warm times of one statement on both sides.
+/// The warm times of one statement on both engines.
 struct Timing<'a> {
     query: &'a Query,
     own_ms: f64,
@@ -33,7 +33,7 @@ impl Timing<'_> {
 pub(in crate::sql) struct Ranking<'a> {
     ours: &'a SqlSide,
     other: &'a SqlSide,
-    /// The statements that both sides ran, with the worst ratio first.
+    /// The statements that both engines ran, with the worst ratio first.
     timings: Vec<Timing<'a>>,
 }
 
@@ -59,7 +59,7 @@ impl<'a> Ranking<'a> {
         lines.join("\n")
     }
 
-    /// Returns a table of the kinds, with the worst geometric mean first.
+    /// Returns a table of the query categories, sorted by the geometric mean of their time ratios, worst first.
     pub(in crate::sql) fn kinds(&self) -> Table {
         let mut by_kind: BTreeMap<&str, Vec<&Timing>> = BTreeMap::new();
         for timing in &self.timings {
@@ -85,7 +85,8 @@ impl<'a> Ranking<'a> {
         table
     }
 
-    /// Returns the geometric mean and the share of fast statements as text. A failed statement counts against the share.
+    /// Returns a summary with the geometric mean of the time ratios, and the percentage of statements whose ratio is below
+    /// `SLOW_RATIO`. A failed statement counts as slow.
     pub(in crate::sql) fn headline(&self) -> String {
         let timings: Vec<&Timing> = self.timings.iter().collect();
         let fast = count_fast(&timings);

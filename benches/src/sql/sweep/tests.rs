@@ -1,4 +1,4 @@
-//! Tests of the sweep's statements and of their ranking.
+//! Tests of the generated statements of the `sweep` suite, and of their ranking by relative time.
 
 use clap::{Args as _, Command, FromArgMatches as _};
 

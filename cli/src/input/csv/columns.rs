@@ -26,10 +26,11 @@ pub(super) struct Column {
 struct Decider<'a> {
     args: &'a InputArgs,
     delimiter: char,
-    /// The decimal mark on which the file's unambiguous columns agree, as an index into `MARKS`.
+    /// The file's decimal mark (point or comma), as an index into `MARKS`. It is set if all unambiguous columns use the same
+    /// mark.
     mark: Option<usize>,
-    /// For each date separator, the order of day and month on which the file's unambiguous columns agree, as an index into
-    /// `ORDERS`.
+    /// For each date separator, whether the file puts the day or the month first, as an index into `ORDERS`. An entry is set if
+    /// all unambiguous columns use the same order.
     orders: [(char, Option<usize>); 2],
     warnings: Vec<String>,
 }

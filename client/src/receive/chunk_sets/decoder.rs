@@ -1,4 +1,4 @@
-//! Decodes a complete chunk set into record batches, on Tokio's blocking threads.
+//! Decodes a fully received set of column chunks into record batches, on Tokio's blocking threads.
 
 use std::sync::{Arc, Mutex};
 
@@ -31,12 +31,13 @@ struct ChunkSetDecoder {
     rows: Selection,
     batch_rows: usize,
     what: String,
-    /// The memory account of the received column chunks. It is dropped last, because the decoded columns share their memory.
+    /// Accounts for the memory of the received column chunks. This field is dropped last, because the decoded columns still
+    /// refer to that memory.
     account: SetAccount,
 }
 
 enum ColumnDecoder {
-    /// Pieces, whose rows can be decoded in any order.
+    /// A column that is stored as independently encoded row ranges (pieces), so its rows can be decoded in any order.
     Pieces(PieceList),
     /// A Parquet reader. Its batches are decoded one after the other, so the lock is never contended.
     Parquet(Mutex<ColumnReader>),
@@ -105,7 +106,8 @@ impl ChunkSetDecoder {
                 Some((room, tokio::task::spawn_blocking(move || decoder.decode(&rows)).await))
             }
         };
-        // At most the channel's capacity is decoded concurrently, so that later batches cannot take the room of the first batch.
+        // Each batch reserves a slot in the channel before it is decoded. Concurrency is limited to the channel's capacity, so
+        // that later batches cannot take all slots and block the earliest batch.
         let mut batches = stream::iter(selections).map(decode).buffered(if is_sequential { 1 } else { BATCHES_AHEAD });
         while let Some(Some((room, decoded))) = batches.next().await {
             let batch = decoded.unwrap_or_else(|panic| Err(panicked(&self.what, panic)));
@@ -127,7 +129,8 @@ impl ChunkSetDecoder {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options);
         let batch = batch.map_err(|e| Error::new(ErrorKind::Corrupt, format!("{}: {e}", self.what)))?;
-        // Measuring rows takes a pass over views; few batches are large enough to need it.
+        // Measuring each row requires a pass over all string views, so it is skipped unless the whole batch exceeds the row
+        // size limit.
         if batch.get_array_memory_size() > MAX_ROW_BYTES {
             check_row_limit(&batch).map_err(failed)?;
         }

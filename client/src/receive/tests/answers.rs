@@ -162,7 +162,7 @@ async fn a_status_ends_the_answer_wherever_it_comes() {
     assert_eq!(outcome(vec![piece(good()), trailers(refused)]).await, (vec![numbers([1, 2])], Err(expected.clone())));
     // An error status takes precedence over a truncated message.
     assert_eq!(outcome(vec![piece(good()[..20].to_vec()), trailers(refused)]).await, (vec![], Err(expected)));
-    // Details that are not base64.
+    // A status whose details header is not valid base64.
     let odd = [("grpc-status", "5"), ("grpc-status-details-bin", "?")];
     assert_eq!(outcome(vec![trailers(odd)]).await.1.unwrap_err().kind, ErrorKind::NotFound);
     // An OK status in the headers, first without messages and then followed by messages.

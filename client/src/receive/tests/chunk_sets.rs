@@ -74,7 +74,7 @@ fn chunks(rows: &RecordBatch, form: PieceFormat) -> Vec<Chunk> {
     }
 }
 
-/// Serialises chunks as a chunk set.
+/// Serializes column chunks in their wire format.
 fn set(chunks: &[Chunk]) -> Vec<u8> {
     write_chunks(chunks).unwrap().iter().map(Buffer::as_slice).collect::<Vec<_>>().concat()
 }
@@ -93,7 +93,7 @@ fn frame(part: &ChunkSetPart, body: &[u8]) -> FlightData {
     }
 }
 
-/// Splits a set into messages of `part_bytes` bytes.
+/// Splits a serialized set of column chunks into messages of `part_bytes` bytes.
 fn parts(set: &[u8], rows: u64, part_bytes: usize) -> Vec<FlightData> {
     let whole = announced(set, rows);
     let part = |(at, body): (usize, &[u8])| {
@@ -103,7 +103,7 @@ fn parts(set: &[u8], rows: u64, part_bytes: usize) -> Vec<FlightData> {
     set.chunks(part_bytes).enumerate().map(part).collect()
 }
 
-/// Returns the parts in `sent`, followed by a message that abandons their set.
+/// Returns the messages in `sent`, followed by a message that aborts the transfer of their column chunks.
 fn abandoned(sent: &[FlightData]) -> Vec<FlightData> {
     let last = &sent[sent.len() - 1];
     let part = ChunkSetPart::parse(&last.data_header).unwrap().unwrap();
@@ -331,7 +331,7 @@ async fn what_an_answer_holds_is_accounted() {
     let most_bytes = memory.most_bytes.load(Ordering::SeqCst);
     assert!(most_bytes >= (set.len() + 65_536 * 8) as u64, "decoded rows wait for their reader: {most_bytes}");
 
-    // The memory of a truncated set is released.
+    // If the response ends in the middle of a set of column chunks, the set's memory is released.
     let service = answering(&[std::slice::from_ref(&schema), &sent[..2]].concat());
     let mut answer = get_with(service, Bytes::new(), None, Transfer::Chunks, Some(account())).await.unwrap();
     answer.next().await.unwrap();
@@ -339,7 +339,7 @@ async fn what_an_answer_holds_is_accounted() {
     assert_eq!(held_bytes(), 0);
 }
 
-/// Returns the set with a recomputed checksum, or `None` if its head cannot be parsed.
+/// Returns the serialized set of column chunks with a recomputed checksum, or `None` if its header cannot be parsed.
 fn with_checksum(set: &[u8]) -> Option<Vec<u8>> {
     let head_bytes = u32::from_le_bytes(*set.first_chunk()?) as usize;
     let head = ChunkSetHead::parse(set.get(4..head_bytes.checked_add(4)?)?).ok()?;
@@ -352,7 +352,8 @@ fn with_checksum(set: &[u8]) -> Option<Vec<u8>> {
     Some(changed)
 }
 
-/// Returns the batches of a set, or `None` if the set is refused. Asserts that an error names the object and the row group.
+/// Decodes a serialized set of column chunks into batches, or returns `None` if the client rejects it. Asserts that an error
+/// names the object and the row group.
 async fn read_set(schema: &FlightData, set: &[u8], rows: &RecordBatch) -> Option<Vec<RecordBatch>> {
     let frames = [std::slice::from_ref(schema), &parts(set, rows.num_rows() as u64, 1 << 20)].concat();
     let (batches, ended) = read(&frames).await;
@@ -383,7 +384,7 @@ async fn any_byte_may_be_wrong() {
         assert_eq!(with_checksum(&good).as_ref(), Some(&good));
         let head_bytes = 4 + u32::from_le_bytes(*good.first_chunk().unwrap()) as usize;
         let (mut refused, mut refused_by_readers) = (0, 0);
-        // Corrupts every byte of the head, and a sample of the other bytes.
+        // Corrupts every byte of the header, and a sample of the other bytes.
         for at in (0..head_bytes).chain((head_bytes..good.len()).step_by(good.len() / 300)) {
             for value in [0, 0x7f, 0xff] {
                 let mut changed = good.clone();
@@ -392,8 +393,8 @@ async fn any_byte_may_be_wrong() {
                     Some(batches) => assert_eq!(all(&batches), rows, "{form:?}: {value} at byte {at}"),
                     None => refused += 1,
                 }
-                // With a matching checksum, the corruption is deliberate. Decoding must still end, with an error or with the
-                // announced number of rows.
+                // Recompute the checksum, as a malicious sender would. Decoding must still terminate, either with an error or
+                // with the announced number of rows.
                 let Some(changed) = with_checksum(&changed) else { continue };
                 match read_set(&schema, &changed, &rows).await {
                     Some(batches) => assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 1_000),
@@ -407,7 +408,7 @@ async fn any_byte_may_be_wrong() {
 
 #[tokio::test]
 async fn long_values_make_short_batches() {
-    // A small set decodes to 400 rows of 200 KB each.
+    // A small encoded chunk expands to 400 rows of 200 KB each.
     let value = "x".repeat(200_000);
     let column: ArrayRef = Arc::new(StringArray::from_iter_values((0..400).map(|_| &value)));
     let rows = RecordBatch::try_from_iter_with_nullable([("s", column, false)]).unwrap();
@@ -433,7 +434,8 @@ async fn long_values_make_short_batches() {
 
 #[tokio::test]
 async fn one_long_value_of_a_dictionary_keeps_no_row_from_being_read() {
-    // Each row has 700 tags. Without size statistics, any tag might be the long value.
+    // Each row is a list of 700 tags. Without size statistics, the reader must assume that every tag could be as long as the
+    // longest value.
     let long = "x".repeat(100 << 10);
     let tag = |at: usize| if at == 5_000 { long.clone() } else { format!("tag-{}", at % 40) };
     let tags: ArrayRef = Arc::new(StringArray::from_iter_values((0..700 * 300).map(tag)));
@@ -450,7 +452,7 @@ async fn one_long_value_of_a_dictionary_keeps_no_row_from_being_read() {
 
 #[tokio::test]
 async fn values_that_share_their_beginnings_make_short_batches() {
-    // 80 MB in a set of some KB.
+    // The values share a long prefix, so 80 MB of rows are encoded in a few KB.
     let prefix = "x".repeat(40_000);
     let column: ArrayRef = Arc::new(StringArray::from_iter_values((0..2_000).map(|row| format!("{prefix}{row:05}"))));
     let rows = RecordBatch::try_from_iter_with_nullable([("s", column, false)]).unwrap();
@@ -467,7 +469,7 @@ async fn values_that_share_their_beginnings_make_short_batches() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sets_are_received_ahead_of_the_reader_but_not_far() {
     const SETS: usize = 8;
-    /// Number of sets that a response holds: one is being read, and the others wait.
+    /// Number of sets of column chunks that the client buffers for one response, including the set that is being read.
     const SETS_HELD: usize = 4;
     let [schema, _] = arrow(&numbers([]));
     let set = set(&chunks(&numbers(0..500_000), PieceFormat::Encoded));
@@ -489,7 +491,8 @@ async fn sets_are_received_ahead_of_the_reader_but_not_far() {
             assert!(rows > 0 || batch.num_rows() == 65_536, "{}", batch.num_rows());
             rows += batch.num_rows();
             let (set, taken) = (rows.div_ceil(500_000), taken.load(Ordering::SeqCst));
-            // One frame for the schema comes before the sets, and one for the trailers after them.
+            // The expected number of frames received so far. Besides the frames with column chunks, there is one frame for the
+            // schema and one for the trailers.
             let held = 1 + set * of_one..=1 + (set + SETS_HELD - 1) * of_one + 1;
             assert!(held.contains(&taken), "{taken}, {of_one} a set, while set {set} was read");
         }
@@ -499,7 +502,7 @@ async fn sets_are_received_ahead_of_the_reader_but_not_far() {
 
 #[test]
 fn no_reader_keeps_a_decoder_from_others() {
-    // More responses than blocking threads are read in turn.
+    // The test alternates between more open responses than the runtime has blocking threads.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).max_blocking_threads(2).enable_all().build();
     let reading = async {
         let [schema, _] = arrow(&numbers([]));

@@ -151,7 +151,7 @@ fn an_aligned_body_in_one_piece_is_not_copied_and_others_are_once() {
     let message = wire(std::slice::from_ref(&data));
     let body_at = message.len() - BODY;
     for shift in [0, 8, 16, 48, 63] {
-        // Builds a piece whose body starts `shift` bytes after a multiple of 64.
+        // Builds a buffer in which the message body starts `shift` bytes after a multiple of 64.
         let mut bytes = BytesMut::zeroed(message.len() + 128);
         let start = (shift + 128 - (bytes.as_ptr().addr() + body_at) % 64) % 64;
         bytes[start..start + message.len()].copy_from_slice(&message);

@@ -57,7 +57,7 @@ fn long_values_are_encoded_some_at_a_time() {
 
 #[test]
 fn long_lists_are_cut_by_what_their_own_rows_take() {
-    // Each row takes 64 KiB, so 250 rows fit in a piece and 500 do not.
+    // Each row takes 64 KiB, so 250 rows fit within `MAX_PIECE_BYTES` and 500 do not.
     let (rows, length) = (500, 8 << 10);
     let item = Arc::new(Field::new("item", DataType::Int64, true));
     let numbers = Arc::new(Int64Array::from(vec![7; rows * length]));

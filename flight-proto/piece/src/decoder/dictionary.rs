@@ -15,8 +15,8 @@ use crate::bits;
 use crate::error::failed;
 use crate::rows::{Rows, nulls_at};
 
-/// Maximum number of dictionary values per requested row at which the whole dictionary is decoded. Above this ratio, only the
-/// values of the requested rows are decoded.
+/// The whole dictionary is decoded if it has at most this many values per requested row. Otherwise only the values of the
+/// requested rows are decoded.
 const MAX_VALUES_PER_ROW: usize = 2;
 
 pub(crate) struct Dictionary {
@@ -70,10 +70,11 @@ impl Dictionary {
         Ok(Arc::clone(decoded.array.insert(array)))
     }
 
-    /// Appends rows to an assembly whose type is the values' type, or a dictionary of that type with `Int32` keys.
+    /// Decodes `rows`, and appends them to the array builder `assembly`. The builder's type must be the dictionary's value
+    /// type, or a dictionary of that type with `Int32` keys.
     pub(super) fn append(&self, rows: &Rows, decoded: &mut DecodedValues, assembly: &mut Assembly<'_>) -> Result<()> {
         let mut codes = self.codes.tree.select::<u32>(rows, 0);
-        // A slice of the stored bitmap would keep the whole piece in memory.
+        // Copy the validity bits, because a slice of the stored bitmap would keep the whole encoded array in memory.
         let nulls = rows
             .nulls(self.codes.nulls()?)
             .map(|nulls| NullBuffer::new(bits::mask_of(bits::words_of(nulls.inner()), nulls.len())));

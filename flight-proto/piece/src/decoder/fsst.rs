@@ -35,7 +35,7 @@ struct Symbols {
 }
 
 impl Fsst {
-    /// Appends rows to an assembly of `Utf8` or `Binary`.
+    /// Decompresses `rows`, and appends them to the array builder `assembly`, whose type must be `Utf8` or `Binary`.
     pub(super) fn append(&self, rows: &Rows, assembly: &mut Assembly<'_>) -> Result<()> {
         let symbols = self.symbols();
         let texts = assembly.extend_texts(rows.len(), rows.nulls(self.lengths.nulls()?).as_ref())?;
@@ -131,7 +131,8 @@ impl Fsst {
         );
         let ranges = starts.iter().zip(&ends).map(|(&start, &end)| (start, end.wrapping_sub(start)));
         let len = ranges.clone().map(|(_, len)| len as usize).sum();
-        // If rows repeat, the gathered codes can be longer than all codes of the piece, so their length is checked too.
+        // If rows are requested repeatedly, the gathered bytes can exceed the size of the whole compressed array, so their
+        // total length is checked too.
         if starts.iter().zip(&ends).any(|(&start, &end)| start > end || end as usize > all.len()) || len > i32::MAX as usize {
             return None;
         }
@@ -207,7 +208,8 @@ impl Symbols {
 #[inline(always)]
 fn first_escape(codes: [u8; 8]) -> usize {
     let word = u64::from_le_bytes(codes);
-    // Only in a byte of all ones does adding 1 to the low seven bits carry into a set high bit.
+    // Find the escape bytes (0xff). Adding 1 to a byte's low seven bits sets its high bit only if all seven are set, and the
+    // byte's own high bit must be set too.
     let escapes = (word & 0x7f7f_7f7f_7f7f_7f7f).wrapping_add(0x0101_0101_0101_0101) & word & 0x8080_8080_8080_8080;
     escapes.trailing_zeros() as usize / 8
 }

@@ -1,4 +1,4 @@
-//! A column of numbers: a tree of values, its NULLs, and its bounds.
+//! An encoded numeric column: its nested encodings, its validity bitmap, and its minimum and maximum.
 
 use std::sync::OnceLock;
 
@@ -21,7 +21,7 @@ pub(crate) struct Numbers {
     nulls: Nulls,
     is_float: bool,
     is_unsigned: bool,
-    /// The minimum and maximum key, found in one pass on first use. A client that only decodes never computes them.
+    /// The minimum and maximum stored integer, found in one pass on first use. A client that only decodes never computes them.
     bounds: OnceLock<Option<(i64, i64)>>,
 }
 
@@ -43,8 +43,8 @@ impl Numbers {
         self.nulls.get()
     }
 
-    /// Returns the minimum and maximum key, including the keys stored for NULL rows. Returns `None` for floats, and if a value
-    /// does not fit in `i64`.
+    /// Returns the minimum and maximum stored integer, including the placeholders stored for NULL rows. Returns `None` for
+    /// floats, and if a value does not fit in `i64`.
     pub(crate) fn bounds(&self) -> Option<(i64, i64)> {
         *self.bounds.get_or_init(|| {
             if self.is_float {
@@ -65,12 +65,12 @@ impl Numbers {
         })
     }
 
-    /// Returns the given rows as offsets from `base`. All keys must lie in `base..=max`.
+    /// Returns the given rows as offsets from `base`. All stored integers must lie in `base..=max`.
     pub(crate) fn integers(&self, rows: &Rows, (base, max): (i64, i64)) -> Result<Integers> {
         Ok(Integers { nulls: rows.nulls(self.nulls()?), ..self.tree.integers(rows, base, max) })
     }
 
-    /// Appends rows to an assembly of the column's own type.
+    /// Decodes `rows`, and appends them to the array builder `assembly`, which must have the same type as this column.
     pub(super) fn append(&self, rows: &Rows, assembly: &mut Assembly<'_>) -> Result<()> {
         match assembly.extend(rows.len(), rows.nulls(self.nulls()?).as_ref()) {
             Values::Narrow(values) => each_lane!(Offsets, values, values => self.tree.append(rows, 0, values)),
@@ -92,7 +92,7 @@ impl Numbers {
 }
 
 impl Tree {
-    /// Returns the given rows as offsets from `base`, without a validity bitmap. All keys must lie in `base..=max`.
+    /// Returns the given rows as offsets from `base`, without a validity bitmap. All stored integers must lie in `base..=max`.
     pub(crate) fn integers(&self, rows: &Rows, base: i64, max: i64) -> Integers {
         let mut offsets = Offsets::for_span(max.abs_diff(base), rows.len());
         each_lane!(Offsets, &mut offsets, offsets => self.append(rows, base.wrapping_neg() as u64, offsets));

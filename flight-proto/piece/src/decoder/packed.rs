@@ -11,9 +11,10 @@ use crate::instructions::vectorized;
 use crate::lane::{Lane, each_lane};
 
 const BLOCK_VALUES: usize = 1024;
-/// The order of a block's groups of 16 values, among the rows of its table.
+/// The order in which the `FastLanes` bit-packing layout interleaves the groups of 16 values in a block.
 const GROUP_ORDER: [u8; 8] = [0, 4, 2, 6, 1, 5, 3, 7];
-/// For each group of 16 values in a block, the table row that begins with that group, if a row does.
+/// The `FastLanes` layout arranges each block of values as a table. This array maps each group of 16 values to the table row
+/// that starts with that group. Entries for groups that start no row are not used.
 static TABLE_ROWS: [u8; BLOCK_VALUES / 16] = {
     let mut rows = [0; BLOCK_VALUES / 16];
     let mut group = 0;
@@ -103,8 +104,8 @@ impl Packed {
     }
 }
 
-/// Locates a value in its lane. Returns the indexes of the words that hold its first and its last bit, counted over all blocks,
-/// and the position of the first bit in its word.
+/// Locates the bit-packed value of `row`. Returns the indexes of the words that hold its first and its last bit, counted over
+/// all blocks, and the position of the first bit in its word.
 #[inline(always)]
 fn locate<W: Lane>(width: usize, row: usize) -> (usize, usize, usize) {
     let segment = row % BLOCK_VALUES - row % (BLOCK_VALUES / W::BITS);

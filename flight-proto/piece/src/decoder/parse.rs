@@ -37,7 +37,8 @@ const SECONDS_PER_DAY: u64 = 86_400;
 
 pub(super) fn layout(array: &ArrayRef, data_type: &DataType) -> Option<ParsedEncoding> {
     if let Some(dict) = array.as_opt::<Dict>() {
-        // All values may be decoded at once, so corrupt bytes must not be able to claim more values than there are rows.
+        // Reject a dictionary with more values than the array has rows. The whole dictionary may be decoded at once, so a
+        // corrupt length could cause a huge allocation.
         if dict.values().len() > array.len() {
             return None;
         }
@@ -150,8 +151,8 @@ fn ptype_of(dtype: &DType) -> Option<PType> {
     if let DType::Primitive(ptype, _) = dtype { Some(*ptype) } else { None }
 }
 
-/// Returns a number in the 64-bit representation that trees use. Returns `None` for NULL, and for a decimal that does not fit in
-/// `i64`.
+/// Returns a scalar as 64 bits: an integer in two's complement, or the bit pattern of a float. Returns `None` for NULL, and for
+/// a decimal that does not fit in `i64`.
 fn bits_of(scalar: &Scalar) -> Option<u64> {
     if let Some(extension) = scalar.as_extension_opt() {
         return bits_of(&extension.to_storage_scalar());

@@ -4,8 +4,8 @@ use super::tree::Tree;
 use crate::lane::Lane;
 use crate::rows::{RowBlock, Rows};
 
-/// Maximum number of patches per requested row at which rows and patches are merged. With more, a binary search per row is
-/// faster.
+/// Patches (values stored separately because they do not fit the encoding) are matched to the requested rows by a linear merge
+/// if there are at most this many per row. With more patches, a binary search per row is faster.
 const MAX_MERGED_PER_ROW: usize = 32;
 
 pub(super) struct Patches {
@@ -16,7 +16,8 @@ pub(super) struct Patches {
 }
 
 impl Patches {
-    /// Overwrites the value in `out` of each patched row in `step` with the patch's value plus `add`.
+    /// Applies the patches (values stored separately because they do not fit the encoding) to the decoded rows of `step` in
+    /// `out`. `add` is added to each patched value.
     pub(super) fn apply<T: Lane>(&self, step: RowBlock<'_>, add: u64, out: &mut [T]) {
         match step {
             RowBlock::Range { start, len } => {

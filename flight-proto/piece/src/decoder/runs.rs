@@ -8,7 +8,8 @@ use crate::instructions::vectorized;
 use crate::lane::Lane;
 use crate::rows::{RowBlock, Rows};
 
-/// Maximum number of runs per requested row at which rows and runs are merged. With more, a binary search per row is faster.
+/// Runs are matched to the requested rows by a linear merge if there are at most this many runs per row. With more runs, a
+/// binary search per row is faster.
 const MAX_MERGED_PER_ROW: usize = 64;
 
 pub(crate) struct Runs {
@@ -67,7 +68,8 @@ impl Runs {
         let ends = self.ends.select::<u32>(&Rows::Range(runs.clone()), 0);
         let mut at = 0;
         let run_of = |&row: &u32| {
-            // Counting the passed run ends, eight at a time, avoids a branch on the distance to the row's run.
+            // Find the row's run by counting, eight at a time, the runs that end before the row. Counting avoids an
+            // unpredictable branch for each run.
             while let Some(next) = ends[at..].first_chunk::<8>() {
                 let passed = next.iter().filter(|&&end| end <= row).count();
                 at += passed;

@@ -116,7 +116,8 @@ impl Tree {
         range.start
     }
 
-    /// Returns the approximate cost of decoding one isolated row, as the number of consecutive rows that take the same time.
+    /// Returns the approximate cost of decoding one row by random access. A cost of N means that it takes as long as decoding N
+    /// consecutive rows.
     fn single_row_cost(&self) -> usize {
         match &self.0 {
             Node::Constant(_) | Node::Plain(_) => 0,
@@ -140,7 +141,8 @@ impl Tree {
     fn fill_by_windows<T: Lane>(&self, mut rows: &[u32], add: u64, mut out: &mut [T]) {
         let mut window = [T::default(); STEP_ROWS];
         while let Some(&first) = rows.first() {
-            // A window that is aligned to 128 rows begins at the start of a segment of packed values.
+            // Align the window to 128 rows, because bit-packed values are unpacked in segments, and every multiple of 128
+            // starts a segment.
             let start = first as usize / 128 * 128;
             let (here, later) = rows.split_at(rows.partition_point(|&row| (row as usize) < start + STEP_ROWS));
             let len = here[here.len() - 1] as usize + 1 - start;
@@ -172,7 +174,8 @@ impl Tree {
                 patches.apply(step, add, out);
             }
             (Node::ZigZag(folded), _) => {
-                // The right shift needs high bits that a narrow lane would drop, so the values are decoded as 64-bit integers.
+                // The right shift needs high bits that a narrower integer type would drop, so the values are decoded as 64-bit
+                // integers.
                 let mut wide = vec![0_u64; out.len()];
                 folded.evaluate(step, 0, &mut wide);
                 combine(out, &wide, move |_, value| T::truncate(value >> 1 ^ (value & 1).wrapping_neg()).plus(added));

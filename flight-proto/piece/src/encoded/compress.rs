@@ -18,15 +18,16 @@ use crate::session::{SESSION, WRITE_CONTEXT};
 
 /// Minimum average number of rows per distinct value at which values are dictionary-encoded.
 const MIN_ROWS_PER_VALUE: usize = 4;
-/// Number of rows that are sampled to detect repeated values. If a piece has at most 16K distinct values, at least a ninth of
+/// Number of rows that are sampled to detect repeated values. If an array has at most 16K distinct values, at least a ninth of
 /// the sampled rows repeat an earlier value.
 const SAMPLE_ROWS: usize = 4 << 10;
 /// Minimum number of distinct strings at which this module builds a dictionary. Vortex finds smaller dictionaries by itself.
 const MIN_VALUES: usize = 64;
 
 pub(super) static COMPRESSOR: LazyLock<BtrBlocksCompressor> = LazyLock::new(|| schemes().build());
-/// A compressor that does not split timestamps into days, seconds and subseconds. It serves timestamps that have NULLs and all
-/// fall on the same day. Their days would become a masked constant, which is not among our encodings.
+/// A compressor that does not split timestamps into days, seconds and subseconds. It is used for timestamps that have NULLs and
+/// all fall on the same day. Vortex would store their days as a constant with a NULL mask, an encoding that this crate does not
+/// allow.
 static WITHOUT_PARTS: LazyLock<BtrBlocksCompressor> =
     LazyLock::new(|| schemes().exclude_schemes([temporal::TemporalScheme.id()]).build());
 
@@ -74,12 +75,13 @@ fn with(compressor: &BtrBlocksCompressor, array: ArrayRef) -> Option<vortex_arra
 /// Dictionary-encodes an array whose values repeat, such as paths, cities or ids. Returns `None` for other arrays, and if a sample
 /// has fewer than `min_values` distinct values.
 ///
-/// Thousands of distinct strings hardly repeat in Vortex's sample, so Vortex would compress each row. A dictionary is smaller, and
-/// can be filtered and grouped by its codes.
+/// Vortex's own sample is too small to show repetition among thousands of distinct strings, so Vortex would compress each row
+/// separately. A dictionary is smaller, and can be filtered and grouped by its codes.
 fn as_dictionary(array: &ArrayRef, min_values: usize) -> Option<vortex_array::ArrayRef> {
     let value_type = if *array.data_type() == DataType::Utf8View { DataType::Utf8 } else { array.data_type().clone() };
     let folded = DataType::Dictionary(Box::new(DataType::UInt16), Box::new(value_type));
-    // The first rows show short runs. Rows from all over the array show cycles, as of devices that report in turn.
+    // Half of the sample is the first rows, which reveals values that repeat in short runs. The other half is spread over the
+    // array, which reveals values that repeat in long cycles, such as the ids of devices that report in turn.
     let first = array.len().min(SAMPLE_ROWS / 2);
     let later = (first..array.len()).step_by((array.len() - first).div_ceil(SAMPLE_ROWS / 2).max(1));
     let rows = UInt32Array::from_iter_values((0..first).chain(later).map(|row| row as u32));

@@ -105,7 +105,7 @@ fn every_type_comes_back_as_it_was() {
     }
 }
 
-/// Released clients decode with Vortex alone.
+/// Older clients decode only with the Vortex library, so Vortex must be able to read every encoding that this crate produces.
 #[test]
 fn vortex_reads_the_encodings_that_we_choose() {
     let rows = 20_000;
@@ -198,8 +198,8 @@ fn only_known_encodings_are_written() {
     assert!(unknown.is_empty(), "{unknown:?}");
 }
 
-/// An attacker who forges a piece can also forge its checksum. The decoded values are then arbitrary, but the process must not
-/// abort. Panics are acceptable, because callers catch them.
+/// An attacker who forges an encoded array can also forge its checksum. The decoded values are then arbitrary, but the process
+/// must not abort. Panics are acceptable, because callers catch them.
 #[test]
 fn forged_bytes_of_any_encoding_end_no_process() {
     forge(&[0xff]);

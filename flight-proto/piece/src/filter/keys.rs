@@ -1,4 +1,4 @@
-//! Tests of integer-like keys and of dictionary codes, on their encoded form.
+//! Evaluates predicates directly on encoded integers (called keys) and on dictionary codes.
 //!
 //! 1. The piece's minimum and maximum may decide the test for all its rows.
 //! 2. Otherwise, the candidate rows are unpacked step by step, as offsets from the minimum key, into the narrowest integer type.
@@ -16,18 +16,20 @@ use crate::key_set::KeySet;
 use crate::lane::{Lane, narrowest};
 use crate::rows::{RowBlock, STEP_ROWS};
 
-/// Maximum number of ranges that are tested by comparison, in one pass each. This many passes take as long as one pass of
-/// lookups.
+/// Maximum number of value ranges that a filter checks with one comparison pass each. With more ranges, a single pass of set
+/// lookups is faster.
 const MAX_COMPARED_RANGES: usize = 6;
 /// Maximum size of the bitmap that is built from a list of keys. Building a larger bitmap for each chunk costs more than it
 /// saves.
 const MAX_LIST_BITMAP_BYTES: usize = 256 << 10;
-/// If fewer than one in this many rows are candidates, a comparison decodes only the candidates instead of whole blocks of
+/// If fewer than one in this many rows are still selected, a comparison decodes only those rows instead of whole blocks of
 /// rows.
 const SPARSE_FOR_COMPARING: usize = 24;
-/// If fewer than one in this many rows are candidates, a lookup decodes only the candidates instead of whole blocks of rows.
+/// If fewer than one in this many rows are still selected, a set lookup decodes only those rows instead of whole blocks of
+/// rows.
 const SPARSE_FOR_LOOKUPS: usize = 3;
-/// Maximum number of runs per candidate row at which the runs are tested. With more runs, the rows are tested instead.
+/// A filter on run-length encoded data is evaluated once per run if there are at most this many runs per selected row. With
+/// more runs, it is evaluated once per selected row.
 const MAX_RUNS_PER_ROW: usize = 48;
 
 /// A test of whether an integer key is, or is not, in some ranges or in a set.
@@ -72,8 +74,8 @@ impl<'a> KeyTest<'a> {
         Self { is_negated, ..self }
     }
 
-    /// Clears the bits in `words` of the rows whose key fails the test. NULL rows are kept only if `keeps_nulls` is set. `bounds`
-    /// must be the minimum and maximum key of `numbers`.
+    /// Clears the bits in `words` of the rows whose integer value fails this predicate. NULL rows are kept only if
+    /// `keeps_nulls` is set. `bounds` must be the minimum and maximum value of `numbers`.
     pub(super) fn narrow(&self, numbers: &Numbers, bounds: (i64, i64), keeps_nulls: bool, words: &mut [u64]) -> Result<()> {
         let mut null_rows = Vec::new();
         if let Some(nulls) = numbers.nulls()? {
@@ -124,8 +126,8 @@ impl Members<'_> {
     }
 }
 
-/// Clears the bits in `words` of the rows whose key is not in `members`. All ranges of `members` must lie within the tree's
-/// bounds, and `base` must be the lower bound.
+/// Clears the bits in `words` of the rows whose value is not in `members`. `base` must be the minimum value in `tree`, and all
+/// ranges of `members` must lie between its minimum and maximum.
 fn narrow_offsets<T: Lane>(members: &Members<'_>, tree: &Tree, rows: usize, base: i64, words: &mut [u64]) {
     let is_compared = matches!(members, Members::Ranges(ranges) if ranges.len() <= MAX_COMPARED_RANGES);
     let mut offsets = [T::default(); STEP_ROWS];
@@ -163,8 +165,8 @@ fn flag_range<T: Lane>(offsets: &[T], low: T, span: T, flags: &mut [u8]) {
     );
 }
 
-/// Clears the bits in `words` of the rows for which `left <comparison> right` is false or NULL. Returns false and clears nothing
-/// if either column has no `i64` keys.
+/// Clears the bits in `words` of the rows for which `left <comparison> right` is false or NULL. Returns false and clears
+/// nothing if the values of either column cannot be represented as `i64`.
 pub(super) fn narrow_by_pairs(left: &Numbers, comparison: Comparison, right: &Numbers, words: &mut [u64]) -> Result<bool> {
     let Some(((left_min, left_max), (right_min, right_max))) = left.bounds().zip(right.bounds()) else { return Ok(false) };
     for nulls in [left.nulls()?, right.nulls()?].into_iter().flatten() {
@@ -197,8 +199,8 @@ fn compare_offsets<T: Lane>(left: &Numbers, comparison: Comparison, right: &Numb
     });
 }
 
-/// Clears the bits in `words` of the rows for which `flag` writes 0. If fewer than one in `sparse` rows are candidates, `flag`
-/// receives only the candidates. Otherwise, it receives each whole step that contains a candidate.
+/// Filters the row mask `words`, clearing the bit of each row for which `flag` writes 0. If fewer than one in `sparse` rows are
+/// selected, `flag` receives only the selected rows. Otherwise it receives every block of rows that contains a selected row.
 fn narrow_steps(rows: usize, sparse: usize, words: &mut [u64], flag: &mut dyn FnMut(RowBlock<'_>, &mut [u8])) {
     let mut flags = [0; STEP_ROWS];
     let mut test = |step: RowBlock<'_>, words: &mut [u64]| {

@@ -1,4 +1,5 @@
-//! Runs an arbitrary test of a column's values on as few values as the piece's encoding allows.
+//! Evaluates an arbitrary predicate on an encoded column, using the encoding to test as few values as possible, such as each
+//! dictionary value only once.
 
 use arrow::array::{Array as _, ArrayRef, new_null_array};
 use arrow::buffer::BooleanBuffer;
@@ -18,17 +19,18 @@ use crate::rows::Rows;
 
 /// Number of rows that are decoded and tested at a time, chosen so that they stay in the L2 cache.
 const DECODED_ROWS: usize = 4 << 10;
-/// Minimum number of candidate rows per run, or per integer between the bounds, at which the runs or integers are tested instead
-/// of the rows.
+/// A predicate can be evaluated once per run, or once per integer between the column's minimum and maximum, instead of once per
+/// row. This is done only if there are at least this many selected rows per evaluated value.
 const MIN_ROWS_PER_VALUE: usize = 2;
-/// If more than one in this many rows of an Arrow piece are candidates, testing all rows is faster than copying the candidates.
+/// If more than one in this many rows of a plain Arrow array are selected, evaluating a predicate on all rows is faster than
+/// first copying out the selected rows.
 const DENSE_SHARE: usize = 4;
 
 /// A predicate that returns one bit for each row of an array.
 pub(super) type Test<'a> = dyn FnMut(&ArrayRef) -> Result<BooleanBuffer> + 'a;
 
-/// Clears the bits in `words` of the piece's rows that fail `test`. If `keys` is given, it must be the same test expressed on
-/// integer keys, and NULL rows must fail that test.
+/// Clears the bits in `words` of the piece's rows that fail `test`. If `keys` is given, it must be an equivalent predicate on
+/// the stored integers, and the predicate must reject NULL rows.
 pub(super) fn narrow(
     piece: &Piece,
     data_type: &DataType,
@@ -64,9 +66,10 @@ pub(super) fn narrow(
     by_rows(piece.rows(), words, &mut |rows| run(test, &reader.view(rows)?))
 }
 
-/// Clears the bits in `words` of the rows for which `test` returns false. `test` receives only candidate rows.
+/// Clears the bits in `words` of the rows for which `test` returns false. `test` receives only the rows whose bit is still set.
 pub(super) fn by_rows(rows: usize, words: &mut [u64], test: &mut dyn FnMut(&Rows) -> Result<BooleanBuffer>) -> Result<()> {
-    // Sparse masks use longer strides, because each call of the test has a fixed cost.
+    // The fewer rows are selected, the larger the row range that each call of `test` covers, because each call has a fixed
+    // cost.
     let stride = DECODED_ROWS * (rows / bits::count(words).max(1)).clamp(1, 16);
     for (start, words) in (0..rows).step_by(stride).zip(words.chunks_mut(stride / 64)) {
         if bits::is_zero(words) {
@@ -88,8 +91,8 @@ fn run(test: &mut Test<'_>, array: &ArrayRef) -> Result<BooleanBuffer> {
     if found.len() == array.len() { Ok(found) } else { Err(failed(&"a filter gave another number of rows")) }
 }
 
-/// Runs a test on values that might not occur in any candidate row. Returns `None` instead of an error, and the caller then tests
-/// the rows themselves.
+/// Evaluates `test` on values that might not occur in any selected row, such as a whole dictionary. An error may then be
+/// irrelevant, so it becomes `None`, and the caller falls back to testing the rows themselves.
 fn attempt(test: &mut Test<'_>, array: &ArrayRef) -> Option<BooleanBuffer> {
     run(test, array).ok()
 }
@@ -103,8 +106,8 @@ fn by_dictionary(dictionary: &Dictionary, data_type: &DataType, test: &mut Test<
     by_table(&dictionary.codes, 0, values, test, words)
 }
 
-/// Filters rows by testing each run, or each integer between the bounds, once. Returns false if the caller must test the rows
-/// instead.
+/// Filters rows by evaluating the predicate once per run of equal values, or once per integer between the column's minimum and
+/// maximum. Returns false if the caller must evaluate it on each row instead.
 fn by_integers(
     numbers: &Numbers,
     (base, max): (i64, i64),
@@ -126,8 +129,8 @@ fn by_integers(
     by_table(numbers, base, all.to_array(data_type)?, test, words)
 }
 
-/// Filters rows by testing `values` and then looking up each row's key, where the key `base + i` stands for `values[i]`. Returns
-/// false if the caller must test the rows instead.
+/// Filters rows with a lookup table. Evaluates `test` once on `values`, and gives each row that stores the integer `base + i`
+/// the result for `values[i]`. Returns false if the caller must evaluate `test` on each row instead.
 fn by_table(keys: &Numbers, base: i64, mut values: ArrayRef, test: &mut Test<'_>, words: &mut [u64]) -> Result<bool> {
     let len = values.len();
     let has_nulls = keys.nulls()?.is_some();

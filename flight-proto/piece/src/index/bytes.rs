@@ -3,7 +3,7 @@
 use super::ChunkIndex;
 
 impl ChunkIndex {
-    /// Returns the index as five parts: its row count, its buckets, its fingerprints, its lists and its gaps.
+    /// Serializes the index as five byte buffers: its row count, and the fields `buckets`, `fingerprints`, `lists` and `gaps`.
     pub fn to_parts(&self) -> Vec<Vec<u8>> {
         vec![
             (self.rows as u32).to_le_bytes().to_vec(),

@@ -85,7 +85,7 @@ fn read_gaps(body: &[u8], len: usize, min: i64, max: i64) -> Option<Vec<u64>> {
     let mut key = min;
     insert(&mut words, min >> 6, key);
     for gap in body.split_inclusive(|byte| byte & 0x80 == 0) {
-        // Four bytes hold any gap of the largest bitmap.
+        // Even in the largest allowed set, the distance between two keys fits in four LEB128 bytes.
         if gap.len() > 4 || gap.last()? & 0x80 != 0 {
             return None;
         }

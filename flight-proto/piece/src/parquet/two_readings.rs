@@ -19,8 +19,9 @@ use parquet::schema::types::SchemaDescriptor;
 
 use crate::leaves::{leaf_types, map_leaves, zip_leaves};
 
-/// Returns the field to read a column as, and a second field if two readings must be combined. Returns `None` if the library's
-/// default field, `own`, loses nothing that `wanted` can hold.
+/// Returns the Arrow field with which to decode a Parquet column, plus a second field if the column must be decoded twice to
+/// get its full values. Returns `None` if the Parquet library's default field, `own`, already preserves everything that the
+/// type `wanted` can represent.
 ///
 /// All other leaves keep the library's types. They lose nothing, and are cast afterwards.
 pub(super) fn readings(own: &Field, wanted: &DataType, parquet: &SchemaDescriptor) -> Option<(Field, Option<Field>)> {
@@ -47,7 +48,7 @@ pub(super) fn readings(own: &Field, wanted: &DataType, parquet: &SchemaDescripto
     Some((first, second))
 }
 
-/// Combines the two readings of the same rows.
+/// Combines two arrays that were decoded from the same INTERVAL or INT96 rows, each of which holds only part of every value.
 pub(super) fn combined(first: &ArrayRef, second: &ArrayRef) -> Result<ArrayRef> {
     let combined = zip_leaves(first.to_data(), &second.to_data(), &|first, second| match first.data_type() {
         DataType::Interval(_) => with_months(&first.into(), &second.clone().into()),
@@ -69,7 +70,7 @@ fn with_months(rest: &IntervalDayTimeArray, months: &IntervalYearMonthArray) -> 
 
 fn check_range(nanos: &TimestampNanosecondArray, micros: &TimestampMicrosecondArray) -> Result<(), ArrowError> {
     let mut pairs = nanos.iter().zip(micros).filter_map(|(nanos, micros)| nanos.zip(micros));
-    // The two readings round differently below zero, so they may differ by one microsecond.
+    // The nanosecond and microsecond values round differently before 1970, so they may differ by one microsecond.
     let Some((_, micros)) = pairs.find(|(nanos, micros)| (nanos / 1_000).abs_diff(*micros) > 1) else { return Ok(()) };
     let value = timestamp_us_to_datetime(micros).map_or_else(|| format!("{micros} µs"), |time| time.to_string());
     Err(ArrowError::ArithmeticOverflow(format!(

@@ -11,7 +11,8 @@ use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, TimeUnit};
 use flightcache_piece::{Piece, PieceList, use_baseline_instructions};
 
-/// Number of rows in each column. The rows span more than two kernel steps, and end inside a bit-packed block.
+/// Number of rows in each column. It is chosen so that decoding takes more than two iterations, and the last bit-packed block
+/// is incomplete.
 pub(crate) const ROWS: usize = 9_001;
 
 /// `SplitMix64` (Steele, Lea and Flood, OOPSLA 2014).
@@ -63,7 +64,8 @@ impl Random {
 pub(crate) struct Column {
     pub(crate) array: ArrayRef,
     pub(crate) whole: Piece,
-    /// The same rows as two long pieces around a short Arrow piece. The later pieces do not begin at multiples of 64 rows.
+    /// The same rows, split into three arrays: a long one, a short unencoded one, and another long one. The splits are not at
+    /// multiples of 64 rows.
     pub(crate) cut: PieceList,
 }
 

@@ -23,7 +23,8 @@ const ORDERS: [(Comparison, Kernel); 6] = [
     (Comparison::GtEq, cmp::gt_eq),
 ];
 
-/// Checks a filter on a column as one piece and as three pieces, each time with a random mask of candidate rows.
+/// Checks a filter on a column twice: stored as one array, and split into three. Each check starts from a random selection of
+/// rows.
 #[track_caller]
 fn check(
     column: &Column,
@@ -113,7 +114,7 @@ fn key_sets_keep_their_members() {
             let values = some_values(&column, &mut random, len);
             let Some(set) = KeySet::from_arrays(&[Arc::clone(&values)], 1 << 20) else { continue };
             sets += 1;
-            // `key_sets.rs` checks `contains`.
+            // `contains` can serve as the reference here, because `key_sets.rs` tests it separately.
             let expected = BooleanArray::new(set.contains(&column.array), None);
             assert!(expected.true_count() >= set.len());
             check(&column, &mut random, &expected, "a set", |list, within| list.rows_in_set(&set, values.data_type(), within));

@@ -80,12 +80,12 @@ fn zoo() -> Vec<(ArrayRef, usize)> {
         (to(&words, &DataType::LargeBinary), 8 * (rows + 1) + STRING_BYTES * rows),
         (to(&words, &DataType::Utf8View), (16 + STRING_BYTES) * rows),
         (to(&words, &DataType::BinaryView), (16 + STRING_BYTES) * rows),
-        // Views with nulls: long, short, and nothing else.
+        // String views with NULLs, in three cases: long strings, short strings, and only NULLs.
         (to(&some_words, &DataType::Utf8View), 16 * rows + nulls_bytes + STRING_BYTES * (rows - rows.div_ceil(2))),
         (to(&to(&ints, &DataType::Utf8), &DataType::Utf8View), 16 * rows + nulls_bytes),
         (to(&(Arc::new(NullArray::new(ROWS)) as ArrayRef), &DataType::BinaryView), 16 * rows + nulls_bytes),
         (dictionary(strings(32)), int_bytes + 4 * 33 + STRING_BYTES * 32),
-        // Values that are a slice of something larger.
+        // A dictionary whose values are a slice of a larger array.
         (dictionary(strings(ROWS).slice(7, 32)), int_bytes + 4 * 33 + STRING_BYTES * 32),
         (dictionary(to(&strings(ROWS), &DataType::Utf8View).slice(7, 32)), int_bytes + (16 + STRING_BYTES) * 32),
         (union(true), rows + int_bytes + word_bytes),
