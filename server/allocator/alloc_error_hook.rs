@@ -1,4 +1,5 @@
-//! The one unstable function that the programs use. `build.rs` compiles this file as a crate of its own.
+//! Exposes `set_alloc_error_hook`, the only unstable standard library function that the binaries use. `build.rs` compiles this
+//! file as a separate crate.
 
 #![feature(alloc_error_hook)]
 

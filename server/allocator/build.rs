@@ -1,6 +1,7 @@
 //! Compiles `alloc_error_hook.rs`, with unstable features allowed for that crate alone (docs/decisions/0031-statement-guard.md).
 //!
-//! If a compiler refuses it, the build goes on with a warning, and the server says at its start what it cannot do.
+//! If the compiler rejects that crate, the build continues with a warning, and the server reports the missing feature at
+//! startup.
 
 use std::env;
 use std::process::Command;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::transport::server::TcpIncoming;
 
-/// A silent connection is probed after this time, which is shorter than load balancers wait before they drop one.
+/// Idle time after which TCP keepalive probes start. It is shorter than the idle timeouts of load balancers.
 const KEEPALIVE_IDLE: Duration = Duration::from_mins(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 6;
@@ -79,7 +79,7 @@ pub(crate) async fn serve_connections<L: Listener, F: Future<Output = ()> + Send
             () = &mut stop => break,
         }
     }
-    // No one connects from here on.
+    // Close the listener, so that new connections are refused while the open connections finish.
     drop(listener);
     while connections.join_next().await.is_some() {}
 }

@@ -40,7 +40,7 @@ mod unreached;
 pub use released::telemetry::{log, meter, metrics, record, spans};
 pub use released::{catalog, cluster, disk, engine, memory, object, scan, sql, store, table, telemetry};
 
-/// The version of this library that the crate's signatures use.
+/// Re-exported so that users can depend on the same version as this crate's public API.
 pub use {arrow, datafusion};
 
 pub use server::Server;

@@ -53,7 +53,7 @@ pub fn run(flags: &Flags) -> ExitCode {
         LogFormat::Json => log.json().boxed(),
     };
     let is_audit = |event: &tracing::Metadata<'_>| event.target() == AUDIT_TARGET;
-    // Unless every filter states its most verbose level, libraries build and dispatch hundreds of debug records for each
+    // Give every log filter a maximum level hint. Otherwise, libraries build and dispatch hundreds of debug records for each
     // statement.
     let log = log.with_filter(filter.and(filter_fn(move |event| !is_audit(event)).with_max_level_hint(LevelFilter::TRACE)));
     // Audit lines are read by programs, so they are always JSON and ignore the log filter.

@@ -15,8 +15,9 @@ use crate::flight::FlightcacheService;
 use crate::sql::Sql;
 use crate::unreached::UnreachedSources;
 
-/// Tracks whether the server is ready. It becomes ready once it knows its cluster's tables and datasets and has applied pending
-/// erasures. It is not ready during shutdown, or while only other nodes can serve its sources (`unreached.rs`).
+/// Tracks whether the server is ready for requests. A server becomes ready once it has fetched the cluster's tables and
+/// datasets, and has applied pending requests to erase cached data. It is not ready during shutdown, or while only other nodes
+/// can serve its sources (see `unreached.rs`).
 pub(crate) struct Readiness {
     probes: Probes,
     /// A token that is cancelled when startup is complete: the server is ready, or is waiting only for its object stores.
@@ -87,7 +88,7 @@ impl Readiness {
         Arc::clone(&self.probes.flag)
     }
 
-    /// Returns once the server is ready, or waits only for its stores.
+    /// Waits until startup is complete. The server is then ready, unless it cannot reach its object stores.
     pub(crate) fn wait(&self) -> impl Future<Output = ()> + use<> {
         self.became_ready.clone().cancelled_owned()
     }

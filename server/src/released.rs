@@ -1,6 +1,8 @@
-//! What releases up to 0.1.3 exported from the inner crates. It is deprecated, keeps compiling, and never grows.
+//! Deprecated re-exports of the internal items that were public up to release 0.1.3. They keep existing code compiling. Do not
+//! add to them.
 //!
-//! Each item is listed by name, so that the inner crates can make others `pub` for each other. `ci/rust-api` checks the list.
+//! Items are re-exported by name, so that new `pub` items of the internal crates do not become public API. `ci/rust-api` checks
+//! the list.
 
 /// [Deprecated](crate#what-programs-should-use).
 pub mod catalog {

@@ -17,7 +17,7 @@ use crate::access::{Access, LastFailure, Trigger, Triggers};
 use crate::settings::{Flags, Settings, settings_in};
 use crate::sql::Sql;
 
-/// Lists the settings that nodes compare.
+/// A function that returns the name and value of each setting that should be equal on all nodes of a cluster.
 type SharedSettings = fn(&Settings) -> Vec<(String, String)>;
 
 pub(crate) struct Reloader {
@@ -56,10 +56,12 @@ impl Reloader {
 
     async fn follow(&mut self, mut triggers: Triggers) {
         let mut failure = LastFailure::default();
-        // Starting with `None` makes the first poll pick up a link that was swapped during startup.
+        // The last seen target of the config file's symbolic link. It starts as `None`, so that the first poll also detects a
+        // change made during startup.
         let mut known_target = None;
-        // After a signal or swap has failed, polls apply all sections, so that fixing the file is enough. That lasts until the
-        // next signal or swap, since a poll may have read a half-written file.
+        // Whether the last full reload, triggered by SIGHUP or a changed symbolic link, failed. If so, periodic polls reload
+        // all sections too, so that fixing the file is enough. A successful poll does not clear the flag, because it may have
+        // read a half-written file.
         let mut is_retrying = false;
         loop {
             let trigger = triggers.next().await;
@@ -117,7 +119,7 @@ impl Reloader {
         if new.access.is_some() != self.settings.access.is_some() {
             return Err(Error::invalid("settings: adding or removing [access] needs a restart"));
         }
-        // This is the last step that may fail.
+        // No step after this one can fail, so a reload is never applied partially.
         let mut has_changed = self.access.replace(new.access).await?;
         if with_tables {
             has_changed |= self.sql.set_configured_tables(new.tables.clone());

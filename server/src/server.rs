@@ -1,4 +1,4 @@
-//! A running server: its ports, and how they stop.
+//! Starts a server's ports and background tasks, and shuts them down gracefully.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -41,14 +41,15 @@ use crate::telemetry::record::Recorder;
 const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// Maximum size of a health check, in bytes. It is small because health checks need no authentication.
 const MAX_HEALTH_BYTES: usize = 1 << 10;
-/// How often gossip is given the cluster's secrets.
+/// Interval at which the gossip keys are refreshed from the current cluster secrets.
 const KEYS_INTERVAL: Duration = Duration::from_secs(2);
-/// Times this host's own name is looked up, a second apart: names of new hosts take a while to be known.
+/// Maximum number of attempts, one second apart, to resolve this host's own name. A new host may take a while to appear in DNS.
 const LOOKUPS: u32 = 30;
-/// The least time for handing over the shards of the puts that ended last.
+/// Minimum time allowed at the end of shutdown for moving newly written shards of scratch datasets to other nodes.
 const LAST_HAND_OVER: Duration = Duration::from_secs(1);
 
-/// A running server. [`Server::shutdown`] ends it in order; dropping it, at once for new requests.
+/// A running server. Call [`Server::shutdown`] to stop it gracefully. If the server is dropped instead, it immediately stops
+/// accepting new requests.
 pub struct Server {
     flight_addr: SocketAddr,
     admin_addr: SocketAddr,
@@ -59,21 +60,21 @@ pub struct Server {
     sql: Arc<Sql>,
     readiness: Readiness,
     stop: watch::Sender<bool>,
-    /// With the Unix socket and the `PostgreSQL` port.
+    /// The task that serves the Flight port, the Unix socket and the `PostgreSQL` port.
     flight: JoinHandle<()>,
     admin: JoinHandle<()>,
-    /// What requests under way may need until they end.
+    /// Background work that requests depend on. During shutdown, it keeps running until the requests in flight have finished.
     background: AbortOnDropHandle<()>,
     /// The background work of the scratch store.
     scratch: Option<AbortOnDropHandle<()>>,
-    /// Follows the tables of warm rules.
+    /// The task that preloads the tables named in `[[warm]]` rules, and keeps them cached as they change.
     warming: AbortOnDropHandle<()>,
-    /// Moves cached data to its owners.
+    /// The task that moves cached data to the nodes that are now responsible for it.
     mover: AbortOnDropHandle<()>,
-    /// The next process has this node's identity and its disks.
+    /// Whether the node's identity and disk cache survive a restart. If so, shutdown need not move cached data to other nodes.
     keeps_cache: bool,
     _revocation: AbortOnDropHandle<()>,
-    /// Locks the data directory of a server that is alone. A cluster holds its own.
+    /// Holds the lock on a standalone server's data directory. It is `None` in a cluster, where `Cluster` holds the lock.
     _identity: Option<Identity>,
     spans: Option<SpanExporter>,
     drain: Duration,
@@ -81,22 +82,23 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server over the sources of its settings.
+    /// Starts a server that reads from the sources configured in `settings`.
     pub async fn start(settings: &Settings) -> Result<Self> {
         Self::start_from(settings, None).await
     }
 
-    /// [`Server::start`] with the command line that the settings come from, which each reload evaluates again.
+    /// Like [`Server::start`], but also takes the command-line flags that produced `settings`. Each configuration reload
+    /// applies the flags again.
     pub(crate) async fn start_from(settings: &Settings, flags: Option<Flags>) -> Result<Self> {
         let metrics = Arc::new(Metrics::new().map_err(|e| Error::internal(e.to_string()))?);
         let sources = open_sources(settings, &metrics)?;
         let server = Self::launch(settings, flags, sources, metrics, true).await?;
-        // In the background, and bounded in time: a store that is down keeps no server from starting.
+        // Check the sources in the background and with a timeout, so that an unavailable object store cannot block startup.
         tokio::spawn(server.engine.catalog().sources().clone().warn_of_failing());
         Ok(server)
     }
 
-    /// Starts a server over given sources, whatever its settings say of them.
+    /// Starts a server that reads from `sources` instead of the sources configured in `settings`.
     pub async fn start_with(settings: &Settings, sources: SourceRegistry, metrics: Arc<Metrics>) -> Result<Self> {
         Self::launch(settings, None, sources, metrics, false).await
     }
@@ -124,7 +126,8 @@ impl Server {
             None => Access::open(),
         };
         let scheme = if access.has_tls() { "grpc+tls" } else { "grpc+tcp" };
-        // Certificates are for names, as a rule: who is alone tells no address, and is asked where he was found.
+        // TLS certificates usually cover host names, not IP addresses. A standalone TLS server therefore does not advertise its
+        // IP address, and clients keep using the name that they connected to.
         let is_named = access.has_tls() && settings.cluster.is_none();
         let reachable = (!is_named && !flight_addr.ip().is_unspecified()).then(|| format!("{scheme}://{flight_addr}"));
         let uri = settings.advertise.clone().or(reachable);
@@ -158,7 +161,8 @@ impl Server {
             sources = sources.with_scratch(open_scratch(settings, node, Arc::clone(&scratch_host)).await?);
         }
         let engine = Engine::new(&engine, sources, metrics, cluster, recorder)?;
-        // `Readiness` releases it.
+        // Block reads from the disk cache until this node has learned which data was erased while it was down. `Readiness` then
+        // unblocks them.
         engine.store().disk().hold();
         scratch_host.connect(engine.peers());
         let writing = WriteConfig { writable: settings.writable.clone(), data_directory: settings.data_directory.clone() };
@@ -172,7 +176,8 @@ impl Server {
             settings.store_timeout,
         )?;
         catalog.tables().discover(&settings.discovery_roots(true), &settings.discovery_roots(false), engine.ledger());
-        // It holds for the process, so one server's default must not undo another's choice.
+        // This setting is process-wide. Only ever turn it off, so that a server with default settings does not re-enable it for
+        // another server in the same process.
         if !settings.sql_unwind {
             flightcache_guard::set_unwinding(false);
         }
@@ -190,7 +195,7 @@ impl Server {
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .build_v1()
             .map_err(|e| Error::internal(format!("reflection: {e}")))?;
-        // Large enough for a million row numbers.
+        // The message size limit allows a request with a million row numbers.
         let flight =
             FlightServiceServer::new(FlightcacheService::new(Arc::clone(&sql))).max_decoding_message_size(MAX_REQUEST_BYTES);
         let routes = tonic::service::Routes::new(health_service.max_decoding_message_size(MAX_HEALTH_BYTES))
@@ -266,7 +271,7 @@ impl Server {
             AbortOnDropHandle::new(tokio::spawn(Arc::clone(engine.warmer()).run(settings.warm_limits(), readiness.wait())));
         let mover = AbortOnDropHandle::new(tokio::spawn(Arc::clone(engine.store()).move_to_owners(settings.move_rate.as_u64())));
         let keeps_cache = settings.disk_persistent && settings.data_directory.is_some() && engine.stats().disk_capacity_bytes > 0;
-        // Rights are revoked whatever becomes of the rest.
+        // The reloader gets its own task, so that revoking access rights still works if other background work fails.
         let reloader = Reloader::new(settings, flags, Arc::clone(&access), Arc::clone(&sql), shared_settings);
         let revocation = AbortOnDropHandle::new(tokio::spawn(reloader.run()));
         Ok(Self {
@@ -294,12 +299,13 @@ impl Server {
         })
     }
 
-    /// Returns once the server is ready: at once if it is alone, and in a cluster when it knows the tables that were created there.
+    /// Waits until the server is ready. A standalone server is ready immediately. A cluster node must first fetch the
+    /// definitions of the tables created in its cluster.
     pub async fn ready(&self) {
         self.readiness.wait().await;
     }
 
-    /// Whether both ports speak TLS.
+    /// Returns whether the Flight and admin ports use TLS.
     pub fn has_tls(&self) -> bool {
         self.access.has_tls()
     }
@@ -309,7 +315,7 @@ impl Server {
         self.flight_addr
     }
 
-    /// The Unix socket beside the Flight port.
+    /// Returns the path of the Unix socket that also serves Flight, if one is configured.
     pub fn unix_path(&self) -> Option<&Path> {
         self.unix_path.as_deref()
     }
@@ -319,28 +325,30 @@ impl Server {
         self.admin_addr
     }
 
-    /// Address of the `PostgreSQL` port, if that is on.
+    /// Returns the address of the `PostgreSQL` port, or `None` if the port is disabled.
     pub fn postgres_addr(&self) -> Option<SocketAddr> {
         self.postgres_addr
     }
 
-    /// What the server knows.
+    /// Returns the cache engine, which plans and serves scans.
     pub fn engine(&self) -> &Arc<Engine> {
         &self.engine
     }
 
-    /// The nodes, and this one among them.
+    /// Returns this node's view of the cluster's membership.
     pub fn cluster(&self) -> &Arc<Cluster> {
         self.engine.cluster()
     }
 
-    /// What answers SQL.
+    /// Returns the SQL engine.
     pub fn sql(&self) -> &Arc<Sql> {
         &self.sql
     }
 
-    /// Leaves its slots to others, takes no new requests, lets those under way end within the drain time while what is in memory is written
-    /// to disk, then stops, closes the access trace and exports the last spans. Returns whether all ended in time.
+    /// Shuts the server down gracefully. Returns whether all requests in flight finished within the drain timeout.
+    ///
+    /// The server first hands its hash slots over to other nodes and stops accepting requests. While the remaining requests
+    /// finish, it writes the in-memory cache to disk. Finally, it closes the access trace and exports the remaining spans.
     pub async fn shutdown(self) -> bool {
         self.readiness.withdraw().await;
         let deadline = tokio::time::Instant::now() + self.drain;
@@ -350,15 +358,17 @@ impl Server {
         let is_restart = self.keeps_cache && !before.nodes().iter().any(is_drained);
         drop(self.mover);
         self.engine.cluster().hand_over().await;
-        // Others take over while this node still answers: shards first, as no store has them. The rest of the time is for requests in flight.
+        // Move data to other nodes while this node still serves requests. Shards of scratch datasets go first, because they
+        // cannot be reloaded from an object store. The deadlines leave part of the drain time for requests in flight.
         let chunks_deadline = tokio::time::Instant::now() + self.drain / 2;
         hand_over_shards(&self.engine, deadline - self.drain / 4).await;
         if !is_restart && before.nodes().len() > 1 {
             self.engine.store().hand_over_until(&before, chunks_deadline).await;
         }
-        // Load balancers send requests until they have seen that this server is not ready.
+        // Keep the ports open for a while, because load balancers send requests until they notice that this server is not
+        // ready.
         delay.await;
-        // Fails only when both ports have stopped already.
+        // Sending fails only if all ports have already stopped.
         let _ = self.stop.send(true);
         let (flight, admin) = (self.flight.abort_handle(), self.admin.abort_handle());
         let ended = tokio::time::timeout_at(deadline, async { tokio::join!(self.flight, self.admin) });
@@ -366,15 +376,17 @@ impl Server {
         flight.abort();
         admin.abort();
         self.engine.writer().close().await;
-        // The last puts may have placed more here.
+        // Move scratch shards to other nodes once more, because writes that finished during shutdown may have stored new shards
+        // on this node.
         if !hand_over_shards(&self.engine, deadline.max(tokio::time::Instant::now() + LAST_HAND_OVER)).await {
             tracing::warn!("some scratch shards were not handed over: other nodes have no room, or --drain is too short");
         }
         drop(self.background);
         drop(self.scratch);
-        // Until here, requests may have read from them, or objects been forgotten there.
+        // Close the disk cache only now, because requests and invalidations may have used it up to this point.
         self.engine.close_disks().await;
-        // Without its pins, the last writes could have evicted a rule's records.
+        // Stop the warming task only after the disks are closed. It pins the preloaded data, which the final disk writes could
+        // otherwise evict.
         drop(self.warming);
         self.engine.cluster().leave().await;
         if let Some(recorder) = self.engine.recorder() {
@@ -387,7 +399,7 @@ impl Server {
     }
 }
 
-/// Shows other servers that this is one of the cluster.
+/// Credentials that authenticate this server to the other servers of its cluster.
 #[derive(Debug)]
 struct PeerCredentials(Arc<Access>);
 
@@ -398,7 +410,7 @@ impl Credentials for PeerCredentials {
     }
 }
 
-/// The sources of the settings. Makes no request.
+/// Builds the registry of the sources in `settings`, without sending any request to an object store.
 pub(crate) fn open_sources(settings: &Settings, metrics: &Metrics) -> Result<SourceRegistry> {
     settings.sources.iter().try_fold(SourceRegistry::default(), |sources, source| {
         let source = SourceConfig {
@@ -413,7 +425,8 @@ pub(crate) fn open_sources(settings: &Settings, metrics: &Metrics) -> Result<Sou
     })
 }
 
-/// Restores the shards and manifests of the data directory, which has to be locked.
+/// Opens the store for scratch datasets, and restores their shards and manifests from the data directory. The caller must hold
+/// the directory's lock.
 async fn open_scratch(settings: &Settings, node: String, host: Arc<ClusterHost>) -> Result<Arc<Scratch>> {
     let config = flightcache_scratch::Config {
         node,
@@ -440,7 +453,7 @@ async fn open_scratch(settings: &Settings, node: String, host: Arc<ClusterHost>)
     opened.map_err(|e| Error::internal(format!("opening the scratch datasets: {e}")))?
 }
 
-/// How this server asks others.
+/// Returns the credentials and TLS options for connections to other servers of the cluster.
 fn peer_options(settings: &Settings, access: &Arc<Access>) -> ConnectOptions {
     let Some(rules) = &settings.access else { return ConnectOptions::default() };
     let options = ConnectOptions::default().credentials(Arc::new(PeerCredentials(Arc::clone(access)))).plaintext(rules.plaintext);
@@ -450,7 +463,7 @@ fn peer_options(settings: &Settings, access: &Arc<Access>) -> ConnectOptions {
     }
 }
 
-/// Binds a port. `[::]` takes IPv4 too, and means `0.0.0.0` on a host without IPv6.
+/// Binds a TCP listener. The address `[::]` also accepts IPv4 connections, and falls back to `0.0.0.0` on a host without IPv6.
 async fn listen(addr: SocketAddr) -> Result<TcpListener> {
     let bound = match TcpListener::bind(addr).await {
         Err(error) if addr.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != std::io::ErrorKind::AddrInUse => {
@@ -461,7 +474,7 @@ async fn listen(addr: SocketAddr) -> Result<TcpListener> {
     bound.map_err(|e| Error::invalid(format!("cannot listen on {addr}: {e}")))
 }
 
-/// The part of a node that is reached at `uri`.
+/// Builds the configuration with which this node joins the cluster `name`. `uri` is the address at which other nodes reach it.
 async fn cluster_config(settings: &Settings, name: &str, uri: Option<String>, keys: Option<GossipKeys>) -> Result<ClusterConfig> {
     let uri = uri.ok_or_else(|| Error::invalid("in a cluster, a server that listens on every address needs --advertise"))?;
     let gossip = settings.gossip_addr();
@@ -483,7 +496,7 @@ async fn cluster_config(settings: &Settings, name: &str, uri: Option<String>, ke
     })
 }
 
-/// Settings that ought to be the same on all nodes, by name.
+/// Returns the name and value of each setting that should be equal on all nodes of a cluster.
 fn shared_settings(settings: &Settings) -> Vec<(String, String)> {
     let sources = settings.sources.iter().map(|source| {
         let freshness = source.freshness.unwrap_or(settings.freshness);
@@ -505,7 +518,8 @@ fn shared_settings(settings: &Settings) -> Vec<(String, String)> {
     named.chain(rest.map(|(name, value)| (name.to_owned(), value))).collect()
 }
 
-/// What this host's own name means to others, of the family of `bound` if that is IPv4.
+/// Resolves this server's advertised `host` name to the IP address that other nodes should use. If the listen address `bound`
+/// is IPv4, only IPv4 addresses are considered.
 async fn own_ip(host: &str, bound: IpAddr) -> Result<IpAddr> {
     let mut attempt = 1;
     loop {
@@ -522,13 +536,14 @@ async fn own_ip(host: &str, bound: IpAddr) -> Result<IpAddr> {
     }
 }
 
-/// Returns whether this draining node's scratch shards are on other nodes by the deadline, if there are any.
+/// Moves this node's shards of scratch datasets to other nodes during shutdown. Returns true if no shard is left to move by
+/// `deadline`.
 async fn hand_over_shards(engine: &Engine, deadline: tokio::time::Instant) -> bool {
     let Some(scratch) = engine.scratch() else { return true };
     tokio::time::timeout_at(deadline, scratch.hand_over()).await == Ok(0)
 }
 
-/// Has gossip use the cluster's secrets of now, for as long as it is polled.
+/// Periodically derives the gossip keys from the current cluster secrets, until the future is dropped.
 async fn keep_keys_current(access: &Access, keys: Option<GossipKeys>) {
     let Some(keys) = keys else { return };
     loop {
@@ -539,7 +554,7 @@ async fn keep_keys_current(access: &Access, keys: Option<GossipKeys>) {
     }
 }
 
-/// Keeps the gauge of the nodes that the cluster should have up to date, for as long as it is polled.
+/// Periodically updates the metric for the recommended number of cluster nodes. This future never completes.
 async fn recommend_nodes(engine: Arc<Engine>) {
     let cores = flightcache_base::cores::count() as f64;
     let mut scaling = ScalingAdvisor::new(NodeResources { cores, network: scaling::network() });

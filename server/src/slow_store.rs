@@ -1,9 +1,10 @@
 //! Decides whether this node reads from a store far more slowly than the other nodes do.
 //!
-//! 1. A response that crawls names an object. That alone proves nothing, because the store may be slow for all nodes.
-//! 2. The node times a read of the object's first bytes, and then has a few other nodes do the same read.
-//! 3. If one of them takes less than a fifth of the time, the node reports a slow store to health probes. Its peers then set it
-//!    aside like any other slow node.
+//! 1. A very slow response from the store selects an object for a test. The response alone proves nothing, because the store
+//!    may be slow for all nodes.
+//! 2. This node times a read of the object's first bytes, and then asks a few other nodes to do the same read.
+//! 3. If another node takes less than a fifth of the time, this node reports a slow store in its responses to health probes.
+//!    Its peers then avoid it, as they do any slow node.
 //!
 //! The node repeats the comparison until its own read is quick, or until the other nodes are as slow.
 //!
@@ -17,17 +18,17 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::access::Caller;
 use crate::engine::Engine;
 
-/// A sample that takes less time than this is quick.
+/// If a test read from the object store takes less than this time, this node is not considered slow.
 const QUICK: Duration = Duration::from_millis(400);
-/// Time after which this node's own sample is abandoned.
+/// Timeout of this node's test read from the object store.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How many times faster another node must be.
+/// This node counts as slow if another node completes the same test read this many times faster.
 const FACTOR: u32 = 5;
 /// Number of consecutive comparisons without a faster node after which this node no longer counts as slow.
 const MAX_DRAWS: u32 = 3;
-/// The time between two looks for a crawling response.
+/// Interval between checks for an unusually slow response from an object store.
 const POLL: Duration = Duration::from_millis(500);
-/// The time between two comparisons.
+/// Minimum time between two comparisons of this node's read speed with that of other nodes.
 const PAUSE: Duration = Duration::from_secs(2);
 
 enum Comparison {
@@ -38,9 +39,10 @@ enum Comparison {
     Draw,
 }
 
-/// Reports a slow store to this node's probes. This future never completes.
+/// Monitors whether this node reads from an object store much more slowly than its peers, and reports the result through health
+/// probes. This future never completes.
 pub(crate) async fn follow(engine: &Engine) {
-    // The object that showed this node to be slow.
+    // The URL of the object that this node read more slowly than its peers, for as long as the node counts as slow.
     let mut evidence: Option<Arc<str>> = None;
     let mut draws = 0;
     loop {

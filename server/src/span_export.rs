@@ -210,9 +210,10 @@ fn retry_delay(status: &Status) -> Option<Duration> {
     });
     let is_transient = match status.code() {
         Code::Cancelled | Code::DeadlineExceeded | Code::Aborted | Code::OutOfRange | Code::Unavailable | Code::DataLoss => true,
-        // Without a retry delay, this code means that the batch is too large.
+        // `ResourceExhausted` is retryable only if the collector gives a retry delay. Otherwise it means that the batch is too
+        // large.
         Code::ResourceExhausted => stated.is_some(),
-        // The connection broke.
+        // A status with a source error comes from a broken connection, so it is retryable.
         _ => status.source().is_some(),
     };
     is_transient.then(|| stated.unwrap_or_default())

@@ -1,4 +1,5 @@
-//! A node that cannot reach a store leaves that store's tables to the nodes that can, or that have them cached.
+//! Redirects work away from a node that cannot reach an object store, to nodes that can reach the store or have its tables
+//! cached.
 //!
 //! 1. A node *lags* on a source in two cases. Either the store is silent or failing for this node but responds to another, or
 //!    this node started during an outage while another still has listings and table metadata, which nodes do not share.
@@ -37,7 +38,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct UnreachedSources {
     cluster: Arc<Cluster>,
     peers: Arc<PeerPool>,
-    /// All sources, reached or not.
+    /// All configured sources, including those whose object store has not responded yet.
     sources: Vec<Arc<Source>>,
 }
 
@@ -47,8 +48,8 @@ impl UnreachedSources {
         Self { cluster: Arc::clone(engine.cluster()), peers: Arc::clone(engine.peers()), sources: sources.cloned().collect() }
     }
 
-    /// Publishes the unreached sources to the cluster immediately. The returned future marks each as reached when its store
-    /// responds.
+    /// Tells the cluster immediately which sources this node has not been able to reach yet. The returned future updates that
+    /// list as their object stores respond.
     pub(crate) fn publish(&self) -> impl Future<Output = ()> + use<> {
         let withdrawals = self.sources.iter().filter(|source| !source.is_reached()).map(|source| {
             self.cluster.set_reached(source.root(), false);
@@ -62,8 +63,8 @@ impl UnreachedSources {
         join_all(withdrawals).map(drop)
     }
 
-    /// Returns whether a store that is stalled on this node responds to another node. One success may be chance, so several are
-    /// required unless `was_lagging` is true.
+    /// Returns whether another node can reach a source that does not respond to this node. A single success may be chance, so
+    /// several are required, unless this node was already known to be cut off (`was_lagging`).
     async fn is_up_elsewhere(&self, source: &Source, was_lagging: bool) -> bool {
         for _ in 0..if was_lagging { 1 } else { TESTIMONIES } {
             if !source.is_stalled(PATIENCE) || !self.peers.is_store_up_elsewhere(source.root(), PATIENCE).await {
@@ -81,8 +82,8 @@ impl UnreachedSources {
             (!source.is_reached() || source.is_stalled(PATIENCE)) && self.cluster.is_reached_elsewhere(source.root())
         };
         loop {
-            // The store may have just recovered, so check it before deciding that this node lags. A slow check continues after
-            // the timeout, because it could otherwise never succeed.
+            // The object store may have just recovered, so check it again before concluding that this node is cut off. A check
+            // keeps running after the timeout, because a slow store could otherwise never pass.
             let doubted: Vec<_> = self.sources.iter().filter(|source| is_doubted(source)).collect();
             let checks = join_all(doubted.iter().map(|source| source.check())).map(drop).shared();
             let witnessed = self.sources.iter().zip(&was_lagging).map(|(source, &was)| self.is_up_elsewhere(source, was));
@@ -90,8 +91,8 @@ impl UnreachedSources {
                 join(tokio::time::timeout(PATIENCE, checks.clone()), join_all(witnessed.collect::<Vec<_>>())).await;
             let mut lacks_store = false;
             for ((source, is_up_elsewhere), was_lagging) in self.sources.iter().zip(is_up_elsewhere).zip(&mut was_lagging) {
-                // A check without credentials says nothing about the store, which the node may read with those that a catalog
-                // vends.
+                // An access error does not mean that the store is down. The check may lack credentials, while real reads use
+                // credentials supplied by a catalog.
                 let is_denied = matches!(source.status(), SourceStatus::Failing(error) if error.kind == ErrorKind::Denied);
                 let is_down = doubted.iter().any(|other| Arc::ptr_eq(other, source)) && is_doubted(source) && !is_denied;
                 let is_lagging = is_down && (is_up_elsewhere || !source.is_reached());

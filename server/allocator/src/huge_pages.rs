@@ -1,8 +1,8 @@
-//! Asks Linux for huge pages behind the newest large blocks.
+//! Asks Linux to back the most recent large allocations with transparent huge pages.
 //!
-//! A page fault for each 4 KiB takes longer than what a load or a hash table then does with that memory. But each advised range
-//! splits a mapping in three, and Linux allows a process 65,530 mappings. A block needs the advice only until it is filled, and
-//! keeps its huge pages afterwards. So:
+//! With 4 KiB pages, page faults take longer than loading data or building a hash table in that memory. But each `madvise` call
+//! splits a mapping in three, and Linux allows a process only 65,530 mappings. A block needs the advice only until it is
+//! filled, and keeps its huge pages afterwards. The advice is therefore temporary:
 //!
 //! 1. jemalloc marks all of its mappings `MADV_NOHUGEPAGE` (`thp:never`).
 //! 2. A new block is advised, and noted in one of the few slots of the core that allocates it. Only the huge pages that lie
@@ -14,7 +14,8 @@ use std::alloc::{GlobalAlloc, Layout};
 
 pub(crate) struct HugePages<A>(pub(crate) A);
 
-// SAFETY: each call is passed on as it is. `advise` gets only blocks whose last byte is zero or uninitialised.
+// SAFETY: each call is forwarded unchanged to the inner allocator. `advise` may zero a block's last byte, and is called only
+// when that byte is zero or uninitialised.
 #[allow(unsafe_code)]
 unsafe impl<A: GlobalAlloc> GlobalAlloc for HugePages<A> {
     #[inline]
@@ -41,7 +42,7 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for HugePages<A> {
     }
 }
 
-/// Advises a new block, and returns it.
+/// Requests huge pages for a newly allocated block with `madvise`, and returns the block.
 ///
 /// # Safety
 /// The block is null, or has `bytes` of which the last may be set to zero.
@@ -51,8 +52,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for HugePages<A> {
 unsafe fn advise(block: *mut u8, bytes: usize) -> *mut u8 {
     #[cfg(target_os = "linux")]
     if let Some(pages) = linux::Pages::within(block, bytes) {
-        // Linux merges the parts of a mapping again only if it had a page fault before it was split: they then share its
-        // `anon_vma`.
+        // Touch the block before `madvise` splits its mapping. Linux can merge the parts again only if they share an
+        // `anon_vma`, which the first page fault creates.
         unsafe { block.add(bytes - 1).write_volatile(0) };
         pages.advise();
     }
@@ -76,13 +77,14 @@ mod linux {
     use std::sync::atomic::{AtomicU64, AtomicUsize};
 
     const PAGE_BYTES: usize = 2 << 20;
-    /// Number of cores that have their own slots. Any further cores share these slots.
+    /// Number of per-core rows in `SLOTS`, the table of ranges marked for huge pages. On larger machines, several cores share a
+    /// row.
     const CORES: usize = 128;
     const SLOTS_PER_CORE: usize = 8;
     const COUNT_BITS: u32 = 28;
 
-    /// The ranges that are currently advised, each an encoded [`Pages`] or 0. The thread that removes a range withdraws its
-    /// advice. If the memory was reallocated by then, the new block merely gets no huge pages.
+    /// The address ranges currently marked `MADV_HUGEPAGE`. Each entry is an encoded [`Pages`], or 0 if empty. The thread that
+    /// removes an entry also unmarks its range. If the memory was reallocated by then, the new block merely gets no huge pages.
     static SLOTS: [[AtomicU64; SLOTS_PER_CORE]; CORES] = [const { [const { AtomicU64::new(0) }; SLOTS_PER_CORE] }; CORES];
     static TURN: AtomicUsize = AtomicUsize::new(0);
 
@@ -113,7 +115,8 @@ mod linux {
         }
 
         pub(super) fn advise(self) {
-            // A stopped job must not be refused the memory of the initializer.
+            // Initializing `IS_ON` allocates. Disable accounting, so that the allocation cannot fail if the current job has
+            // been stopped.
             if !flightcache_guard::exempt(|| *IS_ON) {
                 return;
             }

@@ -1,7 +1,8 @@
 //! The global allocator of Flightcache's programs: jemalloc, with its settings compiled in, and with the accounts of `flightcache-guard`.
 //!
-//! A program opts in with `#[cfg(not(doc))] use flightcache_allocator as _;`: Cargo does not tell rustdoc where `build.rs` has put its crate.
-//! Libraries must not name this crate, so that their users keep the choice.
+//! A program opts in with `#[cfg(not(doc))] use flightcache_allocator as _;`. The `cfg` is needed because rustdoc cannot find
+//! the helper crate that `build.rs` compiles. Libraries must not depend on this crate, so that their users can choose an
+//! allocator.
 //!
 //! Every response allocates and frees buffers of a MiB. glibc returns each to the system and faults it in again; jemalloc reuses them.
 
@@ -33,7 +34,8 @@ static ALLOCATOR: Accounted<HugePages<Jemalloc>> = Accounted::new(HugePages(Jema
 #[cfg(target_os = "linux")]
 const SETTINGS: &std::ffi::CStr = c"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,tcache_max:4096,\
     cache_oblivious:false,oversize_threshold:2097152,thp:never";
-/// On macOS, jemalloc has neither huge pages nor a background thread, and does not start if it is asked for one.
+/// The jemalloc settings for macOS, where it supports neither huge pages nor a background thread. Enabling them would make
+/// jemalloc fail at startup.
 #[cfg(not(target_os = "linux"))]
 const SETTINGS: &std::ffi::CStr =
     c"dirty_decay_ms:1000,muzzy_decay_ms:0,tcache_max:4096,cache_oblivious:false,oversize_threshold:2097152";

@@ -180,7 +180,7 @@ fn a_call_that_allocates_unwinds_after_its_stop() {
     let spin = move || {
         let _alive = alive;
         Guard::current().unwrap().stop(Stop::Timeout);
-        // Refusing a node of the map would abort the process.
+        // The allocator must not fail the allocation of a `BTreeMap` node, because that would abort the process.
         endlessly((), |()| {
             let mut map = BTreeMap::new();
             map.extend((0..200).map(|key| (key, Box::new(key))));
@@ -296,7 +296,7 @@ fn an_overdue_job_gets_small_blocks_within_an_initializer() {
     static TEXTS: LazyLock<Vec<String>> = LazyLock::new(|| (0..5_000).map(|number| number.to_string()).collect());
     let _limit = limit(64 * MIB);
     let call = || {
-        // A fallible allocation shows the refusal without unwinding.
+        // Spin until the allocator rejects this job's allocations. `try_reserve` reports the failure without unwinding.
         while black_box(&mut Vec::<u8>::new()).try_reserve(8).is_ok() {}
         TEXTS.len()
     };

@@ -31,7 +31,8 @@ fn is_advised(address: usize) -> bool {
     lines.find(|line| line.starts_with("VmFlags:")).unwrap().contains(" hg")
 }
 
-/// Pins the thread to one core. Each core has its own slots, so the bound on mappings is known only for a pinned thread.
+/// Pins the thread to its current core. The allocator limits huge page ranges per core, so the number of memory mappings is
+/// predictable only for a pinned thread.
 #[allow(unsafe_code)]
 fn stay_on_this_core() {
     // SAFETY: an empty set is all zeros, and the size is the set's.
@@ -57,7 +58,7 @@ fn mappings_do_not_grow_with_blocks() {
     for step in 0..600 {
         let bytes = [2 * MIB + MIB / 10, 4 * MIB, 2 * MIB + random(7 * MIB)][step % 3];
         let mut block = if step % 2 == 0 { vec![0; bytes] } else { Vec::with_capacity(bytes) };
-        // The first page fault is in the middle, where the advice is.
+        // Touch the middle of the block first, which is the part marked for huge pages.
         block.spare_capacity_mut().get_mut(bytes / 2).map(|byte| byte.write(1));
         block.get_mut(bytes / 2).into_iter().for_each(|byte| *byte = 1);
         blocks.push(black_box(block));
@@ -70,8 +71,8 @@ fn mappings_do_not_grow_with_blocks() {
             _ => {}
         }
     }
-    // Each of the eight advised ranges adds two mappings. The rest belong to threads and to jemalloc, whose mappings grow in
-    // size.
+    // Each of the eight ranges marked for huge pages adds two mappings. The rest belong to threads and to jemalloc, whose
+    // mappings grow in size.
     assert!(blocks.len() > 400 && mappings() <= before + 64, "{} blocks: {before} mappings became {}", blocks.len(), mappings());
 }
 

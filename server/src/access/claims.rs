@@ -15,7 +15,8 @@ const GROUPS: &str = "groups";
 pub(super) enum Claims {
     /// The payload of a verified token.
     All(Arc<Value>),
-    /// The [`fingerprint`]s of the user's claim values that matched a role when the short bearer token was issued.
+    /// Hashes (see [`fingerprint`]) of only those claim values that matched a role at login. They come from the compact token
+    /// that the server issued in place of the user's long token.
     Matched(Arc<BTreeSet<u64>>),
 }
 

@@ -105,7 +105,7 @@ impl Issuer {
         let mut validation = Validation::new(key.algorithm);
         validation.leeway = LEEWAY_SECONDS;
         validation.validate_nbf = true;
-        // Checks `aud` where a token has it.
+        // This validates the `aud` claim only if the token has one.
         validation.set_audience(&[&self.audience]);
         validation.set_required_spec_claims(&["exp", "iss", "sub"]);
         let claims = jsonwebtoken::decode::<Value>(token, &public_key, &validation).map_err(|e| refusal(e.kind()))?.claims;

@@ -60,7 +60,7 @@ pub struct Access {
     rules: Option<watch::Sender<Arc<Rules>>>,
     /// The configuration file from which the `[access]` section is reloaded.
     config: Option<PathBuf>,
-    /// Where other servers reach this one.
+    /// The address at which other servers of the cluster reach this server.
     location: OnceLock<String>,
     /// Number of failed authentications in the current audit interval.
     refusals: AtomicU64,
@@ -146,7 +146,8 @@ impl Access {
         }
         if let Some(identity) = short_bearer::identify(secret, rules, self.signing_secrets(rules)) {
             let identity = identity?;
-            // Like the user's original token, a short bearer becomes invalid when the issuer withdraws the signing key.
+            // Like the JSON Web Token that it replaces, a short bearer token becomes invalid when the issuer withdraws the
+            // signing key.
             if let (Identity::User(user), Some(issuer)) = (&identity, &rules.issuer) {
                 issuer.published_key(&user.key).await?;
             }
@@ -226,7 +227,7 @@ impl Access {
         self.rules().map(|rules| rules.roles_digest())
     }
 
-    /// Asks the issuer, if there is one, for its keys.
+    /// Checks that the token issuer's public keys can be fetched, if an issuer is configured.
     pub(crate) async fn check_issuer(&self) -> Result<()> {
         let Some(issuer) = self.rules().and_then(|rules| rules.issuer.clone()) else { return Ok(()) };
         issuer.published_keys().await.map(drop)
@@ -250,7 +251,8 @@ impl Access {
         }
     }
 
-    /// Refreshes the issuer's keys and reports suppressed refusals, for as long as it is polled.
+    /// Periodically refreshes the token issuer's keys, and logs how many failed authentications were omitted from the audit
+    /// log. Runs until the future is dropped.
     pub(crate) async fn maintain(&self) {
         if self.rules.is_some() {
             tokio::join!(self.follow_keys(), self.count_refusals());

@@ -1,4 +1,5 @@
-//! Short bearers, which `Handshake` returns in place of a long secret: gRPC's C++ and Java clients refuse response headers above 8 KiB.
+//! Short bearer tokens, which `Handshake` returns in place of a long secret. They are needed because gRPC's C++ and Java
+//! clients reject response headers above 8 KiB.
 //!
 //! ```text
 //!  fcshort1.SUBJECT.MATCHES.MAC      in base64: JSON, 8 bytes for each claim value that a role names, and HMAC-SHA256

@@ -16,9 +16,9 @@ use webpki::EndEntityCert;
 /// One of the server's ports, which determines the protocol that TLS negotiates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// gRPC: HTTP/2.
+    /// The Arrow Flight port, which serves gRPC over HTTP/2.
     Flight,
-    /// HTTP/1.1.
+    /// The admin port, which serves HTTP/1.1.
     Admin,
     /// `PostgreSQL`'s protocol.
     Postgres,
@@ -63,7 +63,7 @@ impl TlsAcceptors {
         let mut config =
             config.with_single_cert(certificates, key).map_err(|e| invalid(&format!("the certificate and its key: {e}")))?;
         if ca.is_some() {
-            // A resumed session would outlive the client's certificate.
+            // Disable TLS session resumption, because a resumed session could outlive the client's certificate.
             config.session_storage = Arc::new(NoServerSessionStorage {});
         }
         let acceptor = |protocols: &[&[u8]]| {

@@ -133,7 +133,7 @@ async fn admit(
     }
 }
 
-/// Lets anybody ask for metrics and health, unless `private_metrics` is set.
+/// Middleware for the metrics and health endpoints. It requires credentials only if `private_metrics` is set.
 pub(super) async fn admit_to_metrics(
     State(page): State<Arc<Page>>,
     Extension(client): Extension<Arc<ConnectionInfo>>,
@@ -231,7 +231,7 @@ struct NodeShare {
     slots: u32,
     share: f64,
     left_to_move: u64,
-    /// The symptom for which the local node currently avoids this peer, if any.
+    /// The health problem that makes the local node avoid this peer, or `None` if the peer is used normally.
     set_aside: Option<&'static str>,
 }
 

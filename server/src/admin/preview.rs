@@ -31,7 +31,8 @@ pub(super) struct SqlAnswer {
     has_cut_values: bool,
     elapsed_ms: u64,
     stats: ScanStats,
-    /// The statement reads a granted view, so `stats` count only its rows.
+    /// Whether `stats` is reduced to the row count. This applies to access through a granted view, where full statistics would
+    /// reveal rows that the view hides.
     is_concealed: bool,
     warnings: serde_json::Value,
 }

@@ -16,7 +16,7 @@ pub(super) struct SourceState {
     state: &'static str,
     /// The source's error message. It may name any object, so it is shown only to viewers who may read the whole source.
     cause: Option<String>,
-    /// Responses come from the cache beyond the freshness bound.
+    /// Whether cached data of this source is being served although it is older than the freshness limit.
     is_stale: bool,
 }
 

@@ -84,7 +84,7 @@ async fn check_data_directory(directory: &Path) -> Vec<String> {
     [identity, tables].into_iter().filter_map(Result::err).map(|error| format!("data_directory: {error}")).collect()
 }
 
-/// Fails unless this user can write to a directory, or create its whole path.
+/// Checks that the process can write to `directory`, or can create it along with any missing parents.
 pub(super) async fn check_creatable(directory: &Path) -> Result<()> {
     inspect(directory, |path| check_writable(path, Created::WholePath)).await.map(drop)
 }

@@ -40,7 +40,7 @@ use crate::telemetry::metrics::Metrics;
 struct Findings {
     /// One message for each problem, naming the setting and the cause.
     problems: Vec<String>,
-    /// Lines of the summary, which is shown if no part has a problem, or if a folder is asked for.
+    /// Lines of the summary. The summary is printed if no check finds a problem, or if `--folder` is given.
     summary: Vec<String>,
 }
 
@@ -51,7 +51,8 @@ impl Findings {
     }
 }
 
-/// Checks the settings that these flags amount to. Prints one line for each problem and returns 1, or else a summary and returns 0.
+/// Checks the settings that result from `flags`. If there are problems, prints one line for each and returns exit code 1.
+/// Otherwise, prints a summary and returns 0.
 pub fn run(flags: &Flags) -> ExitCode {
     run_for_folder(flags, None)
 }

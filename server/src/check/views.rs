@@ -1,4 +1,4 @@
-//! Declared views: each is planned, and its owner has to be able to read its tables.
+//! Checks that each view in the configuration can be planned, and that the view's owner may read the underlying tables.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `DoAction`: JSON in, JSON out.
+//! Handles the Flight method `DoAction`. Requests and results are encoded as JSON.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +28,12 @@ use crate::store::peers::FooterAnswer;
 use crate::telemetry::log::excerpt;
 use crate::telemetry::meter::ScanMeter;
 
-/// These keep a result well below the size of a message that a peer takes.
+/// Maximum numbers of connections and of objects in one result message. They keep the message well below the size limit of the
+/// receiving node.
 const CONNECTIONS_IN_RESULT: usize = 64;
 const OBJECTS_IN_RESULT: usize = 16;
 
-/// Answers one action. What planning and loading take for it is counted by `meter`.
+/// Runs one Flight action. `meter` records the statistics of any planning and loading that the action causes.
 pub(super) async fn run(
     sql: &Sql,
     name: &str,
@@ -82,7 +83,8 @@ pub(super) async fn run(
             let url = request.unwrap_or_default().url;
             let pages = list::pages(sql, url.as_deref(), caller).await;
             let pages = audited(caller, name, url.as_deref().unwrap_or_default(), pages)?;
-            // The store is asked as the pages are sent.
+            // Each page is fetched from the object store only when it is sent, so the stream needs the meter to count those
+            // requests.
             let meter = Arc::clone(meter);
             let next = move |mut pages: BoxStream<'static, _>| meter.paying(async move { Some((pages.next().await?, pages)) });
             return Ok(futures::stream::unfold(pages, next).map(|page: Result<_>| to_result(&page?)).boxed());
@@ -223,19 +225,21 @@ pub(super) async fn probe(engine: &Engine, body: &[u8], caller: &Caller) -> Resu
 }
 
 async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, Result<ActionResult>> {
-    // Any body is taken: a client may send one that says nothing.
+    // A body that cannot be parsed means the default request, because clients may send an empty or meaningless body.
     let request: SourcesRequest = serde_json::from_slice(body).unwrap_or_default();
     if request.catalog_wait_ms > 0 {
         sql.engine().catalog().tables().names().discover(caller).await;
     }
     let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().catalog().sources_info(caller) };
-    // Python's sessions, also released ones, ask with this wait once they have missed a name. It may be one that no list shows.
+    // The Python client, including released versions, sends a wait of 1 ms after it fails to resolve a table name. That name
+    // may belong to a table that listings omit, so include such tables too.
     if request.catalog_wait_ms == 1 {
         sources.tables.extend(sql.engine().catalog().tables().names().unlisted(caller));
     }
     let search_gaps = sql.engine().catalog().tables().names().search_gaps(caller);
     let catalogs = sql.external_catalogs(caller);
-    // Released clients ping with this action, and wait for the headers only. So the catalogs are asked within the stream.
+    // Released clients use this action as a ping, and wait only for the response headers. Query the external catalogs inside
+    // the response stream, so that they do not delay the headers.
     let result = async move {
         let listings = catalogs.list(Duration::from_millis(request.catalog_wait_ms)).await;
         for (table, _) in listings.iter().flat_map(|listing| &listing.tables) {
@@ -246,7 +250,8 @@ async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, 
     futures::stream::once(result).boxed()
 }
 
-/// Writes what became of a question about a URL. The request itself writes the line of a failure.
+/// Writes an audit line for a successful operation on `url`, and returns `answer` unchanged. On failure, it only records the
+/// operation and the URL, because the request's error handling writes the line.
 pub(super) fn audited<T>(caller: &Caller, what: &str, url: &str, answer: Result<T>) -> Result<T> {
     match &answer {
         Ok(_) => caller.audit(what, url, 0, 0, "ok"),

@@ -1,4 +1,4 @@
-//! Record batches as IPC messages, for the layouts that cached columns have.
+//! Encodes record batches as Arrow IPC messages. It supports the array layouts that cached columns use.
 //!
 //! `arrow-ipc` has two costs that this module avoids:
 //! - It sends the buffers of view arrays whole. Arrays with shorter buffers would first have to be validated as UTF-8, which reads all bytes.

@@ -14,18 +14,21 @@ use crate::store::ChunkSet;
 
 /// Maximum size of a frame's body. It leaves ample room for the header and app metadata within the frame size limit.
 const PART_BYTES: usize = 1 << 20;
-/// Maximum size of a chunk set that a stalled reader may keep in memory. Larger sets are held by a revocable lease.
+/// Maximum size of a set of column chunks that stays pinned in memory while a client is not reading. The memory of a larger set
+/// can be reclaimed.
 const MAX_WINDOW_BYTES: u64 = 4 << 20;
 
-/// The frames of a chunk set that are not sent yet.
+/// The remaining Flight messages of a chunk set, which holds a row group's column chunks in their cached encoding.
 pub(super) enum ChunkSetFrames {
-    /// The frames of a small set. The guard keeps their memory accounted for, even if the cache evicts the chunks.
+    /// The frames of a set of column chunks that is small enough to stay in memory until it is sent. The guard keeps the memory
+    /// accounted for, even if the cache evicts the chunks.
     Window(std::vec::IntoIter<Frame>, MemoryGuard),
-    /// The frames of a large set, which can be revoked under memory pressure.
+    /// The frames of a large set of column chunks. They may be discarded under memory pressure.
     Leased(LeasedFrames),
 }
 
-/// Frames that are revoked if their reader stalls and the memory is needed elsewhere. The chunk set is then abandoned.
+/// The unsent frames of a set of column chunks. If the client stops reading and memory is needed elsewhere, the frames are
+/// discarded and the transfer of the set is aborted.
 pub(super) struct LeasedFrames {
     memory: Arc<Memory>,
     /// The remaining frames, and the guard that accounts for their memory.
@@ -36,7 +39,8 @@ pub(super) struct LeasedFrames {
 }
 
 impl ChunkSetFrames {
-    /// Returns whether sending the set was abandoned, in which case its rows follow as record batches.
+    /// Returns whether the transfer of these column chunks was aborted to free memory. Their rows are then sent as record
+    /// batches instead.
     pub(super) fn is_abandoned(&self) -> bool {
         matches!(self, Self::Leased(frames) if frames.is_abandoned.load(Ordering::Relaxed))
     }
@@ -71,8 +75,8 @@ impl ChunkSetFrames {
 }
 
 impl LeasedFrames {
-    /// Returns a copy of the next frame, so that a stalled reader pins only that copy. If the lease was revoked after the first
-    /// frame, it returns a final frame that marks the set as abandoned.
+    /// Returns a copy of the next frame, so that a stalled client pins only the copy. If the remaining frames were discarded to
+    /// free memory after sending began, returns a final frame that tells the client to drop the incomplete data.
     fn next(&mut self) -> Option<(Frame, Option<MemoryGuard>)> {
         if self.next.offset >= self.next.total_bytes {
             return None;
@@ -81,7 +85,7 @@ impl LeasedFrames {
             self.is_abandoned.store(true, Ordering::Relaxed);
             let last = ChunkSetPart { is_abandoned: true, ..self.next.clone() };
             self.next.offset = self.next.total_bytes;
-            // The client needs no notification if it has received no part of the set.
+            // Notify the client of the aborted transfer only if it has already received some of the data.
             return (last.offset > 0).then(|| (Frame::new(last.to_header().into(), Body::default()), None));
         };
         let frame = frames.next()?.copied();
@@ -187,7 +191,7 @@ mod tests {
     async fn a_large_set_is_abandoned_if_its_reader_pauses_and_others_need_memory() {
         let (reserve_timeout, policy) = (Duration::from_secs(10), Box::new(SegmentedLru { protected_share: 0.8 }));
         let memory = Memory::new(MemoryConfig { capacity_bytes: 12_000_000, reserve_bytes: 0, reserve_timeout, policy });
-        // 8 MB, which are copied to be sent.
+        // The array takes 8 MB, and sending it requires a copy.
         let array: ArrayRef = Arc::new(Int64Array::from_iter_values(0..1_000_000));
         for sent in 0..2 {
             let held: MemoryGuard = Arc::new(());
@@ -208,7 +212,7 @@ mod tests {
             assert!(memory.usage().streaming == 0 && Arc::strong_count(&held) == 1);
             let rest: Vec<Frame> = std::iter::from_fn(|| frames.next()).map(|(frame, _)| frame).collect();
             assert!(is_abandoned.load(Ordering::Relaxed));
-            // The client is notified only if it has already received part of the set.
+            // The client is notified of the aborted transfer only if it has already received some of the data.
             let abandoned = read(first).into_iter().map(|(part, body)| {
                 let offset = part.offset + body.len() as u64;
                 (ChunkSetPart { offset, is_abandoned: true, ..part }, Bytes::new())

@@ -119,7 +119,7 @@ fn max_set_bytes(headers: &HeaderMap) -> u64 {
     stated.map_or(MAX_SET_BYTES, |bytes| bytes.min(MAX_SET_BYTES))
 }
 
-/// Returns the epoch of the slot map that the client used to choose this server.
+/// Returns the version (epoch) of the routing table that the client used to choose this server.
 fn epoch(headers: &HeaderMap) -> Option<u64> {
     headers.get(EPOCH_HEADER)?.to_str().ok()?.parse().ok()
 }
@@ -174,7 +174,8 @@ async fn open_for_peer(
     let (plan, store) = (Arc::clone(&sent.plan), Arc::clone(engine.store()));
     let parts = async_stream::try_stream! {
         let sets = sent.chunk_sets(&store).await?.into_iter();
-        // Unsent sets are held by a lease. If it is revoked, the response ends early, and the peer reads from the object store.
+        // The memory manager may reclaim chunks that are waiting to be sent. The response then ends early, and the peer reads
+        // the rest from the object store.
         let lease = store.memory().lease();
         lease.put(sets);
         while let Some(mut sets) = lease.take()
@@ -191,7 +192,8 @@ async fn open_for_peer(
     answer(engine, &plan, caller, meter, started_at, parts)
 }
 
-/// Plans a ticket's scan and opens its stream. The meter goes on counting while the stream is read.
+/// Plans the scan in a ticket, and returns its response stream. The request's statistics keep being updated while the stream is
+/// read.
 async fn open(
     engine: &Arc<Engine>,
     (ticket, options): (&Ticket, Option<ShareOptions>),
@@ -208,7 +210,7 @@ async fn open(
     answer(engine, &plan, caller, meter, started_at, parts)
 }
 
-/// The frames of a part that is being sent.
+/// The remaining frames of the record batch or set of column chunks that is being sent.
 enum OutgoingPart {
     Batch(std::vec::IntoIter<Frame>, Option<MemoryGuard>),
     Set(ChunkSetFrames),
@@ -236,7 +238,8 @@ fn answer<P: Stream<Item = Result<ResponsePart, CausedError>> + Send + 'static>(
     started_at: Instant,
     parts: P,
 ) -> Result<BoxStream<'static, Result<Message, CausedError>>> {
-    // Fallible setup precedes the report, so that each failure is counted once: by the caller here, and by the report later.
+    // Do all fallible setup before creating the `AnswerReport`. The caller counts setup errors and the report counts later
+    // errors, so no failure is counted twice.
     let (compression, url) = (plan.request.compression, plan.request.url.clone());
     let encoder = Encoder::with_format(&plan.answer_format(|| StreamFormat::new(plan.answer_schema(), compression))?);
     let metrics = Arc::clone(engine.metrics());
@@ -317,7 +320,7 @@ fn ahead(mut messages: BoxStream<'static, Result<Message, CausedError>>) -> BoxS
     let (sender, mut made) = mpsc::channel(MESSAGES_AHEAD);
     let making = AbortOnDropHandle::new(tokio::spawn(async move {
         while let Some(message) = messages.next().await {
-            // The reader is gone.
+            // Sending fails only if the response stream has been dropped.
             if sender.send(message).await.is_err() {
                 return;
             }

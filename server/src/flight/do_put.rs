@@ -1,4 +1,4 @@
-//! `DoPut`: hands a call to the engine's writer or to Flight SQL, and sends its one result.
+//! Handles `DoPut` by dispatching it to the engine's writer or to Flight SQL, and sends a single result message.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

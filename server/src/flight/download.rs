@@ -26,7 +26,7 @@ pub(super) const LISTED: (&str, &str) = (
 const RANGE_BYTES: usize = 4 << 20;
 const RESULT_BYTES: usize = 512 << 10;
 
-/// Writes the last audit line when it is dropped, so that a cancelled download has one too.
+/// Writes a download's final audit line on drop, so that cancelled downloads are audited too.
 struct Report {
     caller: Caller,
     object: ObjectRef,
@@ -82,7 +82,7 @@ pub(super) async fn run(
             }
         }
         report.outcome = "ok";
-        // Without this use of the whole value, the stream would capture single fields.
+        // Using `report` by value makes the stream capture the whole struct, rather than only the fields that it accesses.
         drop(report);
     };
     Ok(request.watch(bodies.boxed()).map_ok(|body| ActionResult { body }).map_err(Error::from).boxed())

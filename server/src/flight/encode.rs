@@ -124,7 +124,8 @@ impl Encoder {
         if self.format.is_plain {
             return Ok(Some(self.encode(batch, Slack::Half)?).filter(fits));
         }
-        // Measured first: a large row would otherwise be copied and compressed again at each halving.
+        // Check the size before encoding. An oversized batch is halved and retried, so a large row would otherwise be copied
+        // and compressed on every attempt.
         if batch.columns().iter().map(|column| copied_bytes(column)).sum::<usize>() > MAX_FRAME_BYTES {
             return Ok(None);
         }
@@ -137,7 +138,7 @@ impl Encoder {
         if self.format.is_plain {
             return self.encode(batch, Slack::None);
         }
-        // `encode` copies the columns that have views.
+        // Copy only the columns without view arrays here, because `encode` copies the others itself.
         self.encode(&copied(batch, |data_type| !has_views(data_type))?, Slack::None)
     }
 

@@ -19,9 +19,9 @@ const DATA_BODY: u32 = 1000;
 
 /// Alignment of a message body within its HTTP/2 frame. It lets a reader that receives the frame contiguously avoid a copy.
 const BODY_ALIGNMENT_BYTES: usize = 64;
-/// Bytes before a message in its HTTP/2 frame.
+/// Size of the header of an HTTP/2 frame.
 const HTTP2_FRAME_HEAD_BYTES: usize = 9;
-/// Bytes before a message in gRPC: whether it is compressed, and its length.
+/// Size of the gRPC message prefix, which holds a compression flag and a length.
 const GRPC_PREFIX_BYTES: usize = 5;
 
 /// A guard that keeps memory accounted for while a message refers to it.
@@ -36,7 +36,7 @@ pub struct Frame {
     rows: usize,
 }
 
-/// A frame's body while it is put together.
+/// A builder for the body of an Arrow IPC message.
 #[derive(Default)]
 pub(super) struct Body {
     parts: Vec<Buffer>,

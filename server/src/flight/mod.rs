@@ -9,7 +9,8 @@
 //!  sql/: the commands and tickets of Flight SQL, over crate::sql
 //! ```
 //!
-//! `request_memory.rs` bounds the memory that requests take until they are answered, and `deadline.rs` their time. `session_cookie.rs` carries sessions.
+//! `request_memory.rs` limits the memory of requests in flight, and `deadline.rs` limits their duration. `session_cookie.rs`
+//! stores sessions in cookies.
 
 mod actions;
 mod batch;

@@ -82,7 +82,8 @@ pub struct FlightPort {
     is_local: bool,
     stopped: watch::Receiver<bool>,
     bounds: PortBounds,
-    /// The memory budget for requests. It is the server's budget in the original, and the connection's budget in each clone.
+    /// The memory budget for requests. The listener's `FlightPort` holds the server-wide budget, and each connection's clone
+    /// holds that connection's budget.
     request_budget: Arc<RequestBudget>,
     put_budget: PutBudget,
     readers: Arc<ReaderTimeouts>,
@@ -98,7 +99,7 @@ pub struct PortBounds {
     pub handshake_timeout: Duration,
     /// Maximum total size of the requests in flight, in bytes.
     pub request_memory: usize,
-    /// Time after which a reader that takes nothing, or a writer that sends nothing, times out.
+    /// Time after which a call fails if its client has stopped reading the response or sending its upload.
     pub reader_timeout: Duration,
 }
 
@@ -108,7 +109,7 @@ pub struct AnswerBody {
     // The span must be dropped after the body, which updates the statistics until it is dropped.
     span: Option<RequestSpan>,
     _request: Arc<RequestBytes>,
-    /// Set if the response goes to another zone.
+    /// The metrics that count cross-zone traffic. `None` unless the client is in another availability zone.
     cross_zone: Option<Arc<Metrics>>,
 }
 
@@ -264,7 +265,8 @@ impl FlightPort {
         let Requests { sql, access, .. } = &*self.requests;
         let is_post = request.method() == http::Method::POST;
         if is_post && request.uri().path() == DO_EXCHANGE_PATH {
-            // An exchange accounts only for the bytes that it retains, because its body may last as long as the connection.
+            // A `DoExchange` request body may last as long as the connection. It is therefore charged only for the bytes
+            // currently buffered, not for all bytes received.
             let (budget, readers) = (&self.request_budget, &self.readers);
             return exchange::respond(&self.engine, request, ours, self.stopped, budget, readers);
         }
@@ -275,8 +277,8 @@ impl FlightPort {
         }
         if request.uri().path().starts_with(sql::TASKS_PATH) {
             request.extensions_mut().insert(ours.meter);
-            // These bodies are not charged to the budget. They carry plans, which the sending node limits and keeps for a whole
-            // statement.
+            // SQL task requests from other nodes are not charged to the request memory budget. They carry query plans, which
+            // the sending node already limits and which live as long as their statement.
             return sql.answer_node(request, &ours.caller).await.unwrap_or_else(|error| status(&error).into_http()).map(any);
         }
         let cross_zone = self.cross_zone(request.headers());
@@ -313,8 +315,8 @@ impl hyper::service::Service<Request<Incoming>> for FlightPort {
     }
 }
 
-/// Runs a request in the task of its connection until it first has to wait, and then in a task of its own. So a small answer from memory needs
-/// no other thread, and is sent in a single write.
+/// An executor that polls a request once in the connection's task, and spawns a task only if the request is still pending. A
+/// small response from memory therefore needs no thread switch, and is sent in a single write.
 #[derive(Clone, Copy)]
 struct InlineExecutor;
 
@@ -323,7 +325,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for InlineE
         let mut future = Box::pin(future);
         let mut poll = || future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         match std::panic::catch_unwind(AssertUnwindSafe(&mut poll)) {
-            // The new task polls it again, which replaces the waker.
+            // The spawned task polls the future again, which registers that task's waker.
             Ok(Poll::Pending) => drop(tokio::spawn(future)),
             Ok(Poll::Ready(())) => {}
             // Only this request fails, as if it had panicked in a task of its own.
@@ -404,7 +406,7 @@ where
             return;
         }
         () = stop_requested(stopped) => {
-            // The client has not sent the beginning of HTTP/2, and may never do so.
+            // The client has not sent the HTTP/2 connection preface, and may never send it.
             if stream.received() < PREFACE_BYTES {
                 return;
             }
@@ -430,10 +432,10 @@ async fn not_admitted<S>(stream: &BufferedStream<S>, is_admitted: &AtomicBool, t
     }
 }
 
-/// Ends a connection whose last answer was written: reads and ignores what the client still sends, until the client closes the connection.
+/// Closes a connection gracefully after its last response, by discarding the client's input until the client disconnects.
 ///
-/// If the server closed it at once, the client's next write would fail, such as a window update. Many clients then drop what they have not read
-/// yet.
+/// If the server closed the socket immediately, the client's next write, such as a window update, would fail. Many clients then
+/// discard the response data that they have not read yet.
 async fn linger<S: AsyncRead + AsyncWrite + Unpin>(mut stream: BufferedStream<S>) {
     let mut ignored = [0; 1 << 10];
     let until_closed = async {

@@ -6,8 +6,8 @@
 //!                              RequestBytes: what one request has sent, given back when it is answered
 //! ```
 //!
-//! Each connection has a few bytes of its own, which are not taken from the server's budget. So small requests are answered even
-//! while others hold all of it.
+//! Each connection also has a small allowance outside the server's budget. Small requests therefore succeed even when other
+//! connections have exhausted that budget.
 //!
 //! Tests: `server/tests/it/port_bounds.rs`.
 
@@ -144,7 +144,7 @@ pub(super) fn parsed_bytes(scan: &ScanRequest) -> usize {
 pub(super) struct CountedBody {
     body: Incoming,
     bytes: Arc<RequestBytes>,
-    /// Set if the request comes from another zone.
+    /// The metrics that count cross-zone traffic. `None` unless the client is in another availability zone.
     cross_zone: Option<Arc<Metrics>>,
 }
 
@@ -156,7 +156,8 @@ impl CountedBody {
 
 impl Body for CountedBody {
     type Data = Bytes;
-    /// A `Status` is what tonic's services respond with, and it distinguishes an exhausted budget from a broken connection.
+    /// The error is a `Status`, because tonic passes it on to the client, and its code distinguishes an exhausted memory budget
+    /// from a broken connection.
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {

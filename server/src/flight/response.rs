@@ -39,7 +39,7 @@ pub(super) fn response_of<E: Into<CausedError> + Send>(
                 None => break Status::ok(""),
             }
         };
-        // Stops the work now, not when the client has read the trailers.
+        // Drop the stream to stop its work immediately, instead of after the client has read the trailers.
         drop(messages);
         let trailers = trailers(&ended, &meter);
         yield Ok(Frame::trailers(trailers));

@@ -35,7 +35,7 @@ use crate::telemetry::meter::ScanMeter;
 const SHARE_BYTES: u64 = 256 << 20;
 /// Maximum number of endpoints into which a scan is split.
 const MAX_SHARES: u64 = 64;
-/// The location by which Flight says that a ticket can be redeemed over the connection that returned it.
+/// The special Flight location that tells a client to fetch an endpoint over its existing connection.
 const REUSE_CONNECTION: &str = "arrow-flight-reuse-connection://?";
 
 /// Implements Arrow Flight and Flight SQL on top of an [`Engine`].
@@ -105,7 +105,8 @@ impl FlightcacheService {
         }
         let stats = meter.snapshot();
         if stats.stale {
-            // Report staleness here, because reading a snapshot's endpoints needs no revalidation and so may not report it.
+            // Flag possibly stale data in the `FlightInfo`. The later `DoGet` calls read a fixed snapshot without contacting
+            // the store to revalidate it, so they may not report staleness.
             info.app_metadata = serde_json::json!({"stale": true}).to_string().into();
         }
         tracing::info!(
@@ -140,7 +141,7 @@ impl FlightcacheService {
         let is_of_table = request == ScanRequest::new(&url);
         let catalog = self.engine.catalog();
         let schema = match catalog.plan(&Ticket::Scan(request), caller, meter).await {
-            // A table of too many files for a scan still has a schema.
+            // Planning a scan fails if the table has too many files. Read the schema directly from the table in that case.
             Err(error) if error.kind == ErrorKind::ResourceExhausted && is_of_table => {
                 Box::pin(async { encapsulated_schema(&catalog.open_table(&url, caller, meter).await?.schema().await?.1) }).await
             }
@@ -149,7 +150,7 @@ impl FlightcacheService {
         Ok(SchemaResult { schema: audited(caller, "describe", &url, schema)? })
     }
 
-    /// Returns one flight for each cached object whose URL starts with `criteria`.
+    /// Returns one `FlightInfo` for each cached object whose URL starts with `criteria`.
     fn resident(&self, criteria: &[u8], caller: &Caller) -> Result<Vec<FlightInfo>> {
         let prefix = std::str::from_utf8(criteria).map_err(|_| Error::invalid("the criteria is a URL prefix, in UTF-8"))?;
         let objects = self.engine.resident_objects(caller);
@@ -174,13 +175,14 @@ impl FlightcacheService {
     }
 }
 
-/// Builds an endpoint whose locations are the owners of `slot`. If `is_here` is true, it has no locations.
+/// Builds a Flight endpoint that lists the nodes responsible for the hash slot `slot`. If `is_here` is true, it lists no
+/// locations, so the client uses its current connection.
 pub(super) fn endpoint(engine: &Engine, map: &SlotMap, ticket: Bytes, slot: Slot, is_here: bool) -> FlightEndpoint {
-    // Omit owners that lack one of the sources, because a client that is sent to an owner tries no other node.
+    // Omit nodes that cannot read all of this node's sources, because a client does not try another location after a failure.
     let owners = map.owners(slot).filter(|owner| !is_here && engine.cluster().has_own_sources(&owner.id));
     let mut locations: Vec<_> = owners.filter_map(|owner| owner.uri.clone()).map(|uri| Location { uri }).collect();
-    // Clients behind a load balancer cannot reach the owners, so let them reuse their connection. An empty list already means
-    // that, and older clients understand it too.
+    // Clients behind a load balancer cannot reach individual nodes, so also offer to reuse the current connection. An empty
+    // location list has the same meaning, and is left empty because older clients understand it too.
     if !locations.is_empty() {
         locations.push(Location { uri: REUSE_CONNECTION.to_owned() });
     }
@@ -300,13 +302,14 @@ impl FlightService for FlightcacheService {
         Ok(Response::new(futures::stream::iter(types).boxed()))
     }
 
-    /// Returns the complete flight on the first poll, because creating its endpoints requires only planning.
+    /// Returns the complete `FlightInfo` on the first poll, because creating its endpoints requires only planning.
     async fn poll_flight_info(&self, request: Request<FlightDescriptor>) -> TonicResult<PollInfo> {
         let info = self.get_flight_info(request).await?;
         Ok(info.map(|info| PollInfo { info: Some(info), progress: Some(1.0), ..PollInfo::default() }))
     }
 
-    /// Returns the bearer that clients send from then on: the secret itself, or a short bearer for a long one.
+    /// Returns the bearer token for the client's later requests. This is the client's own secret, or a short signed token if
+    /// the secret is too long for a response header.
     async fn handshake(&self, request: Request<Streaming<HandshakeRequest>>) -> TonicResult<TonicStream<HandshakeResponse>> {
         let secret = self.count("handshake", bearer_of(request.metadata().as_ref()))?;
         let bearer = secret.map(|secret| match (request.extensions().get::<Arc<Access>>(), caller(&request)) {

@@ -1,4 +1,4 @@
-//! Sessions over Flight. The cookie holds the whole session, so any node serves it.
+//! Implements Flight sessions with cookies. The cookie holds all session state, so any node can serve the session.
 //!
 //! | cookie | meaning |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | `ID~EXPIRY~ZONE~CHECK` | a session with a time zone. `EXPIRY` is in seconds since 1970, and `CHECK` is a digest of the rest and the caller's name |
 //! | `ID~EXPIRY~ZONE~postgres~CHECK` | one in `PostgreSQL`'s dialect, whose `ZONE` may be empty. A release without dialects finds no valid zone in it, and fails |
 //!
-//! The digest needs no secret: a session grants nothing that its caller could not set.
+//! The digest is not keyed with a secret, because a forged cookie could only contain settings that the caller may set anyway.
 //!
 //! Tests: `ci/tests/test_sessions.py`.
 
@@ -32,7 +32,7 @@ use crate::sql::canonical_time_zone;
 const NAME: &str = "flightcache_session";
 const POSTGRES: &str = "~postgres";
 const LIFETIME_S: i64 = 24 * 3_600;
-/// A cookie of this age is replaced by a fresh one.
+/// Age in seconds at which a session cookie is renewed.
 const RENEWAL_S: i64 = 600;
 const MAX_COOKIE_BYTES: usize = 160;
 const MAX_SUPERSEDED: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
@@ -123,7 +123,8 @@ impl SessionCookie {
         let settings = (self.session.state(), self.session.has_chosen_postgres());
         let is_changed = self.is_superseded || settings != self.sent_settings;
         let now = Utc::now().timestamp();
-        // Streaming calls do not renew the cookie, because their cookie may reach the client after that of a later call.
+        // Streaming calls do not renew the session cookie. Their response may arrive late, and overwrite a newer cookie from a
+        // later call.
         let is_due = matches!(self.method, Method::GetFlightInfo | Method::DoAction)
             && (self.sent.is_none() || self.expires_at <= now + LIFETIME_S - RENEWAL_S);
         if self.method == Method::GetSchema || !(is_changed || is_due) {
@@ -155,11 +156,12 @@ impl SessionCookie {
                 let text = format!("{id}~{}~{}", now + LIFETIME_S, settings_text(zone.as_deref(), settings.1));
                 format!("{text}~{}", check(&text, &self.caller))
             }
-            // Only `CloseSession` deletes the cookie. Until then, requests in a lost session keep failing.
+            // Only `CloseSession` deletes the cookie. Until then, requests in an expired or invalid session keep failing.
             Lost(_) if self.method == Method::DoAction && is_changed => "; Max-Age=0".to_owned(),
             Lost(_) => return Ok(()),
         };
-        // A live cookie has no `Max-Age`, because the client would discard it on expiry and silently continue in UTC.
+        // Omit `Max-Age` for an active session. The client would otherwise discard the expired cookie, and its time zone would
+        // silently revert to UTC.
         response.extend(HeaderValue::try_from(format!("{NAME}={cookie}")).ok().map(|cookie| (SET_COOKIE, cookie)));
         Ok(())
     }

@@ -18,7 +18,7 @@ use crate::access::Caller;
 use crate::sql::Sql;
 use crate::telemetry::meter::ScanMeter;
 
-/// The code of the warning that an action has skipped a view.
+/// The warning code that is reported when an action on files, such as eviction, is given a view and does nothing.
 const VIEW_SKIPPED: &str = "view_skipped";
 
 /// Returns the result schema of a view scan, encoded for a `FlightInfo`.
@@ -27,7 +27,7 @@ pub(super) async fn schema(sql: &Arc<Sql>, scan: &ScanRequest, caller: &Caller, 
     encapsulated_schema(&schema)
 }
 
-/// Returns a flight with one endpoint, whose ticket is the scan request itself.
+/// Returns a `FlightInfo` with one endpoint, whose ticket is the scan request itself.
 pub(super) async fn info(
     sql: &Arc<Sql>,
     descriptor: FlightDescriptor,
@@ -60,7 +60,7 @@ pub(super) async fn open(
     messages(sql, format!("scan {}{filter}", scan.url), rows, scan.compression, caller, meter, started_at)
 }
 
-/// Runs an action that names a view. Returns `None` for a table, and for the actions that take no view.
+/// Runs a Flight action on a SQL view. Returns `None` if the target is a table, or if the action does not support views.
 pub(super) async fn act(
     sql: &Arc<Sql>,
     name: &str,
@@ -80,7 +80,8 @@ pub(super) async fn act(
 
 /// Returns an empty result and a warning if a file action, such as warming or eviction, names a view. Views have no files.
 ///
-/// `flightcache.sources` lists views among the tables, and programs run these actions on each name in that list.
+/// This is not an error, because `flightcache.sources` lists views among the tables, and programs run these actions on every
+/// listed name.
 fn skip(sql: &Sql, name: &str, body: &[u8], caller: &Caller, meter: &ScanMeter) -> Option<Result<Vec<ActionResult>>> {
     let url = || Some(serde_json::from_slice::<UrlRequest>(body).ok()?.url);
     let (url, verb, empty) = match name {

@@ -14,7 +14,8 @@ use super::message::GATHER_BYTES;
 
 /// Values up to this length are stored in their view, longer ones in a buffer.
 const MAX_INLINE_BYTES: u32 = 12;
-/// Maximum ratio of data buffer size to view size at which the buffers are assumed to hold only this array's values.
+/// If a view array's data buffers are at most this many times as large as its views, the buffers are assumed to contain no
+/// values of other arrays.
 const MAX_HELD_SHARE: usize = 4;
 /// Maximum size of a buffer for copied values, which equals the limit for messages with several rows. A longer value gets its own
 /// buffer.
@@ -43,7 +44,7 @@ impl Slack {
 struct Extent {
     start: usize,
     end: usize,
-    /// The sum of the values' lengths. It may be more than the range has, as values may overlap.
+    /// Total length of the referenced values. It can exceed the length of the range, because values may overlap.
     shown: usize,
 }
 
@@ -55,8 +56,8 @@ impl Extent {
     }
 }
 
-/// The delta that redirects the views of one buffer to their position in the message, or `None` if each value is copied
-/// separately.
+/// The value to add to each string view of one data buffer, so that the view points to the data's new position in the message.
+/// `None` if the buffer's values are copied one by one.
 type Shift = Option<u128>;
 
 /// Returns the delta that redirects a view from offset `from` in buffer `old` to offset `to` in buffer `new`.
@@ -191,8 +192,9 @@ pub(super) fn rebased_bytes(views: &ScalarBuffer<u128>, buffers: &[Buffer], null
     size_of_val::<[u128]>(views) + extents.iter().map(sent).sum::<usize>()
 }
 
-/// Returns a cheap upper bound on [`rebased_bytes`]. It normally uses the size of the buffers. If they hold the values of many
-/// other rows, it uses twice the length of the values, which the ranges sent never exceed.
+/// Returns a cheap upper bound on [`rebased_bytes`], the size of a view array in a message. The bound normally uses the size of
+/// the data buffers. If the buffers mostly hold other rows' values, it uses twice the length of this array's values, since at
+/// most half of the bytes sent are unreferenced.
 pub(super) fn rebased_bytes_at_most(views: &ScalarBuffer<u128>, buffers: &[Buffer]) -> usize {
     let (held, shown) = (bytes_of(buffers), size_of_val::<[u128]>(views));
     if held <= MAX_HELD_SHARE * shown {
@@ -248,7 +250,7 @@ fn extent_of_one(views: &[u128]) -> Extent {
     let (mut start, mut last, mut shown) = (u32::MAX, 0, 0);
     for &view in views {
         let (length, offset) = (length(view), offset(view));
-        // All bits are set for long values, none for others.
+        // Build a mask that is all ones if the value is stored in a buffer, and zero if it is inlined.
         let long = u32::from(length > MAX_INLINE_BYTES).wrapping_neg();
         start = start.min(offset | !long);
         last = last.max(offset.wrapping_add(length).wrapping_sub(1) & long);

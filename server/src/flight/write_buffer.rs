@@ -67,7 +67,8 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Consumes up to `written` bytes of the buffer, and returns how many of the written bytes came after the buffer.
+    /// Removes up to `written` bytes from the front of the buffer after a write. Returns the remainder of `written`, which came
+    /// from the caller's unbuffered data.
     fn advance(&mut self, written: usize) -> Result<usize> {
         if written == 0 {
             return Err(Error::from(ErrorKind::WriteZero));

@@ -37,7 +37,8 @@ use crate::sql::{Handle, MAX_SQL_BYTES, PreparedStatement};
 
 /// Maximum number of prepared statements per connection. Drivers typically keep a few hundred.
 const MAX_STATEMENTS: usize = 10_000;
-/// Maximum number of texts whose descriptions a connection keeps after their unnamed statement was replaced.
+/// Maximum number of unnamed prepared statements for which a connection remembers the result columns after the statement is
+/// replaced.
 const MAX_UNNAMED_TEXTS: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 /// Memory overhead charged for each statement or portal, in addition to its text.
 pub(super) const ENTRY_BYTES: usize = 256;
@@ -185,7 +186,8 @@ impl Connection {
         ) {
             self.session.receive();
         }
-        // The responses since `Bind` may be taken back only if they are all about its portal.
+        // Buffered responses to `Bind` can be replaced by an error only while later messages concern the same portal. Any other
+        // message makes them final.
         let portal = match &request {
             Request::Describe(target) if target.target_type != STATEMENT => Some(target.name.as_deref().unwrap_or_default()),
             Request::Execute(execute) => Some(execute.name.as_deref().unwrap_or_default()),
@@ -262,7 +264,7 @@ impl Connection {
             return Err(Failure::new(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement"));
         }
         let stated = type_oids.into_iter().map(|oid| match (oid, Type::of_oid(oid)) {
-            // 705 is `unknown`.
+            // The type OIDs 0 and 705 (`unknown`) both leave the parameter's type unspecified.
             (0 | 705, _) => Ok(None),
             (_, None) => {
                 Err(Failure::new("42704", format!("parameters of the type with OID {oid} are not supported: send text")))
@@ -318,7 +320,8 @@ impl Connection {
         let planned = match self.unbound(text, |index| types[index])? {
             Command::Query(sql) | Command::Declare { query: sql, .. } | Command::Change(sql, INSERT_TAG) => {
                 match self.plan(sql, text, false).await {
-                    // Some statements can be planned only with their values, as `generate_series(1, $1)`.
+                    // Ignore this failure, because some statements, such as `generate_series(1, $1)`, can be planned only once
+                    // their parameters are bound.
                     Err(failure) if !is_open && !types.is_empty() && !failure.is_of_any_values() => None,
                     planned => Some(planned?),
                 }
@@ -385,8 +388,9 @@ impl Connection {
             let text = text
                 .map(|text| String::from_utf8(text).ok().filter(|text| !text.contains('\0')).ok_or_else(not_utf8))
                 .transpose()?;
-            // A partition key's `bigint` type may be a guess from a sample of a large table's files. Passing a non-integer value
-            // as an untyped constant corrects that guess. If the column really is a `bigint`, the statement still fails.
+            // The server may have inferred `bigint` for a partition column from only a sample of a large table's files. If the
+            // client binds a non-integer value, pass it as an untyped literal, so that the planner can correct the column's
+            // type. If the column really is a `bigint`, the statement still fails.
             let is_no_integer = || text.as_deref().is_some_and(|text| text.trim().parse::<i128>().is_err());
             let is_guess = statement.is_inferred[at] && of_type == Scalar::Int8.into() && is_no_integer();
             constants.push(constants::constant(text.as_deref(), if is_guess { Scalar::Text.into() } else { of_type }));

@@ -115,7 +115,7 @@ impl Lines {
             let text = &out[start..];
             let has = |special: &[u8]| text.iter().any(|byte| *byte == self.delimiter || special.contains(byte));
             match self.quotes {
-                // A line of `\.` would end the data.
+                // The value `\.` must be quoted too, because on a line of its own it marks the end of `COPY` data.
                 Some([quote, escape])
                     if self.is_all_quoted && !is_header
                         || has(&[quote, b'\n', b'\r'])

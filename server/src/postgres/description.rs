@@ -12,7 +12,7 @@ use crate::request::{cast_exactly, positions_by_name};
 /// The range of magnitudes in which floats are printed without an exponent. Only these floats can be sent as `numeric` text.
 const PLAIN_FLOATS: std::ops::Range<f64> = 1e-4..1e15;
 
-/// The columns of a result, as a client knows them.
+/// The names and types of a result's columns, as sent to the client in a `RowDescription`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Description(Arc<[DescribedColumn]>);
 
@@ -22,7 +22,7 @@ pub(super) struct DescribedColumn {
     pub(super) sent_as: Type,
     /// The precision and scale of a `numeric`, or -1.
     pub(super) modifier: i32,
-    /// Whether only some of a table's files have this column. It is NULL in an execution that opens none of them.
+    /// Whether only some of a table's files have this column. If a query reads none of those files, the column is sent as NULL.
     is_optional: bool,
 }
 
@@ -95,9 +95,10 @@ impl Description {
         own.eq(other)
     }
 
-    /// Returns the position of each column in a run's schema, or `None` if the run does not fit this description.
+    /// Returns the index of each described column in `run`, the schema of an actual execution. Returns `None` if that schema is
+    /// incompatible with this description.
     ///
-    /// An optional column that the run lacks has no position.
+    /// The index is `None` for an optional column that `run` lacks.
     pub(super) fn positions_in(&self, run: &Schema, has_parameters: bool) -> Option<Vec<Option<usize>>> {
         let positions = positions_by_name(self.names(), run.fields().iter().map(|field| field.name().as_str()));
         let fits = |(column, position): (&DescribedColumn, &Option<usize>)| {
@@ -107,8 +108,8 @@ impl Description {
         (has_all_columns && self.0.iter().zip(&positions).all(fits)).then_some(positions)
     }
 
-    /// Returns a description that is compatible with the schema `run` and, as far as possible, with all schemas that `self`
-    /// accepts.
+    /// Widens the described column types so that they can also hold a result with the schema `run`. As far as possible, results
+    /// that fit `self` still fit.
     ///
     /// A double cannot represent every large integer or decimal. If a column is described as a double but has such a type in
     /// `run`, it remains a double only if `fits_double` returns true for its name.

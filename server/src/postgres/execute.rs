@@ -135,7 +135,7 @@ impl Connection {
         Rows::of_texts(vec![("name", names), ("setting", values), ("description", vec![""; all.len()])])
     }
 
-    /// Begins the request of a statement that logs show as `text`.
+    /// Starts tracking a new request for one statement. `text` is the SQL text to show in logs.
     pub(super) fn response(&self, caller: Caller, text: &str) -> Response {
         Response::new(self.registration.port.requests.begin(caller, Some(&http::HeaderMap::new())), "postgres", text)
     }
@@ -171,8 +171,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Passes `outcome` through. If it failed because the rows did not match their description, this first prepares for the
-    /// client's retry.
+    /// Returns `outcome` unchanged. If it is an error because the result did not match the client's `RowDescription`, this
+    /// first records the actual column types, so that the client's retry can succeed.
     async fn with_recovery<T>(&mut self, portal: &mut Portal, outcome: Result<T>) -> Result<T> {
         if outcome.as_ref().is_err_and(|failure| failure.is_outdated) {
             if let (Command::Query(sql), Some(statement), Some(rows)) = (&portal.command, &portal.statement, portal.rows.take()) {

@@ -21,7 +21,8 @@ pub(super) struct Failure {
     pub(super) message: String,
     /// Whether this error closes the connection.
     pub(super) is_fatal: bool,
-    /// The rows do not fit the statement's description, so the client has to prepare the statement again.
+    /// Whether the result no longer matches the `RowDescription` that the client has cached, so that the client must prepare
+    /// the statement again.
     pub(super) is_outdated: bool,
 }
 
@@ -57,7 +58,8 @@ impl Failure {
             (b'C', self.code.to_owned()),
             (b'M', printable_lines(&message)),
         ];
-        // Drivers prepare a statement again if the error names the routine in which PostgreSQL raises it.
+        // Drivers recognise an outdated prepared statement by this PostgreSQL routine name in the error, and then prepare the
+        // statement again.
         fields.extend(self.is_outdated.then(|| (b'R', "RevalidateCachedQuery".to_owned())));
         fields
     }

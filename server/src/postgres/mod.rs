@@ -43,8 +43,8 @@ use crate::request::Requests;
 /// Maximum number of connections that have not logged in yet. A further connection evicts the oldest, so silent clients cannot
 /// lock others out.
 const MAX_LOGINS: usize = 1_024;
-/// Maximum number of concurrent cancel requests, which are unauthenticated and may each cause a request to another node. Further
-/// ones wait, and count towards `MAX_LOGINS`.
+/// Maximum number of cancel requests handled concurrently. They need a limit because they are unauthenticated, and each may
+/// cause a request to another node. Excess requests wait, and count towards `MAX_LOGINS`.
 const MAX_CANCELS: usize = 16;
 
 pub(crate) struct PostgresPort {

@@ -1,12 +1,13 @@
-//! Keeps the rows of a prepared statement in line with the last description that its client received.
+//! Ensures that the rows of a prepared statement match the last `RowDescription` that the client received.
 //!
-//! Drivers decode rows by a description that they have cached, but the columns of a run depend on the files that its parameters
-//! choose. `docs/decisions/0049-descriptions.md` gives the reasons for these steps:
+//! Drivers decode rows with a cached description. But a statement's columns can vary between executions, because its parameters
+//! determine which files are read. `docs/decisions/0049-descriptions.md` gives the reasons for these steps:
 //!
 //! 1. Each `Describe` of a statement or of its portal is recorded in [`ClientView`].
-//! 2. A run is converted to that description (`description.rs`). If it does not fit, it fails with [`Failure::outdated`], and the
-//!    driver prepares the statement again.
-//! 3. The node records a description that fits the failed run in [`WidenedDescriptions`]. The next `Describe` returns that one.
+//! 2. The rows of each execution are converted to that description (`description.rs`). If that is impossible, the execution
+//!    fails with [`Failure::outdated`], and the driver prepares the statement again.
+//! 3. The node stores a description with wider types, which fits the failed execution, in [`WidenedDescriptions`]. The next
+//!    `Describe` returns the wider description.
 //!
 //! Tests: `ci/tests/test_prepared.py`.
 
@@ -27,7 +28,8 @@ use super::rows::Rows;
 use crate::flight::RequestBytes;
 use crate::request::cast_exactly;
 
-/// Maximum bytes of all widened descriptions of a node.
+/// Maximum size in bytes of `WidenedDescriptions`, the node's cache of result column types that were widened after a type
+/// mismatch.
 const MAX_WIDENED_BYTES: usize = 16 << 20;
 /// Estimated bytes of an entry of [`WidenedDescriptions`], without its columns.
 const WIDENED_ENTRY_BYTES: usize = 128;
@@ -48,16 +50,17 @@ pub(super) struct Prepared {
 /// A shared handle to a `ClientView`. Only the connection's task takes the lock, and never holds it across an await.
 pub(super) type SharedView = Arc<Mutex<ClientView>>;
 
-/// The last description that a client received for a statement.
+/// The last `RowDescription` that the client received for a prepared statement.
 ///
-/// Unnamed statements with the same text and parameter types share one view.
+/// Unnamed statements with the same text and parameter types share one instance.
 #[derive(Default)]
 pub(super) struct ClientView {
     description: Option<(Description, RequestBytes)>,
-    /// Whether `description` was never sent on this connection. The client is assumed to have it from another connection of a
-    /// pooler.
+    /// Whether `description` was never sent on this connection. The client is then assumed to have received it on another
+    /// connection, through a connection pooler.
     is_assumed: bool,
-    /// The hash of the text and values of a run that failed after `BindComplete` was sent. See [`Prepared::check_bind`].
+    /// Hash of the SQL text and parameter values of an execution that failed with a type mismatch after `BindComplete` was
+    /// sent. See [`Prepared::check_bind`].
     late_failure: Option<u128>,
 }
 
@@ -80,9 +83,11 @@ impl Prepared {
     }
 }
 
-/// A node's cache of descriptions that were widened after a run did not fit. The lock guards map operations only.
+/// Caches wider result column types for prepared statements whose rows did not match their `RowDescription`. The lock is held
+/// only for map operations.
 ///
-/// All connections share this cache, because behind a pooler the second preparation may arrive on another connection.
+/// All connections of a node share this cache, because a client behind a connection pooler may prepare the statement again on
+/// another connection.
 pub(super) struct WidenedDescriptions(Mutex<Entries>);
 
 struct Entries {
@@ -92,7 +97,8 @@ struct Entries {
 
 #[derive(Clone)]
 struct Widened {
-    /// The description before widening. The entry applies only while planning still produces this description.
+    /// The result columns that the planner produced, before their types were widened. This cache entry is valid only while the
+    /// planner still produces the same columns.
     planned: Description,
     widened: Description,
 }
@@ -150,7 +156,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Describes a statement without values. Returns `None` if it has no rows.
+    /// Returns the result columns of a statement whose parameters are not bound yet, or `None` if the statement has no result
+    /// set.
     pub(super) async fn describe(&mut self, statement: &Prepared) -> Result<Option<Description>> {
         let Some(planned) = self.planned_description(statement).await? else { return Ok(None) };
         let known = self.widened_entry(statement)?.filter(|known| known.planned == planned);
@@ -168,13 +175,16 @@ impl Connection {
         if is_describing && !statement.is_described {
             return Ok(None);
         }
-        // A pooler repeats only `Parse` on its other connections, so the client may have a description from one of those.
+        // A connection pooler replays `Parse` on each server connection, but not `Describe`. The client may therefore rely on a
+        // `RowDescription` that it received on another connection.
         if !statement.parameters.is_empty() && (statement.description().is_none() || statement.view().is_assumed) {
-            // Clients have received two different descriptions, and it is unknown which of them this client has.
+            // This statement's column types have been widened, and this client may have cached either the old or the new types.
+            // Make it prepare the statement again.
             if self.widened_entry(statement)?.is_some() {
                 return Err(Failure::outdated());
             }
-            // Some statements cannot be planned without their values, and no client has a description of these.
+            // Ignore planning errors. If a statement cannot be planned without its parameter values, no client can have a
+            // description of it.
             if statement.description().is_none()
                 && let Ok(Some(description)) = self.planned_description(statement).await
             {
@@ -185,10 +195,10 @@ impl Connection {
         Ok(statement.description())
     }
 
-    /// Widens the column types of a portal that is being described anew, so that they also cover earlier executions that had a
-    /// type mismatch.
+    /// Widens a portal's column types before they are described to the client, so that they also fit earlier executions of the
+    /// statement that failed with a type mismatch.
     ///
-    /// A client that describes each portal never has such a failure. Its portals keep their own types.
+    /// A client that sends `Describe` for every portal never has such a mismatch, so its types are not widened.
     pub(super) async fn widen_for_later_runs(&mut self, statement: &Prepared, rows: &mut Rows) -> Result<()> {
         if self.has_had_mismatch
             && self.widened_entry(statement)?.is_some()
@@ -199,15 +209,18 @@ impl Connection {
         Ok(())
     }
 
-    /// Makes sure that a driver can recover from a run that did not fit its description. `sql` has the run's values.
+    /// Records a mismatch between a result and its `RowDescription`, so that the driver succeeds when it prepares the statement
+    /// again. `sql` is the statement with the failed execution's parameter values.
     pub(super) async fn prepare_recovery(&mut self, statement: &Prepared, sql: &str, rows: Rows) {
-        // PostgreSQL fails at `Bind`, and postgres.js prepares a statement again only then.
+        // PostgreSQL reports this error at `Bind`, and postgres.js retries only in that case. So try to withdraw the buffered
+        // `BindComplete`. If it was already sent, fail the next `Bind` instead.
         if !self.writer.retract() {
             statement.view().late_failure = Some(xxh3_128(sql.as_bytes()));
         }
         self.has_had_mismatch = true;
         let (schema, batch) = rows.into_mismatch();
-        // A statement without parameters needs no widening, because its next description is planned exactly like its execution.
+        // Only statements with parameters need wider column types. Without parameters, the next `Describe` plans exactly the
+        // query that will run.
         if !statement.parameters.is_empty()
             && let Ok(Some(planned)) = self.planned_description(statement).await
             && let Ok(key) = self.widened_key(statement)

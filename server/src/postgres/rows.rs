@@ -59,9 +59,9 @@ pub(super) struct Rows {
     pub(super) schema: SchemaRef,
     /// The columns that the client receives.
     pub(super) description: Description,
-    /// The position of each described column in `schema`. A column without one is NULL.
+    /// For each column that the client expects, its index in `schema`. A column without an index is sent as NULL.
     positions: Vec<Option<usize>>,
-    /// The last batch, if its values did not fit the description.
+    /// The last batch, if its values could not be converted to the column types that the client expects.
     unfit_batch: Option<RecordBatch>,
     zone: Tz,
     interval_style: IntervalStyle,
@@ -259,7 +259,7 @@ impl Rows {
     }
 }
 
-/// Sends the warnings after the first `sent` as notices.
+/// Sends the response's new warnings as `NoticeResponse` messages. `sent` counts the warnings that have already been sent.
 pub(super) fn warn(response: &Response, sent: &mut usize, writer: &mut Writer) -> Result<()> {
     let warnings = response.warnings();
     warnings.iter().skip(std::mem::replace(sent, warnings.len())).try_for_each(|warning| writer.warn("01000", &warning.message))

@@ -32,7 +32,7 @@ pub(super) struct Session {
     savepoints: Vec<(String, Settings, RequestBytes)>,
     /// Whether the implicit transaction has written data or changed the catalog.
     has_changed: bool,
-    /// The transaction has run a query, so its isolation level is fixed.
+    /// Whether the transaction has run a query, after which its isolation level cannot change.
     has_read: bool,
     pub(super) snapshots: Option<Snapshots>,
     /// When the latest message arrived that plans or runs a statement.
@@ -134,7 +134,7 @@ impl Session {
 
     pub(super) fn record_change(&mut self) {
         self.has_changed = true;
-        // The queries that follow have to see the change.
+        // Discard the transaction's table snapshots, so that later queries see this write.
         self.snapshots = None;
     }
 

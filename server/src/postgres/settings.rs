@@ -1,4 +1,5 @@
-//! A connection's settings. Each is honoured, or accepted where it cannot change a result, or refused.
+//! The `PostgreSQL` settings of a connection. An unsupported setting is ignored if it cannot affect results, and rejected
+//! otherwise.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

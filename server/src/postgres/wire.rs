@@ -36,7 +36,7 @@ pub(super) struct Writer {
     /// The pending output. It holds only complete messages at every await point, so cancellation cannot corrupt the stream.
     pub(super) buffer: Vec<u8>,
     sent: usize,
-    /// The position in `buffer` to which [`Self::retract`] returns. Flushing clears it.
+    /// The length to which [`Self::retract`] truncates `buffer` to discard unsent messages. A flush resets it to `None`.
     mark: Option<usize>,
     timeout: Duration,
     /// Whether `client_min_messages` allows sending warnings for the current statement.
@@ -165,7 +165,7 @@ impl Writer {
         self.send(&NoticeResponse::new(Failure::new(code, message).fields("WARNING")))
     }
 
-    /// Marks the messages that follow as ones that [`Self::retract`] may take back.
+    /// Remembers the current end of the output buffer, so that [`Self::retract`] can discard the messages appended later.
     pub(super) fn set_mark(&mut self) {
         self.mark = Some(self.buffer.len());
     }
@@ -174,7 +174,7 @@ impl Writer {
         self.mark = None;
     }
 
-    /// Drops the messages after the mark. Returns `false` if there is no mark.
+    /// Discards the messages buffered since `set_mark`. Returns `false` if no mark is set, for example after a flush.
     pub(super) fn retract(&mut self) -> bool {
         self.mark.take().map(|mark| self.buffer.truncate(mark)).is_some()
     }

@@ -1,4 +1,4 @@
-//! Fits the rows of a statement to the description that its client received earlier.
+//! Converts a statement's result to the schema that was reported to the client before execution.
 //!
 //! An execution may have different columns or types than its description, because it opens other files or a table or view has
 //! changed. Every protocol then matches columns by name, and converts values only if that is lossless.
@@ -25,7 +25,8 @@ pub(crate) fn positions_by_name<'a>(
 
 /// Casts an array, or returns `None` if that would change any of its values.
 ///
-/// The caller must check that both types mean the same kind of value. An integer survives a cast to a date, for example.
+/// The caller must check that both types represent the same kind of value. For example, a cast from an integer to a date would
+/// pass as lossless.
 pub(crate) fn cast_exactly(array: &ArrayRef, data_type: &DataType) -> Option<ArrayRef> {
     let converted = cast(array, data_type).ok()?;
     (*cast(&converted, array.data_type()).ok()? == **array).then_some(converted)

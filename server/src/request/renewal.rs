@@ -1,5 +1,5 @@
-//! Ends a request whose caller has lost its credentials, or a right that the request uses.
-//! Other changes of rights leave it alone.
+//! Periodically rechecks a running request's authorization. The request fails if its credentials become invalid, or if a right
+//! that it uses is revoked. Other changes to rights do not affect it.
 
 use std::pin::pin;
 use std::task::Poll;
@@ -90,7 +90,8 @@ impl Request {
                 let Some(message) = self.during(next).await? else { break };
                 let message = message.inspect_err(|error| self.audit_denial(error))?;
                 if number == 1 {
-                    // A response that has ended with its first rows has already written its last audit line, and needs no other.
+                    // Write the audit line that precedes the rows, unless the stream ends with this message. A finished stream
+                    // has already written its final audit line.
                     ahead = messages.next().now_or_never();
                     if !matches!(ahead, Some(None)) {
                         self.announce();
@@ -110,7 +111,7 @@ impl Request {
 
     fn check_needs(&self, renewed: &Caller) -> Result<()> {
         let needs = self.caller.trail(|trail| trail.needs.clone()).unwrap_or_default();
-        // Losing any role counts, because a granted view may filter its rows with `has_role`.
+        // The request fails if the caller has lost any role, because a view that it reads may filter rows with `has_role`.
         let has_roles = self.caller.role_names().all(|role| renewed.role_names().any(|kept| kept == role));
         let lost = needs.iter().find(|(owner, need)| match owner {
             Some(owner) => !has_roles || renewed.as_owner(owner).is_none_or(|owner| !self.may_read(need, &owner)),
@@ -119,7 +120,8 @@ impl Request {
         let Some((_, Need::Url(lost) | Need::View { name: lost, .. } | Need::CatalogTable { name: lost, .. })) = lost else {
             return Ok(());
         };
-        // Only the audit log names the resource, because a granted view may hide it from the caller.
+        // The error does not name the resource, because it may be a table behind a view, which the caller must not learn about.
+        // The audit log names it.
         let message = "a right that this request needs was revoked, or a view that it reads was dropped or replaced";
         self.caller.audit_refusal(lost, message);
         Err(Error::new(ErrorKind::Denied, message))

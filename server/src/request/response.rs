@@ -28,7 +28,7 @@ pub(crate) struct Response {
     batches: Mutex<BoxStream<'static, Result<RecordBatch>>>,
     request: Request,
     text: String,
-    /// The failure to report on drop, until planning has succeeded.
+    /// The error to report if this response is dropped. It is cleared when planning succeeds.
     failure: Option<Error>,
     report: Option<AnswerReport>,
     span: Option<RequestSpan>,
@@ -136,7 +136,8 @@ impl Drop for Response {
         let Some(error) = self.failure.take() else { return };
         let Request { requests, caller, .. } = &self.request;
         count_failure(requests.sql.engine().metrics(), "sql", &error);
-        // Write another audit line after a failed put, because the put's own line does not name the statement.
+        // Audit the failure even if a failed write has already been audited, because the write's audit line does not include
+        // the SQL statement.
         caller.trail(|trail| trail.has_failure_line = trail.refusal.is_some());
         self.request.audit_failure(&error);
         self.ended(Some(error.kind));

@@ -15,14 +15,16 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::cluster::{Cluster, now_ms};
 use crate::store::peers::PeerPool;
 
-/// Maximum total size of the requests in flight to one node, which charges them to its request memory.
+/// Maximum total size in MiB of the requests in flight to one peer. They count against that peer's memory budget for requests.
 const IN_FLIGHT_MIB: usize = 8;
-/// Maximum number of removed dataset parts queued for eviction. Further parts stay in the cache, unreadable, until they age out.
+/// Maximum number of deleted scratch files that may wait for eviction from the cache. If the queue is full, a file's data stays
+/// cached, though unreadable, until normal eviction removes it.
 const REMOVED_PARTS: usize = 1 << 16;
 
 pub(crate) struct ClusterHost {
     cluster: Arc<Cluster>,
-    /// This node's persistent ID. It is stored here because a standalone server's slot map has its address instead.
+    /// This node's persistent ID. It cannot be taken from the routing table, which identifies a standalone server by its
+    /// address.
     id: String,
     peers: OnceLock<Arc<PeerPool>>,
     /// A semaphore for each node, with one permit per MiB in flight. The lock guards only the map.

@@ -1,4 +1,5 @@
-//! Runs the store of scratch datasets, [`flightcache_scratch`], on this server's membership and its connections to peers.
+//! Connects the store for temporary datasets, [`flightcache_scratch`], to this server's cluster membership and peer
+//! connections.
 
 mod host;
 

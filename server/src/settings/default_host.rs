@@ -1,4 +1,4 @@
-//! Where a server in a container listens.
+//! Chooses the default listen address of a server that runs in a container.
 //!
 //! A container's loopback address cannot be reached through a published port, so the image sets `default_host`. It cannot set
 //! `FLIGHTCACHE_LISTEN`, because a variable would override the `listen` of a configuration file.

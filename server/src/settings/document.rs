@@ -51,7 +51,7 @@ impl Node {
         self.entries().iter().find(|(key, _)| key_name(key) == name).map(|(_, node)| node)
     }
 
-    /// Removes a key that [`Settings`](super::Settings) has no field for.
+    /// Removes and returns the entry `name`. This is used for keys that are not fields of [`Settings`](super::Settings).
     pub(super) fn take(&mut self, name: &str) -> Option<Self> {
         let Value::Table(entries) = &mut self.value else { return None };
         let at = entries.iter().position(|(key, _)| key_name(key) == name)?;

@@ -38,15 +38,15 @@ impl FileError {
         self
     }
 
-    /// Adds an enclosing key.
+    /// Prepends the key of an enclosing TOML table to the error's key path.
     pub(super) fn under(mut self, key: &str) -> Self {
         self.keys.insert(0, excerpt(key).escape_debug().to_string());
         self
     }
 }
 
-/// Returns whether `key` is a top-level setting. It obtains the valid keys from the error that `Settings` returns for an unknown
-/// one.
+/// Returns whether `key` is a top-level setting. The list of valid keys is taken from the "unknown field" error of
+/// deserializing `Settings`.
 pub(super) fn is_setting(key: &str) -> bool {
     let unknown = MapDeserializer::<_, FileError>::new(std::iter::once(("", "")));
     match Settings::deserialize(unknown) {
@@ -61,7 +61,7 @@ impl fmt::Display for FileError {
             write!(f, "line {line}: ")?;
         }
         let keys = self.keys.join(".");
-        // A catalog's errors begin with their key.
+        // Error messages about a catalog already begin with `catalog`, so do not print that key twice.
         let is_named = matches!(&self.cause, Cause::Other(cause) if keys == "catalog" && cause.starts_with(&keys));
         if !keys.is_empty() && !is_named {
             write!(f, "{keys}: ")?;
@@ -107,8 +107,8 @@ impl de::Error for FileError {
         Self::new(format!("expected {expected}"))
     }
 
-    /// Reports an unknown variant as an unknown key. Only table keys reach this, because the deserializer rejects unknown strings
-    /// itself.
+    /// Reports an unknown enum variant as an unknown key. This is called only for variants written as TOML keys, because the
+    /// deserializer itself rejects unknown variants written as strings.
     fn unknown_variant(key: &str, expected: &'static [&'static str]) -> Self {
         Self::unknown_field(key, expected)
     }

@@ -61,7 +61,7 @@ where
 {
     match Option::<Scalar>::deserialize(deserializer)? {
         Some(Scalar(text)) => parse(&text).map(T::from).map_err(de::Error::custom),
-        // JSON's null, which only an `Option` takes.
+        // The value is a JSON null, which is valid only if `T` is an `Option`.
         None => T::deserialize(UnitDeserializer::new()),
     }
 }

@@ -14,9 +14,11 @@ pub(super) enum Origin {
 
 /// Splits one value into paths or URLs.
 ///
-/// 1. A variable cannot be repeated, so it is split at white space.
-/// 2. Another value is split there only if all parts are absolute: `/mnt/a /mnt/b` is two paths, `/mnt/my disk` is one.
-/// 3. Commas separate too, if all parts are URLs, or all are absolute paths and the whole value is not an existing path.
+/// 1. An environment variable cannot be repeated, so its value is always split at whitespace.
+/// 2. Other values are split at whitespace only if all parts are absolute: `/mnt/a /mnt/b` is two paths, but `/mnt/my disk` is
+///    one.
+/// 3. A value is also split at commas if all parts are URLs, or if all parts are absolute paths and the whole value is not an
+///    existing path.
 pub(super) fn split(value: &str, origin: Origin) -> Vec<&str> {
     if origin == Origin::File && Path::new(value).exists() {
         return vec![value];

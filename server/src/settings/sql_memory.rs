@@ -1,4 +1,4 @@
-//! The default of `sql_memory`: half of the memory that the cache leaves.
+//! Computes the default of `sql_memory`, which is half of the memory not used by the cache.
 //!
 //! The other half is left for untracked memory: the program, its connections, batches between operators, and the copy that a hash
 //! join makes of its build side.
@@ -7,9 +7,9 @@ use bytesize::ByteSize;
 
 use super::{Settings, memory_limit_bytes};
 
-/// The default on small hosts, and on those whose memory is unknown.
+/// Minimum default of `sql_memory`. It applies on small hosts, and when the host's memory size is unknown.
 const MIN_BYTES: u64 = 512 << 20;
-/// The default is a multiple of this, so that it is printed exactly.
+/// The default of `sql_memory` is rounded to a multiple of this size, so that it can be printed without losing precision.
 const STEP_BYTES: u64 = 512 << 20;
 
 impl Settings {

@@ -72,7 +72,8 @@ pub(super) fn check(tables: &BTreeMap<String, String>) -> Result<(), Error> {
     }
 }
 
-/// Turns the paths of a file's tables into URLs. Fails for a value that is no table, such as a setting that was written below `[tables]`.
+/// Converts the paths in the config file's `[tables]` section to URLs. Fails if an entry does not define a table, such as a
+/// top-level setting that was misplaced in the section.
 pub(super) fn resolve_urls(root: &mut Node, base: &BaseDirectory) -> Result<(), FileError> {
     let catalogs = root.get("catalog").map(Node::items).unwrap_or_default();
     let catalogs: Vec<String> = catalogs.iter().filter_map(|catalog| catalog.get("name")?.text()).collect();
@@ -88,8 +89,8 @@ pub(super) fn resolve_urls(root: &mut Node, base: &BaseDirectory) -> Result<(), 
     Ok(())
 }
 
-/// Returns whether an entry of `[tables]` is really a misplaced top-level setting. A table may be named like a setting, such as
-/// `capacity`, if its value could not be that setting's.
+/// Returns whether an entry of `[tables]` is really a misplaced top-level setting. An entry with the name of a setting, such as
+/// `capacity`, still counts as a table if its value would be invalid for that setting.
 fn is_misplaced_setting(name: &str, table: &Node, base: &BaseDirectory, catalogs: &[String]) -> bool {
     let is_table = match &table.value {
         Value::Table(_) => true,

@@ -46,7 +46,8 @@ pub(super) fn add(section: Option<&Node>, tables: &mut BTreeMap<String, String>)
 
 fn view(name: &str, node: &Node) -> Result<(String, Option<Grants>), FileError> {
     let entry = match &node.value {
-        // A query has several words. The value is not shown, as it may be a secret.
+        // A string without whitespace cannot be a SQL query. The error for such a string omits the value, which may be a
+        // secret.
         Value::Text(query) if query.trim().contains(char::is_whitespace) => Entry { query: query.clone(), ..Entry::default() },
         Value::Table(_) => Entry::deserialize(node)?,
         _ if is_setting(name) => return Err(FileError::new(MISPLACED)),
@@ -77,7 +78,8 @@ impl Settings {
         views
     }
 
-    /// Returns a warning for each unknown role that a view names. An error would block the reload that removes a role.
+    /// Returns a warning for each unknown role that a view refers to. This is not an error, because it would then block a
+    /// configuration reload that removes a role.
     pub(super) fn view_warnings(&self) -> Vec<String> {
         let is_known = |role: &String| self.access.iter().flat_map(|access| &access.roles).any(|known| known.name == *role);
         let mut warnings = Vec::new();

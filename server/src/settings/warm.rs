@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, de};
 use super::Settings;
 use super::paths::{BaseDirectory, as_url};
 
-/// Reads and checks the rules. A rule without a name is named like its table, with `#2` if it is the second such rule.
+/// Deserializes and validates the cache warming rules. A rule's name defaults to its table's name. A second unnamed rule for
+/// the same table gets the suffix `#2`.
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<WarmRule>, D::Error> {
     let rules = Vec::<WarmRule>::deserialize(deserializer)?;
     if rules.len() > MAX_WARM_RULES {
@@ -34,7 +35,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     rules.into_iter().map(named).collect()
 }
 
-/// Turns the paths of tables into URLs. A text without a slash is a name.
+/// Converts the table paths in `rules` to URLs. A value without a slash is a table name, and is left unchanged.
 pub(super) fn resolve_urls(rules: &mut [WarmRule], base: &BaseDirectory) {
     for rule in rules.iter_mut().filter(|rule| rule.table.contains('/') && !rule.table.starts_with('{')) {
         if let Some(url) = as_url(&rule.table).or_else(|| base.table_url(&rule.table)) {

@@ -77,7 +77,8 @@ impl Written {
 }
 
 fn missing_unit(key: &str, text: &str) -> Option<String> {
-    // Zero needs no unit, and an `sql_one_node` of 1 byte distributes every statement.
+    // Do not warn about a missing unit for 0. The same goes for `sql_one_node = 1`, which is the way to run every statement on
+    // all nodes.
     let least = if key == "sql_one_node" { 2 } else { 1 };
     let is_too_small = |bytes: &u64| SIZES.contains(&key) && (least..MIN_PLAUSIBLE_BYTES).contains(bytes);
     let bytes = text.split(',').filter_map(|part| part.trim().parse().ok()).find(is_too_small)?;

@@ -1,4 +1,5 @@
-//! The settings of the two destinations of writes: `writable` prefixes, and the scratch space.
+//! Settings for the places that clients can write to: `writable` prefixes in object stores, and the server's own storage for
+//! temporary (scratch) datasets.
 
 use std::time::Duration;
 

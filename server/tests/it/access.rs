@@ -160,7 +160,7 @@ async fn tickets_and_handles_confer_nothing() {
     let of_risk = info.into_inner().endpoint.remove(0).ticket.unwrap();
     let info = flight.get_flight_info(request(FlightDescriptor::new_path(vec![SALES.into()]), &shared.sales)).await.unwrap();
     let of_sales = info.into_inner().endpoint.remove(0).ticket.unwrap();
-    // Forge a ticket: a share of the caller's own scan that names the other team's object.
+    // Forge a ticket by taking one from the caller's own scan, and pointing it at the other team's object.
     let Ticket::Share(mut share) = Ticket::parse(&of_sales.ticket).unwrap() else { panic!("a share") };
     let Ticket::Share(other) = Ticket::parse(&of_risk.ticket).unwrap() else { panic!("a share") };
     share.objects = other.objects;

@@ -74,7 +74,8 @@ fn parquet(rows: &RecordBatch) -> Vec<u8> {
     writer.into_inner().unwrap()
 }
 
-/// Three sessions over one table: through the cache with aggregate pushdown, through the cache without it, and over the files.
+/// Three `DataFusion` sessions that read the same table: through the cache with aggregate pushdown, through the cache without
+/// pushdown, and directly from the files.
 struct Sessions {
     cache: Cache,
     ruled: SessionContext,
@@ -244,7 +245,8 @@ async fn nothing_and_too_much_are_as_they_are_elsewhere() {
     sessions.cache.stop().await;
 }
 
-/// The first object has the minimum, and a dynamic filter on it would skip the last object, which has the maximum.
+/// A dynamic filter derived from `min` must not skip rows that `max` needs. Here the first object has the minimum, and the last
+/// object has the maximum.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_extreme_hides_no_rows_from_another() {
     // Each partition has more rows than a batch, so the aggregate sees some before the last object is opened.
@@ -253,9 +255,10 @@ async fn one_extreme_hides_no_rows_from_another() {
     objects.swap(9, 19);
     let sessions = Sessions::open(&objects, 2).await;
     let mut server = crate::sql::client(&sessions.cache.server);
-    // An argument that is no column, and an aggregate that is NULL until the last row.
+    // The first case aggregates an expression instead of a column. In the second case, the aggregate is NULL until the last
+    // row.
     for maximum in ["max(id + 1) - 1", "max(id) FILTER (WHERE id > 29998)"] {
-        // The regular expression keeps the aggregate above the scan.
+        // The regular expression prevents the aggregate from being pushed down into the scan.
         let sql =
             |table: &str| format!("SELECT min(id) AS a, {maximum} AS b FROM {table} WHERE regexp_like(upper(text), '[0-9]$')");
         let expected = "| a | b     |\n| 0 | 29999 |";

@@ -35,7 +35,7 @@ async fn numbers(cache: &Cache, sql: &str) -> Vec<i64> {
     values(&ask(&mut client(&cache.server), sql).await.unwrap())
 }
 
-/// Returns the numbers of statement results that were published, reused and bypassed, in that order.
+/// Returns how many statement results were added to the result cache, were served from it, and bypassed it, in that order.
 fn counts(cache: &Cache) -> [u64; 3] {
     let metrics = cache.server.engine().metrics();
     [&metrics.results_published, &metrics.results_reused, &metrics.results_bypassed]

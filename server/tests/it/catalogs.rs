@@ -297,7 +297,7 @@ async fn failures_have_their_kind_and_show_no_secret() {
     })
     .await;
     let cache = start(with_catalog("iceberg-rest", &catalog, "token = 'hush'")).await;
-    // Use a plain Flight request, so that no client retry hides an error.
+    // Use a raw Flight request, so that no client retry hides an error.
     let read = async |table: &str| cache.do_get(json!({"url": format!("prod.sales.{table}")}).to_string()).await;
     for table in ["busy", "signed"] {
         assert_eq!(read(table).await.unwrap().iter().map(RecordBatch::num_rows).sum::<usize>(), ICEBERG_ROWS);

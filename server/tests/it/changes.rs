@@ -1,7 +1,8 @@
-//! Every cause of invalidation against every kind of cached observation, on one node and on three.
+//! Tests each event that invalidates cached metadata against each kind of metadata cache, on one node and on three nodes.
 //!
-//! The nodes cache one state of a table, the next state is written directly to the store, and then the cause is applied.
-//! Statements are repeated, so that plans, aggregate states and results are cached on top of the observation.
+//! In each case, the nodes cache one state of a table, the test writes the next state directly to the store, and then triggers
+//! the event (the *cause*). Statements are repeated, so that plans, partial aggregates and results derived from the old
+//! metadata are cached too.
 //!
 //! The causes and the caches must be those in the tables of `ARCHITECTURE.md`. `changes/lake.rs` writes and reads the states.
 
@@ -37,26 +38,28 @@ enum Cause {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cached {
     Version,
-    /// The versions of a scratch dataset's parts.
+    /// The cached versions of the files of a scratch dataset.
     Dataset,
     Listing,
     GlobListing,
     /// The listing of one folder of a large table.
     LargeListing,
-    /// The fact that a table is large. In state 2 the table is small, but has the same sample.
+    /// The cached fact that a table has very many files. The test then makes the table small, without changing the files that
+    /// were sampled.
     LargeSize,
     DeltaHead,
     IcebergHead,
-    /// The format of an Iceberg table. State 2 is a Delta table.
+    /// The cached format of a table. The test replaces an Iceberg table with a Delta table.
     Format,
-    /// The identity of a Delta table. State 2 is another table, whose files have the same names and sizes.
+    /// The cached ID of a Delta table. The test replaces the table with a different table that has the same file names and
+    /// sizes.
     Identity,
     CatalogTable,
     CatalogList,
     Discovered,
 }
 
-/// The columns of [`EXPECTED`].
+/// All events that can invalidate a cache, in the order of the columns of [`EXPECTED`].
 const CAUSES: [Cause; 12] = [
     Cause::RefreshOfAnother,
     Cause::Refresh,
@@ -74,8 +77,10 @@ const CAUSES: [Cause; 12] = [
 const OLD: Option<bool> = Some(false);
 const NEW: Option<bool> = Some(true);
 
-/// The state that is read through each cache after each cause. `None` marks a case that cannot occur: the server refuses to write
-/// within an Iceberg or Delta table, a hint affects only a cached footer, and a dataset changes only through the server.
+/// For each kind of cache (row) and each invalidating event (column), whether a later read sees the old or the new table.
+///
+/// `None` marks an impossible combination. The server refuses to write within an Iceberg or Delta table, a peer's overwrite
+/// notification affects only a cached footer, and a scratch dataset changes only through the server.
 #[rustfmt::skip]
 const EXPECTED: [(Cached, [Option<bool>; CAUSES.len()]); 13] = [
     //                      another refresh evict erase put   delete prefix failed hint  warm  now   dataset
@@ -85,7 +90,7 @@ const EXPECTED: [(Cached, [Option<bool>; CAUSES.len()]); 13] = [
     (Cached::Listing,      [OLD,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   NEW,  NEW,  NEW,  OLD]),
     (Cached::GlobListing,  [OLD,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   NEW,  NEW,  NEW,  OLD]),
     (Cached::LargeListing, [OLD,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   NEW,  NEW,  NEW,  OLD]),
-    // Neither a poll nor a change of a part may cost a listing of the whole table.
+    // Polling a large table, or changing some of its files, must not cause the whole table to be listed again.
     (Cached::LargeSize,    [OLD,    NEW,    NEW,  NEW,  OLD,  OLD,   OLD,   OLD,   None, OLD,  NEW,  OLD]),
     (Cached::DeltaHead,    [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   NEW,  NEW,  NEW,  OLD]),
     (Cached::IcebergHead,  [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, NEW,  NEW,  OLD]),
@@ -94,12 +99,12 @@ const EXPECTED: [(Cached, [Option<bool>; CAUSES.len()]); 13] = [
     (Cached::CatalogTable, [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, NEW,  NEW,  OLD]),
     // A poll of one table must not cost a listing of the whole catalog.
     (Cached::CatalogList,  [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, OLD,  NEW,  OLD]),
-    // The key is the whole source, and only `Check` and `Drop` apply to it.
+    // Discovered tables are cached for a whole source, and are invalidated only by `Demand::Check` and `Demand::Drop`.
     (Cached::Discovered,   [NEW,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   None, OLD,  OLD,  OLD]),
 ];
 
 impl Cause {
-    /// Returns the first cell of the cause's row in `ARCHITECTURE.md`, and the cause's demand.
+    /// Returns this event's label in the table in `ARCHITECTURE.md`, and the level of invalidation that the event requires.
     fn documented(self) -> (&'static str, Demand) {
         match self {
             Self::WarmRule => ("a warm rule's poll", Demand::Poll),
@@ -115,7 +120,8 @@ impl Cause {
         }
     }
 
-    /// Applies the cause. A user's request is sent to the first node only, and a node-local cause is applied at every node.
+    /// Triggers this invalidating event. A user request is sent only to the first node, and an internal event is triggered on
+    /// every node.
     async fn apply(self, lake: &Lake, case: &Case) {
         let first = &lake.nodes[0].1;
         match self {
@@ -153,7 +159,7 @@ impl Cause {
             Self::FailedRead => catalog.invalidate_objects(std::iter::once(case.file(1).as_str())),
             Self::PeerHint => catalog.invalidate_overwritten(&[OverwrittenObject { url: case.file(1), version: None }]),
             Self::WarmRule => _ = catalog.tables().expire(&case.table, &caller).await.unwrap(),
-            // Without the limit, the description would read thousands of footers.
+            // Pass a limit of 1, because describing a large table would otherwise read thousands of footers.
             Self::DescribeNow if matches!(case.cached, Cached::LargeListing | Cached::LargeSize) => {
                 let _described = catalog.table(&case.table, true, Some(1), &caller, &Arc::default()).await.unwrap();
             }
@@ -167,7 +173,8 @@ impl Cause {
 }
 
 impl Cached {
-    /// Returns whether one table serves all causes, with a further state for each. That costs less than a new table.
+    /// Returns whether the test reuses one table for all invalidating events, and writes a new version of it for each. That is
+    /// cheaper than creating a new table each time.
     fn has_many_states(self) -> bool {
         matches!(self, Self::LargeListing | Self::IcebergHead | Self::CatalogTable)
     }
@@ -210,7 +217,8 @@ async fn check(size: usize) {
     let lake = Box::pin(Lake::start(size)).await;
     for (cached, row) in EXPECTED {
         let causes = |expected| CAUSES.into_iter().zip(row).filter(move |(_, cell)| *cell == expected).map(|(cause, _)| cause);
-        // The causes that must leave the cache alone need no table of their own, so they precede the first other cause.
+        // Events that must not invalidate the cache need no table of their own. They are tested on the first table, before the
+        // event that does invalidate it.
         let mut harmless = causes(OLD);
         let mut reusable = None;
         for cause in causes(NEW) {

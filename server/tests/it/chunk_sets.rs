@@ -1,4 +1,5 @@
-//! Row groups that are sent in their cached encoding, as chunk sets: they give the same values as Arrow, within the same limits.
+//! Tests of chunk sets, which send a row group's column chunks in their cached encoding. They must give the same values as
+//! Arrow batches, and obey the same limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,7 +136,8 @@ async fn values_and_types_are_those_of_arrow_as_read_and_encoded() {
     cache.store.put("t.parquet", parquet(&table, 40_000)).await;
     let picked: &[&[&str]] = &[&["list", "id"], &["nested", "id"], &["view", "text", "view"], &["money", "fixed", "time"], &[]];
     for columns in std::iter::once(None).chain(picked.iter().copied().map(Some)) {
-        // The three rounds find the chunks uncached, cached as Parquet, and encoded.
+        // The column chunks are uncached in the first round, cached as Parquet in the second, and in the cache's own encoding
+        // in the third.
         for _ in 0..3 {
             let (rows, stats) = read(&cache, URL, columns, Transfer::Chunks).await.unwrap();
             let (expected, plain) = read(&cache, URL, columns, Transfer::Arrow).await.unwrap();
@@ -209,7 +211,7 @@ async fn values_that_share_their_beginnings_come_whatever_they_state() {
     let cache = start().await;
     // Without statistics a file does not state how long its values are once decoded.
     for statistics in [EnabledStatistics::None, EnabledStatistics::Page] {
-        // The larger count takes two pages.
+        // With 25,000 rows, each column spans two Parquet pages.
         for count in [100, 25_000] {
             let text = |prefix: &str| StringArray::from_iter_values((0..count).map(|row| format!("{prefix}-{row}")));
             let long = text(&"station".repeat(8));
@@ -349,7 +351,7 @@ async fn a_slow_reader_holds_little_until_it_leaves() {
 async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
     const ROWS: i64 = 130_000;
     let table = compressible(ROWS, 24);
-    // Either half of the columns are cached encoded and half as Parquet, or all columns are cached encoded.
+    // Of the 24 cached columns, either half or all are in the cache's own encoding. The rest are cached as Parquet.
     for encoded in [12, 24] {
         let settings = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(16)), ..settings() };
         let cache = Cache::with(settings, TestStore::new()).await;
@@ -371,7 +373,7 @@ async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
             }
         };
         assert!(part.total_bytes > 8 << 20, "more than a connection takes unread: {part:?}");
-        // Shrink the memory below the size of the unsent rest of the chunk set.
+        // Shrink the cache, so that the column chunks that are still waiting to be sent no longer fit.
         cache.client.set_capacity(1 << 20).await.unwrap();
         assert!(cache.values("s3://lake/u.parquet", "c0").await.unwrap().into_iter().eq(7..50_007));
         cache.client.set_capacity(128 << 20).await.unwrap();
@@ -382,7 +384,7 @@ async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
         let (set, others): (Vec<FlightData>, Vec<FlightData>) = frames.into_iter().partition(|frame| parse(frame).is_some());
         let abandoned = set.iter().filter_map(parse).position(|part| part.is_abandoned);
         assert_eq!(abandoned, Some(set.len() - 1), "the set does not go on");
-        // All rows of the abandoned chunk set are sent as Arrow instead.
+        // The transfer of encoded column chunks was aborted, so all their rows are sent as Arrow batches instead.
         let rows = FlightRecordBatchStream::new_from_flight_data(futures::stream::iter(others.into_iter().map(Ok)));
         let rows: Vec<RecordBatch> = rows.try_collect().await.unwrap();
         assert!(values(&rows).into_iter().eq(0..ROWS), "{encoded}");
@@ -397,7 +399,8 @@ async fn who_reads_another_version_or_takes_no_large_sets_gets_arrow() {
     let cases =
         [("chunks=1", None, false), (CHUNKS, None, true), (CHUNKS, Some(900_000_u64), true), (CHUNKS, Some(700_000), false)];
     for (at, (accept, max_set_bytes, has_chunks)) in cases.into_iter().enumerate() {
-        // Each chunk set is 800 KB. Every case has its own file, because a second read would encode the chunks and shrink them.
+        // Each row group is sent as 800 KB of column chunks. Every case has its own file, because a second read would make the
+        // cache re-encode the chunks, which shrinks them.
         let name = format!("{at}.parquet");
         cache.store.put(&name, file(0, 100_000, 50_000, 2)).await;
         let ticket = format!(r#"{{"url": "s3://lake/{name}"}}"#);

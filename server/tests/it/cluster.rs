@@ -41,7 +41,8 @@ pub(crate) async fn node_of_version(version: &str, cluster: &str, seed: &Server)
     let mut profile = Profile::new([]);
     profile.version = version.into();
     let gossip = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    // A socket that is bound and does not listen refuses connections. It stays so until the process ends.
+    // A socket that is bound but not listening refuses connections. Leak it, so that the port stays reserved until the process
+    // ends.
     let refusing = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
     refusing.bind(gossip).unwrap();
     let config = ClusterConfig {
@@ -82,7 +83,7 @@ pub(crate) async fn converged(servers: &[&Server]) -> Arc<SlotMap> {
 async fn three_servers_share_the_slots_and_hand_them_on() {
     let store = Arc::new(TestStore::new());
     store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
-    // The detection bound outlasts the test, so a node leaves the map only by announcing its departure.
+    // Failure detection takes longer than the test, so a node is removed from the cluster only if it announces its departure.
     let patient = |seeds: &[&Server]| Settings { detection_bound: Duration::from_hours(1), ..node("slots", seeds) };
     let first = start(&patient(&[]), &store).await;
     let second = start(&patient(&[&first]), &store).await;
@@ -107,8 +108,8 @@ async fn three_servers_share_the_slots_and_hand_them_on() {
     let batches = reader.scan(URL).columns(["c0"]).send().await.unwrap().collect().await.unwrap();
     assert!(values(&batches).into_iter().eq(0..40_000));
 
-    // The first server drains the third by a prefix of its id.
-    // The remaining servers take over its slots, and record it as their previous owner.
+    // Ask the first server to drain the third, identified by a prefix of its ID. The remaining servers take over the third
+    // server's slots, and record that server as the previous owner.
     let id = third.cluster().node_id().to_owned();
     let drained = client(&first).await.drain(&id[..13]).await.unwrap();
     assert_eq!((&drained.id, drained.state), (&id, NodeState::Draining));

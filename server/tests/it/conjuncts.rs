@@ -1,4 +1,5 @@
-//! Conjuncts of a filter: a conjunct that statistics prove loads no chunk, and the others match the same rows in every encoding.
+//! Tests of filters that combine conditions with `AND`. A condition that statistics prove true must load no data. The other
+//! conditions must match the same rows in every cache encoding.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ fn table() -> RecordBatch {
         ("m", Arc::new(rows().map(|row| (row * 7919 % ROWS) as i32).collect::<Int32Array>())),
         // The second row group has a NULL.
         ("gap", Arc::new(rows().map(|row| (row != 5_000).then_some(row % 10)).collect::<Int64Array>())),
-        // Statistics leave the NaN out.
+        // Parquet's min/max statistics do not include the NaN.
         ("f", Arc::new(rows().map(|row| if row == 9_000 { f64::NAN } else { 1.0 }).collect::<Float64Array>())),
         // Each row group is a day.
         ("at", Arc::new(TimestampMicrosecondArray::from_iter_values(rows().map(|row| row * 24 * HOUR_US / GROUP_ROWS)))),
@@ -102,7 +103,8 @@ async fn conjuncts_match_the_same_rows_as_pages_as_pieces_and_in_converted_colum
     });
     cache.store.put("wide/a.parquet", parquet(&RecordBatch::try_from_iter_with_nullable(widened).unwrap())).await;
     cache.store.put("wide/t.parquet", parquet(&table)).await;
-    // Each case is a filter and, if one of its conjuncts guards another against an error, an equivalent filter for the reference.
+    // Each case has a filter. If one of its conditions protects another from an error, the case also has an equivalent filter
+    // for computing the expected rows.
     let cases = [
         ("m > 10 AND m <= 500 AND m <> 77 AND m >= 20", None),
         ("m < 5000000000 AND m > 11990", None),

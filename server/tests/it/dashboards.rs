@@ -1,5 +1,5 @@
-//! Typical dashboard aggregates are pushed into the scan, on one node and in stages, and give the same results
-//! as plain `DataFusion`.
+//! Tests that typical dashboard aggregates are pushed into the scan, in both single-node and distributed execution, and give
+//! the same results as plain `DataFusion`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ struct Sides {
 impl Sides {
     async fn new(server: &Server, store: &TestStore) -> Self {
         let mut state = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1)).state();
-        // The checked functions give averages of decimals the same scale as on the server.
+        // Register the server's overflow-checked functions, so that averages of decimals have the same scale as on the server.
         flightcache_datafusion::checked::register(&mut state).unwrap();
         let plain = SessionContext::from(state);
         let files = vec![events(0..FILE_ROWS), events(FILE_ROWS..2 * FILE_ROWS)];

@@ -64,7 +64,7 @@ async fn evicting_a_directory_without_its_slash_reaches_the_disk() {
     before.stop().await;
 
     let after = Cache::with(settings, Arc::clone(&store)).await;
-    // The source is immutable, so only an eviction shows the new rows.
+    // The source is configured as immutable, so the server sees the new rows only after an eviction.
     store.put("t/a.parquet", file(7, 200_000, 50_000, 1)).await;
     after.client.evict("s3://lake/t").await.unwrap();
     assert!(after.server.engine().stats().disk_records > 0, "the other directory stays");

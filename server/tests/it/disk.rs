@@ -82,7 +82,7 @@ async fn after_a_restart_the_store_is_asked_for_no_data() {
         let (stats, reads) = (after.settled().await, store.take_reads().len());
         assert_eq!(stats.store_bytes, 0, "{freshness}");
         assert!(stats.chunks_from_disk >= 24 && stats.disk_records >= 25, "{stats:?}");
-        // Under `always`, each plan checks with the store whether the object changed.
+        // With the freshness setting `always`, planning a scan asks the store whether the object has changed.
         assert_eq!(reads == 0, freshness == Freshness::Immutable, "{reads} reads");
         after.stop().await;
     }
@@ -217,7 +217,8 @@ async fn what_the_write_limit_held_up_is_written_at_the_end_the_hottest_first() 
     before.encoded(1).await;
     before.stop().await;
 
-    // A segment's index names objects in the order of their records. The chunks were written after the footers.
+    // A disk segment's index lists object URLs in write order. Column chunks were written after the footers, so the last
+    // occurrence of a URL shows when its chunk was written.
     let files = std::fs::read_dir(disk.path().join("flightcache")).unwrap().map(|file| file.unwrap().path());
     let mut segments: Vec<_> = files.filter(|path| path.extension().is_some_and(|extension| extension == "segment")).collect();
     segments.sort();

@@ -1,4 +1,4 @@
-//! Many requests over one stream.
+//! Tests of `DoExchange`, which multiplexes many requests over one stream.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -244,7 +244,7 @@ async fn the_first_request_gives_a_stream_of_json_its_schema() {
                     {"template": 2, "scan": {"url": "s3://lake/t.parquet", "columns": ["c1"]}}],
            "rows": [{"template": 1, "tags": [1], "rows": [4]}, {"template": 2, "tags": [3], "rows": [4]}]"#,
     ];
-    // The first request's data is loaded last, because the requests beside it and after it find their data cached.
+    // The first request has to wait for the object store, while all other requests find their data cached.
     for (first, is_cancelled, others) in [(first[0], false, 1), (first[1], false, 1), (first[1], true, 0), (first[2], false, 2)] {
         cache.client.evict("s3://lake/cold.parquet").await.unwrap();
         let permits = cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
@@ -573,7 +573,8 @@ async fn reads_of_many_columns_are_joined_as_far_as_is_good() {
     cache.store.put("wide.parquet", file(0, 5_000, 1_000, 60)).await;
     for form in [ExchangeFormat::Json, ExchangeFormat::Protobuf] {
         let mut raw = Raw::open(&cache, form).await;
-        // These are more rows than the server reads in one batch, which it only finds out once it has a plan.
+        // These requests cover more rows than the server reads in one batch. The server learns the batch size only after
+        // planning, and must then split them.
         let (tags, rows): (Vec<u64>, Vec<u64>) = ((0..64).collect(), (0..64 * 60).map(|i| i * 7_919 % 5_000).collect());
         let open = serde_json::json!([{"template": 1, "scan": {"url": "s3://lake/wide.parquet"}}]);
         let reads = serde_json::json!([{"template": 1, "tags": tags, "counts": vec![60; 64], "rows": rows}]);
@@ -634,7 +635,8 @@ async fn a_long_value_that_is_asked_for_often_takes_no_more_than_there_is() {
         let exchange = cache.client.exchange().await.unwrap();
         let template = template(&exchange, URL, &["s"]);
         exchange.rows(&template, vec![5]).await.unwrap();
-        // The reads are sent in one message, so the server joins them. Together they are about 60 MiB, more than it may hold.
+        // The server batches these reads, because they arrive in one message. Their results total about 60 MiB, which exceeds
+        // its memory limit.
         let reads = (0..60).map(|read| exchange.rows(&template, vec![if read % 10 == 9 { 5_000 } else { 77 }]));
         for (read, rows) in try_join_all(reads).await.expect(what).into_iter().enumerate() {
             let row = if read % 10 == 9 { 5_000 } else { 77 };
@@ -666,7 +668,7 @@ async fn rows_of_views_take_what_they_show() {
         assert_eq!(scan.collect().await.expect(what)[0].column(0), &expected, "{what}");
         let exchange = cache.client.exchange().await.unwrap();
         let template = template(&exchange, URL, &["s"]);
-        // This first read makes the server plan the template.
+        // This first read makes the server plan the scan that the later reads share.
         exchange.rows(&template, vec![0]).await.unwrap();
         assert_eq!(exchange.rows(&template, rows).await.expect(what).column(0), &expected, "{what}");
         assert_eq!(cache.server.engine().stats().scans, 1, "{what}: only the scan");
@@ -675,7 +677,8 @@ async fn rows_of_views_take_what_they_show() {
     }
 }
 
-/// A single task sends and drops the requests, so the client would put them all into one message if it did not split them.
+/// The client must split its queued requests into messages that the server accepts. The test queues and drops all requests from
+/// one task, so they would otherwise end up in one message.
 #[tokio::test]
 async fn no_message_is_more_than_the_server_takes() {
     let cache = Cache::start().await;

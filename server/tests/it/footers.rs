@@ -1,4 +1,5 @@
-//! Footers from peers: a footer is accepted only if it is fresh enough, and keeps the age that it had at the peer.
+//! Tests of fetching Parquet footers from peers. A footer is accepted only if it is fresh enough, and the transfer does not
+//! reset its age.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -24,7 +25,8 @@ use crate::support::file;
 const TTL: Duration = Duration::from_mins(1);
 const URL: &str = "s3://lake/t.parquet";
 
-/// The metrics of all footer caches. No test reads them, and registering them costs more than a cache.
+/// Metrics shared by the footer caches of all tests. No test reads them, and registering new metrics takes longer than creating
+/// a cache.
 static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(|| Arc::new(Metrics::new().unwrap()));
 
 fn no_peers(_: PeerFooterQuery) -> PeerFooterFuture {
@@ -140,7 +142,7 @@ async fn files_of_one_schema_take_little_each() {
         assert!(Arc::ptr_eq(&opened, &footer.open().await.unwrap()), "who uses it has the same");
         assert_eq!((opened.rows(), opened.schema.fields().len()), (1_000, 100));
     }
-    // At this size, 20,000 footers take only a small part of a memory of a few GiB.
+    // At under 12 KiB each, 20,000 footers take only a small part of a cache of a few GiB.
     assert!(weights[1..].iter().all(|&bytes| bytes < 12 << 10), "{weights:?}");
     assert_eq!(here.usage().0, 20);
 }
@@ -227,7 +229,8 @@ async fn who_joins_a_question_is_as_strict_as_who_asked_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_finds_an_answer_too_old_does_not_wait_for_those_that_do_not() {
-    // With a TTL of zero, a read that began before a request is too old for it. All requests that join the first read must retry.
+    // With a TTL of zero, a request cannot use a footer read that started before the request arrived. All requests that wait
+    // for the first read must therefore retry.
     let two = FooterPair::new(Freshness::Ttl(Duration::ZERO), 40_000).await;
     for _ in 0..20 {
         let permits = two.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);

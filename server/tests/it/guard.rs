@@ -1,4 +1,5 @@
-//! The guard on statements and on the expressions of scans. Its limit is process-wide, and each test runs in its own process.
+//! Tests of the memory limit and cancellation of SQL statements and scan expressions. The limit is process-wide, so each test
+//! runs in its own process.
 
 use std::time::Duration;
 
@@ -98,8 +99,9 @@ async fn planning_is_listed_and_cancelled_while_others_go_on() {
     let statement = format!("SELECT {} FROM trips", nested(22));
     let mut planning = Vec::new();
     for _ in 0..3 {
-        // The optimiser runs in the second request, `DoGet`.
-        // Await the first request here: if slow, it would be listed too, and could end before it is cancelled.
+        // The statement to cancel is the `DoGet` request, in which the optimiser runs. Wait for `GetFlightInfo` first.
+        // Otherwise the test could find that request in the list of running statements, and it could end before being
+        // cancelled.
         let mut client = lake.client();
         let info = client.execute(statement.clone(), None).await.unwrap();
         planning.push(tokio::spawn(async move { read(&mut client, info).await }));
@@ -153,7 +155,8 @@ async fn a_busy_filter_holds_up_no_other_scan_and_ends_with_its_client() {
 #[tokio::test(flavor = "multi_thread")]
 async fn levenshtein_is_computed_in_slices_or_refused() {
     let lake = Lake::start().await;
-    // The distance between strings of n and of 2,400 equal letters is the difference of their lengths. Each slice has two rows.
+    // The Levenshtein distance between two runs of the same letter is the difference of their lengths. At these lengths, the
+    // function is evaluated two rows at a time.
     let sliced = "SELECT string_agg(CAST(levenshtein(repeat('a', 2400 + value), repeat('a', 2400)) AS VARCHAR), '' ORDER BY value) \
         FROM range(0, 3)";
     assert!(text(&mut lake.client(), sliced).await.contains("| 012 "));

@@ -1,4 +1,5 @@
-//! A join's keys remove rows at the server's scans: for its own SQL, and for a client's `DataFusion`.
+//! Tests that join keys are pushed down as filters into the server's scans, both from the server's SQL engine and from
+//! `DataFusion` in a client.
 
 use std::sync::Arc;
 
@@ -48,7 +49,7 @@ async fn a_statement_reads_only_rows_with_its_keys() {
     let cache = lake().await;
     let mut client = client(&cache.server);
     let sql = statement("'s3://lake/keys.parquet'", "'s3://lake/trips.parquet'");
-    // Cold, and then from the cache.
+    // The first run reads from the object store, and the second from the cache.
     for _ in 0..2 {
         let analyzed = ask(&mut client, &format!("EXPLAIN ANALYZE {sql}")).await.unwrap();
         assert_scan_is_reduced(&pretty_format_batches(&analyzed).unwrap().to_string());

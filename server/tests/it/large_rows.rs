@@ -158,7 +158,8 @@ async fn a_value_of_64_mib_arrives() {
     let rows = table(Arc::new(StringArray::from(texts(ROWS, 64 << 20))));
     let cache = serve(&rows, Compression::SNAPPY).await;
     check_routes(&cache.server, &rows).await;
-    // When the large row is alone in its row group, the mean row size exceeds what a chunk set allows.
+    // With only the large row in the row group, the mean row size is too large for sending column chunks in their cached
+    // encoding.
     let alone = rows.slice(LARGE, 1);
     cache.store.put("alone.parquet", parquet(&alone, Compression::SNAPPY, 1)).await;
     let scan = cache.client.scan("s3://lake/alone.parquet").transfer(Transfer::Chunks);
@@ -168,8 +169,8 @@ async fn a_value_of_64_mib_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_rows_pass_between_servers() {
-    // The large row exceeds a stream's flow control window and the memory of a partial aggregate.
-    // The table has many rows, because a statement over few rows is not split into stages.
+    // The large row exceeds a stream's flow control window and the memory of a partial aggregate. The table has many rows,
+    // because a statement over few rows is not distributed across nodes.
     let rows = table(Arc::new(StringArray::from(texts(40_000, 33 << 20))));
     let file = parquet(&rows, Compression::UNCOMPRESSED, 4_000);
     for (name, sql_one_node) in [("large-rows-owners", ByteSize::gib(1)), ("large-rows-stages", ByteSize::b(1))] {

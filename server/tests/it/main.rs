@@ -2,7 +2,7 @@
 //!
 //! The object store of the tests can count reads, stall, fail, and change objects while they are read.
 
-// The guard on statements needs this allocator.
+// Enforcing the memory limit of SQL statements requires this global allocator.
 use flightcache_allocator as _;
 
 mod access;

@@ -1,4 +1,4 @@
-//! Bounds on memory.
+//! Tests that the server stays within its memory limits.
 
 use arrow_flight::Ticket;
 use arrow_flight::flight_service_client::FlightServiceClient;
@@ -84,7 +84,8 @@ async fn a_load_takes_little_more_than_its_compressed_bytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_group_larger_than_memory_streams_through() {
-    // The row group has 1.6 MB. One column fits in the cache, and both fit only with the reserve, while they are read.
+    // The row group has two columns, of 1.6 MB in total. The cache can keep only one column. Reading both also needs the extra
+    // memory that is reserved for reads in flight.
     let cache = Cache::with(small(ByteSize::mib(1), ByteSize::mib(1)), TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 100_000, 100_000, 2)).await;
     assert!(is_range(&cache.values("s3://lake/t.parquet", "c0").await.unwrap(), 0..100_000));
@@ -137,7 +138,8 @@ async fn mib_read_for_a_stalled_reader(settings: Settings) -> u64 {
 
 #[tokio::test]
 async fn a_stalled_reader_holds_little_and_lets_go() {
-    // The server fills the stream's window of 16 MiB. The rest is what the server may hold and what the reader's channel buffers.
+    // The server fills the stream's flow control window of 16 MiB. The bound also allows for data buffered in the server and in
+    // the client's channel.
     let read = mib_read_for_a_stalled_reader(small(ByteSize::mib(8), ByteSize::mib(16))).await;
     assert!((16..52).contains(&read), "{read} MiB");
 }
@@ -187,7 +189,7 @@ fn scans_that_nobody_reads_keep_no_thread_from_others() {
     // There are only as many blocking threads as stalled scans.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).max_blocking_threads(2).enable_all().build();
     let scanning = async {
-        // A row group of 28 MB, which memory can hold twice.
+        // The row group takes 28 MB, so the server's memory has room for two copies.
         let cache = Cache::with(small(ByteSize::mib(1), ByteSize::mib(57)), TestStore::new()).await;
         cache.store.put("large.parquet", file(0, 3_500_000, 3_500_000, 1)).await;
         cache.store.put("t.parquet", file(0, 1_000, 1_000, 1)).await;

@@ -1,4 +1,5 @@
-//! A cluster with nodes of earlier releases keeps the types that those nodes read, and says when they miss a refresh.
+//! Tests of clusters that include nodes of earlier releases. The cluster must keep using data types that the old nodes can
+//! read, and must report when a refresh does not reach them.
 
 use std::sync::Arc;
 use std::time::Duration;

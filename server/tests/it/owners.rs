@@ -1,4 +1,4 @@
-//! Row groups are read at their owners, whichever node receives the request, and no node caches another node's row groups.
+//! Tests that each row group is read and cached only by the node that owns it, whichever node receives the request.
 
 use std::sync::Arc;
 
@@ -137,7 +137,8 @@ async fn rows_of_several_owners_are_bounded_together() {
         format!(r#", "columns": ["c0"], "rows": [{}]"#, rows.join(","))
     };
     assert!(is_range(&values(&ask(&three.servers[0], &rows(ROWS / 2)).await), 0..ROWS / 2));
-    // All rows take 1.6 MB, which exceeds the memory, although the rows of each single owner would fit.
+    // The requested rows take 1.6 MB in total, which exceeds the server's memory, although the rows from any one node would
+    // fit.
     let error = try_ask(&three.servers[0], &rows(ROWS)).await.unwrap_err();
     assert_kind(&error, ErrorKind::ResourceExhausted, "all rows");
     assert!(error.to_string().contains("the rows asked for hold more"), "{error}");
@@ -164,7 +165,7 @@ async fn what_its_owner_does_not_know_is_read_here() {
     let template = exchange.template(ScanRequest { columns: Some(vec!["c0".into()]), ..ScanRequest::new(URL) }).unwrap();
     assert_eq!(values(&[exchange.rows(&template, vec![row as u64]).await.unwrap()]), [row]);
     drop(exchange);
-    // Our client works with either server as its seed.
+    // The Flightcache client works whichever of the two servers it first connects to.
     for seed in [&server, &sourceless] {
         let cache = client(seed).await;
         assert!(is_range(&values(&cache.scan(URL).send().await.unwrap().collect().await.unwrap()), 0..ROWS));
@@ -173,7 +174,8 @@ async fn what_its_owner_does_not_know_is_read_here() {
         assert!(cache.evict(URL).await.unwrap().chunks > 0);
     }
     assert_eq!(sourceless.engine().metrics().stage_tasks.get(), 0);
-    // For other clients, no endpoint names the server without sources, and a direct request to that server fails.
+    // Generic Flight clients are never directed to the server that has no sources, and a request sent directly to that server
+    // fails.
     let descriptor = FlightDescriptor::new_path(vec![URL.to_owned()]);
     let info = flight(&server).get_flight_info(descriptor).await.unwrap().into_inner();
     let there = format!("grpc+tcp://{}", sourceless.flight_addr());

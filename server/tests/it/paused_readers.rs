@@ -67,7 +67,8 @@ async fn who_loses_partly_encoded_row_groups_reads_the_right_rows() {
     let client = ConnectOptions::default().unread_bytes(64 << 10).connect(&location).await.unwrap();
     let mut stream = client.scan(url(0)).in_one_request().transfer(Transfer::Chunks).send().await.unwrap();
     let first = stream.try_next().await.unwrap().unwrap();
-    // One row group must still fit, because a load may start at any time. It does not fit beside the other reader's 8 MB.
+    // The new limit must leave room for one row group, because a load may start at any time. But it is too small for a row
+    // group plus the 8 MB that the other reader holds.
     cache.client.set_capacity(1 << 20).await.unwrap();
     assert!(is_range(&cache.values(&url(1), "c0").await.unwrap(), 1..1_000_001));
     cache.client.set_capacity(128 << 20).await.unwrap();
@@ -111,7 +112,7 @@ async fn who_takes_nothing_for_long_is_ended() {
     let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
     let ticket = arrow_flight::Ticket { ticket: format!("{{\"url\": \"{}\"}}", url(0)).into() };
     let mut stream = FlightServiceClient::new(channel).do_get(ticket).await.unwrap().into_inner();
-    // The reader timeout applies from the second message on, so a read of a third message could already be too late.
+    // Read only two messages. The idle timeout starts with the second message, so it could expire before a third is read.
     for _ in 0..2 {
         assert!(stream.message().await.unwrap().is_some());
     }

@@ -56,7 +56,7 @@ fn read_sets(frames: &[FlightData]) -> Vec<RecordBatch> {
     batches
 }
 
-/// Returns a share that reads `c0` from the given row groups of one version of the object.
+/// Returns a request for part of a scan, which reads `c0` from the given row groups of one version of the object.
 fn share(version: &str, row_groups: &[u32]) -> Share {
     let object = ObjectShare { url: URL.to_owned(), version: Some(version.to_owned()), row_groups: Some(row_groups.to_vec()) };
     Share {
@@ -85,7 +85,7 @@ async fn what_is_sent_by_an_old_map_is_sent_on() {
         for server in &three.servers {
             let is_owner = map.owner(slot).id == server.cluster().node_id();
             let epoch = |epoch: u64| [(EPOCH_HEADER, epoch.to_string())];
-            // With the current epoch, a newer epoch or no epoch, every server serves the request.
+            // Every server serves the request if the client's routing table version (epoch) is current, newer or absent.
             for headers in [&epoch(map.epoch())[..], &epoch(map.epoch() + 1), &[]] {
                 let answer = get_as(server, ticket(), headers).await.unwrap();
                 assert!(values(&answer).into_iter().eq(rows.clone()));
@@ -94,7 +94,7 @@ async fn what_is_sent_by_an_old_map_is_sent_on() {
             assert_eq!(older.as_ref().err(), (!is_owner).then_some(&ErrorKind::Moved), "row group {row_group}");
         }
     }
-    // A whole scan has no owner, so it is served even with an old epoch.
+    // A ticket for a whole scan is not tied to any node, so it is served even if the client's routing table is outdated.
     let scan = flightcache_proto::Ticket::Scan(ScanRequest::new(URL)).encode();
     assert!(get_as(&three.servers[0], scan, &[(EPOCH_HEADER, "1".to_owned())]).await.is_ok());
     three.stop().await;

@@ -97,7 +97,8 @@ impl NonOwner {
         self.engine.scanner().execute(plan, Arc::default(), ReadAt::Here).map_ok(|batch| batch.rows).try_collect().await
     }
 
-    /// Scans, and asserts that the rows are correct and came from the store, after each load from the owner ended in `status`.
+    /// Runs a scan, and asserts that each request to the owning peer ended in `status`, and that the correct rows were then
+    /// read from the object store.
     async fn scan_of_store(&self, status: &str) {
         self.check_is_of_store(values(&self.scan().await.unwrap()), status).await;
     }
@@ -225,8 +226,8 @@ async fn nobody_waits_for_the_memory_of_another_server() {
     store.put("u.parquet", file(0, 250_000, 250_000, 2)).await;
     let owner = Owner::over(&small, store).await;
     let user = Client::connect(&owner.uri()).await.unwrap();
-    // Open the larger object second.
-    // An object of about the previous object's size is read whole with its footer, and takes memory.
+    // Open the larger object second. The server expects an object to be about as large as the previous object. If the guess is
+    // right, it reads the whole object along with the footer, which takes memory.
     user.info(URL).await.unwrap();
     user.info("s3://lake/u.parquet").await.unwrap();
     owner.hold().await;
@@ -287,7 +288,7 @@ async fn what_is_read_by_a_wrong_footer_is_nothing_to_the_right_one() {
     let owner = Owner::of(node("wrong-footer", &[]), compressed()).await;
     drop(owner.server.engine().info(URL, &Caller::everybody()).await.unwrap());
     let asking = NonOwner::new(&settings(), owner.uri()).await;
-    // This scan is planned before the footer turns out to be wrong, and runs afterwards.
+    // This scan is planned with the wrong footer from the peer, and runs only after the server has detected that error.
     let late = asking.plan(ScanRequest::new(URL)).await.unwrap();
     let passing = asking.plan(ScanRequest { populate: Populate::Never, ..ScanRequest::new(URL) }).await.unwrap();
     for plan in [passing, late] {
@@ -383,7 +384,7 @@ async fn a_pull_ends_with_the_scan_it_is_for() {
     asking.settled().await;
     until("the owner has given it up", || under_way() == 0).await;
     assert_eq!(asking.engine.metrics().peer_chunks.get() + asking.engine.stats().resident_chunks, 0);
-    // The cancelled pulls have released their capacity, so the next scan pulls all chunks from the owner.
+    // The cancelled requests to the peer have released their capacity, so the next scan fetches all chunks from that peer.
     owner.release();
     assert!(values(&asking.scan().await.unwrap()).into_iter().eq(0..ROWS));
     assert_eq!(asking.engine.stats().chunks_pulled, 16);
@@ -392,8 +393,8 @@ async fn a_pull_ends_with_the_scan_it_is_for() {
 
 #[tokio::test]
 async fn what_is_overwritten_is_stale_no_longer_than_its_bound_whoever_knows_it_not() {
-    // The three servers do not gossip. Two treat the third as the owner of all slots, and the third believes that it is alone.
-    // So no server is notified of an overwrite that another detects, but the two still request the owner's footer.
+    // The three servers do not gossip, so they do not notify each other of overwritten objects. Two servers treat the third as
+    // the owner of all slots, and request footers from it. The third server runs standalone.
     const TTL: Duration = Duration::from_secs(5);
     let settings = Settings { freshness: Freshness::Ttl(TTL), ..settings() };
     // Whichever server reads first after the TTL must detect the new version by itself.

@@ -163,7 +163,8 @@ async fn what_moves_twice_is_had_of_who_has_it() {
     let reader = client(&three.servers[0]).await;
     assert!(is_range(&scan(&reader).await, 0..ROWS));
     three.store.take_reads();
-    // No scan runs between the joins, so the most recent previous owner of a slot may have none of its chunks.
+    // No scan runs while the new nodes join. A slot can thus change owner twice, and its intermediate owner may have none of
+    // its data cached.
     for _ in 0..3 {
         three.join("twice", change).await;
     }
@@ -527,7 +528,8 @@ async fn a_pull_ends_when_its_node_is_lost() {
     store.put(&name, file(0, ROWS, 10_000, 4)).await;
     let engine = Arc::clone(first.engine());
     let lost = async {
-        // On a slow machine the mute node is set aside first, and then no pull begins or waits.
+        // Wait until a request to the unresponsive node is pending. On a slow machine, that node may be marked unhealthy first,
+        // and then no request is sent.
         let waits = || engine.stats().in_flight_bytes > 0 && engine.stats().resident_chunks > 0;
         until("it waits for the other", || waits() || !engine.peers().health().set_aside().is_empty()).await;
         assert!(second.shutdown().await);
@@ -535,7 +537,7 @@ async fn a_pull_ends_when_its_node_is_lost() {
     let began = tokio::time::Instant::now();
     let (rows, ()) = tokio::join!(get(&first, format!(r#"{{"url": "s3://lake/{name}"}}"#)), lost);
     assert!(is_range(&values(&rows), 0..ROWS));
-    // The pull ended with the node, well before its timeout of half a minute.
+    // The pending request to the peer ended when the peer shut down, well before its timeout of 30 seconds.
     assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
     assert_eq!(engine.stats().chunks_pulled, 0);
     drop(engine);

@@ -207,7 +207,8 @@ async fn templates_take_bounded_memory() {
     cache.stop().await;
 }
 
-/// Each read copies its template's request, but only while it runs. All copies at once would take three times the request memory.
+/// Each read by row number clones the shared scan parameters, but only while it runs. If all queued reads held a clone, they
+/// would need three times the memory budget for requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_reads_by_a_long_template_take_little() {
     let bounds = Settings { request_memory: ByteSize::mib(4), ..settings() };

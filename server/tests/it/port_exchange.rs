@@ -1,4 +1,4 @@
-//! Exchanges whose templates have more than a projection, and whose objects differ in their schemas or metadata.
+//! Tests of `DoExchange` with scan parameters other than a column list, and with objects that differ in schema or metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +67,7 @@ async fn a_stream_goes_over_any_number_of_files_that_differ_in_metadata() {
     let cache = Cache::start().await;
     let exchange = cache.client.exchange().await.unwrap();
     let reads = async {
-        // A stream has 1,024 numbers for schemas.
+        // Use more schemas than the 1,024 that a stream can remember.
         for number in 0..1_050 {
             let key = format!("{number}.parquet");
             cache.store.put(&key, tagged(number)).await;

@@ -83,13 +83,13 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
             assert_eq!(first(10).await, table.slice(0, 10));
             let read = TestStore::bytes_of(&cache.store.take_reads());
             assert!(read < size * percent / 100, "{read} of {size} bytes");
-            // The preview is cached now, and also serves slightly larger limits.
+            // The first pages are cached now, and also serve scans with slightly larger limits.
             for limit in [10, 1, 100, 0] {
                 assert_eq!(first(limit).await, table.slice(0, limit as usize));
             }
             assert_eq!(cache.store.take_reads(), []);
-            // Only columns that are little longer than their first pages are reported as resident.
-            // An eviction also removes previews.
+            // Caching only a column's first pages does not count as resident, so only short columns, which were read whole, are
+            // reported. An eviction removes the cached first pages too.
             let infos = cache.server.engine().info(URL, &Caller::everybody()).await.unwrap();
             // Compare compressed bytes, because the bytes in memory depend on whether the columns have been encoded yet.
             let columns = infos.try_collect::<Vec<_>>().await.unwrap().remove(0).columns;
@@ -119,7 +119,7 @@ async fn a_row_group_of_few_pages_is_read_once() {
     cache.stop().await;
 }
 
-/// Returns rows that refer to two long dictionary values, beside a column of noise, and their Parquet file.
+/// Returns a batch and its Parquet file. One column repeats two long dictionary values, and another column holds random data.
 ///
 /// The footer does not state the decoded size of the values.
 fn long_values(rows: usize) -> (RecordBatch, Bytes) {
@@ -165,7 +165,8 @@ async fn previews_of_long_values_have_fewer_rows() {
         limited(5).await;
         let resident = cache.settled().await.resident_bytes;
         assert!(resident < 32 << 20, "{resident} bytes of previews");
-        // This limit exceeds the preview of the long values, but is within the usual number of rows of a preview.
+        // This limit is within the number of leading rows that the server usually caches. But fewer rows were cached here,
+        // because the values are long.
         limited(100).await;
         cache.client.evict(URL).await.unwrap();
     }

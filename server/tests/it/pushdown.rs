@@ -21,7 +21,8 @@ use crate::support::Cache;
 
 const ROWS: i64 = 3_000;
 const URL: &str = "s3://lake/t.parquet";
-/// Fails on rows with NaN or infinity. SQL leaves open whether it is evaluated on rows that the rest of a filter excludes.
+/// A filter whose cast fails on NaN and infinity. SQL does not specify whether the cast is evaluated for rows that the other
+/// conditions exclude.
 const FALLIBLE: &str = "cast(f AS bigint) = 3 AND f > 3 AND f < 4";
 
 /// Returns a table with a sorted key, and with NULLs in most columns.
@@ -185,7 +186,8 @@ async fn compare_filters(cases: usize) {
     let filters = filters();
     let ours = SessionContext::new();
     ours.register_table("t", cache.client.table(URL).await.unwrap()).unwrap();
-    // A scan's SQL filter has our corrections to `DataFusion`, but a user's own session does not.
+    // The server evaluates a scan's SQL filter with this project's fixes for `DataFusion` bugs, whereas a user's own session
+    // lacks those fixes.
     let corrected = flightcache_pipeline::session(Profile::Filter, SessionConfig::new(), Arc::default()).unwrap().into();
     let plain = SessionContext::new();
     for context in [&plain, &corrected] {
@@ -211,7 +213,7 @@ async fn compare_filters(cases: usize) {
                 let few = scan().limit(limit).send().await.unwrap().collect().await.unwrap();
                 let first = &expected[..expected.len().min(limit as usize)];
                 assert_eq!(crate::support::values(&few), first, "case {case}, limit {limit}: {filter}");
-                // Row reads prune nothing.
+                // Reads by row number skip statistics-based pruning, so the filter is evaluated on every row.
                 let all = scan().rows(0..ROWS as u64).send().await.unwrap().collect().await.unwrap();
                 assert_eq!(&crate::support::values(&all), expected, "case {case}, by rows: {filter}");
                 // Through a `DataFusion` table, the filter is either pushed down as a predicate or evaluated by the client.

@@ -33,7 +33,8 @@ async fn recorded(cache: Cache, directory: &Path) -> Trace {
     Trace::read(&std::fs::read(directory.join("trace.jsonl")).unwrap()[..]).unwrap()
 }
 
-/// Row group, columns, rows and hits of each line of a request.
+/// The trace entries of one request. Each has the row group index, the column names, the row count, and whether each column was
+/// a cache hit.
 type Lines = Vec<(u32, Vec<String>, u64, Vec<bool>)>;
 
 fn lines(accesses: &[Access]) -> Lines {
@@ -113,7 +114,7 @@ async fn row_reads_warming_and_reads_that_leave_nothing_are_requests() {
     cache.client.warm(&warm).await.unwrap().try_collect::<Vec<_>>().await.unwrap();
     let trace = recorded(cache, directory.path()).await;
     let both: &[&str] = &["c0", "c1"];
-    // Statistics prove the filter for the first row group.
+    // Statistics show that all rows of the first row group match, so the filter's column is not read there.
     let never = expected(&[(0, &["c1"], 10_000, &[false]), (1, both, 5_000, &[false; 2])]);
     let [first, second, rows, warm] = &requests(&trace)[..] else { panic!("four requests") };
     assert_eq!([first, second], [&never, &never]);

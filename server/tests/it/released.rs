@@ -1,4 +1,5 @@
-//! Chunk sets that released servers sent still decode to the same rows. `ci/tests/test_released.py` opens the other samples.
+//! Tests that encoded column chunks recorded from earlier server releases still decode to the same rows.
+//! `ci/tests/test_released.py` checks the other recorded samples.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -26,7 +27,8 @@ fn expected() -> RecordBatch {
     concat_batches(&batches[0].schema(), &batches).unwrap()
 }
 
-/// Decodes a recorded response of one chunk set, compares every value, and returns the forms of its pieces.
+/// Decodes a recorded response with the column chunks of one row group, and checks every value. Returns the names of the
+/// encodings that the response uses.
 fn check_response(name: &str) -> BTreeSet<&'static str> {
     let expected = expected();
     let rows = expected.num_rows();

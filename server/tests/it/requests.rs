@@ -51,8 +51,9 @@ async fn small_objects_are_read_whole_once_their_directory_is_known() {
         cache.values(&url, "c0").await.unwrap();
         reads.push(cache.store.take_reads().len());
     }
-    // 5 reads are the footer and four row groups, 1 read is the whole object, and 61 reads are the large object's tail and its
-    // row groups. The server expects small objects until it has read as many large objects as small ones.
+    // A small object takes 1 read if it is fetched whole, and otherwise 5 (the footer and four row groups). The large object
+    // takes 61 reads (its tail and its row groups). The server expects small objects until it has read as many large objects as
+    // small ones.
     assert_eq!(reads, [5, 1, 61, 1, 61, 61, 5]);
     let values = cache.values("s3://lake/b.parquet", "c3").await.unwrap();
     assert_eq!((values.len(), cache.store.take_reads().len()), (40_000, 4), "what came whole is not kept beyond its first use");

@@ -142,7 +142,7 @@ fn legacy_types() -> Vec<u8> {
     column.typed::<Int64Type>().write_batch(&[1, 2, 3], None, None).unwrap();
     column.close().unwrap();
     let mut column = group.next_column().unwrap().unwrap();
-    // Nanoseconds of the day, and the Julian day of 2024-01-01.
+    // An INT96 timestamp holds the nanoseconds since midnight and the Julian day number, here that of 2024-01-01.
     let times = [1_001, 1_002, 2_003].map(|nanos| Int96::from(vec![nanos, 0, 2_460_311]));
     column.typed::<Int96Type>().write_batch(&times, None, None).unwrap();
     column.close().unwrap();
@@ -257,7 +257,8 @@ impl PhysicalExprAdapter for Sevens {
 #[tokio::test(flavor = "multi_thread")]
 async fn adapters_of_a_table_are_asked_as_natively() {
     let config = config(2).set_bool("datafusion.execution.parquet.pushdown_filters", true);
-    // Statistics are off, because a native scan replaces a column that they show to be NULL before it calls the adapter.
+    // Disable statistics. If they show that a column is all NULL, `DataFusion`'s Parquet scan substitutes NULL before the
+    // expression adapter can act.
     let sessions = Sessions::open(config.set_bool("datafusion.execution.collect_statistics", false)).await;
     let wide = |range: std::ops::Range<i64>| Arc::new(range.collect::<Int64Array>()) as ArrayRef;
     for (key, columns) in

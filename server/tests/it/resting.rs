@@ -1,4 +1,5 @@
-//! The cached form of chunks: Parquet as it was read, and encoded once a second request uses the chunk.
+//! Tests of how column chunks are cached: first as raw Parquet, and in the cache's own encoding once a second request uses
+//! them.
 
 use bytesize::ByteSize;
 use flightcache::ScanRequest;
@@ -65,7 +66,8 @@ async fn many_readers_share_one_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_barely_fits_stays_whatever_it_unfolds_into() {
-    // The four columns fit together with their encoded form and a reader's batches, but not with a further copy as Arrow.
+    // The capacity has room for the four columns as Parquet, their re-encoded copies and a reader's batches, but not for a
+    // fully decoded copy as well.
     let small = Settings { capacity: ByteSize(COLUMN_BYTES * 11), reserve: Some(ByteSize(0)), ..settings() };
     let cache = Cache::with(small, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, ROWS, ROWS as usize, 4)).await;
@@ -88,7 +90,7 @@ async fn what_is_overwritten_is_encoded_anew() {
     }
     cache.encoded(4).await;
     cache.store.put("t.parquet", file(5, ROWS, 50_000, 4)).await;
-    // Reading an uncached column reveals the new version.
+    // An uncached column must be read from the store, which makes the server notice that the object was overwritten.
     assert_eq!(cache.values(URL, "c1").await.unwrap().len() as i64, ROWS);
     for _ in 0..2 {
         assert_eq!(cache.values(URL, "c0").await.unwrap()[0], 5);

@@ -40,7 +40,7 @@ async fn a_sliding_window_computes_only_its_edges_and_new_files() {
     assert_eq!(pair.ask(&panel(130, 5_870)).await.states(), (0, 12));
     assert_eq!(pair.ask(&panel(140, 5_880)).await.states(), (10, 2));
     pair.append(3).await;
-    // Row groups 1 and 15 are now at the edges of the window, and row group 11 is now fully inside it.
+    // The time range has moved. It now covers row groups 1 and 15 partly, and row group 11 completely.
     assert_eq!(pair.ask(&panel(610, 7_990)).await.states(), (9, 6));
     let before = pair.on.engine().stats();
     assert_eq!(pair.ask(&panel(1_000, 7_500)).await.states(), (13, 0));
@@ -92,7 +92,8 @@ async fn all_doors_share_results_and_show_it() {
     assert_eq!(scan().await, (expected, 3));
     assert_eq!(pair.ask(&format!("SELECT kind, ratio FROM events WHERE {filter}")).await.masks(), (3, 0));
 
-    // Register the checked functions, because `DataFusion`'s wrapping sum would not share states with the server's sum.
+    // Register the server's overflow-checked `sum`. `DataFusion`'s own `sum` wraps on overflow, so it could not reuse the
+    // server's cached partial aggregates.
     let mut state = with_rules(SessionStateBuilder::new().with_default_features(), None).build();
     flightcache_datafusion::checked::register(&mut state).unwrap();
     let session = SessionContext::new_with_state(state);
@@ -133,7 +134,7 @@ async fn concurrent_viewers_compute_once() {
     let pair = Pair::start(1).await;
     let viewers = (0..6).map(|viewer| format!("SELECT *, {viewer} FROM ({BY_KIND})")).collect::<Vec<_>>();
     let answers = join_all(viewers.iter().map(|sql| rows_of(&pair.client, sql))).await;
-    // However the viewers interleave, one of them computes each row group.
+    // Each row group is aggregated only once, in whatever order the concurrent queries run.
     assert_eq!(Reused::of(&pair.on).states(), (20, 4));
     for (sql, answer) in viewers.iter().zip(answers) {
         assert_eq!(answer.unwrap(), rows_of(&pair.off_client, sql).await.unwrap());

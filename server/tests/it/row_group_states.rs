@@ -1,5 +1,5 @@
-//! Aggregate states that are sent before their row group is finished, and states of many row groups that are
-//! merged before sending.
+//! Tests of partial aggregate states. They may be sent before their row group is finished, or be merged across many row groups
+//! before they are sent.
 
 use arrow::array::{AsArray as _, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
@@ -33,9 +33,10 @@ fn assert_counts(states: &[RecordBatch], keys: i64, count: i64) {
     assert!(states.iter().flat_map(|batch| batch.column(1).as_primitive::<Int64Type>()).all(|found| found == Some(count)));
 }
 
-/// Each row group has more groups than a task may hold, so the task sends its states and a new task continues.
+/// Each row group has more distinct keys than one aggregation task may hold. The task therefore sends its partial results
+/// early, and a new task continues.
 ///
-/// Such partial states are not reused.
+/// Results that cover only part of a row group are not reused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_group_of_many_groups_is_sent_in_parts() {
     let cache = Cache::start().await;
@@ -52,7 +53,7 @@ async fn few_groups_of_many_row_groups_are_sent_once() {
     for object in 0..12 {
         cache.store.put(&format!("t/{object}.parquet"), file(0, 90, 30, 1)).await;
     }
-    // The states are computed in the first round, and reused in the second.
+    // The partial aggregates are computed in the first round, and served from the cache in the second.
     for _ in 0..2 {
         assert_counts(&counts(&cache, "s3://lake/t/").await, 90, 12);
     }

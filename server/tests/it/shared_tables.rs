@@ -35,7 +35,8 @@ async fn tables_that_are_made_and_dropped_on_one_node_are_so_on_all() {
         }
     };
     let mut asked = clients(&three);
-    // A change has reached all servers when its statement returns, unless notifying a server takes seconds.
+    // A statement that creates or drops a table normally returns only after all servers know of the change. The exception is a
+    // server that takes seconds to respond.
     let mut prompt = 0;
     let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
     for at in 0..usize::MAX {

@@ -1,4 +1,4 @@
-//! Spans, as a collector of OpenTelemetry receives them.
+//! Tests of the trace spans that the server exports to an OpenTelemetry collector.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -160,7 +160,7 @@ async fn a_scan_over_two_servers_is_one_trace() {
         assert_eq!(text(&whole.attributes, key), Some(expected));
     }
     assert_eq!(number(&whole, "flightcache.rows"), ROWS / 2);
-    // The row groups that the other server owns, some of the twenty, were forwarded to it.
+    // The other server owns some of the twenty row groups, so their reads were forwarded to it.
     let passed_on = asked.engine().metrics().owner_answers.get() as usize;
     let parts = || below(&whole.span_id, &other).into_iter().filter(|span| span.name == "DoGet").collect::<Vec<_>>();
     until("its answers have ended", || passed_on > 0 && parts().len() == passed_on).await;

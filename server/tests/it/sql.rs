@@ -555,12 +555,12 @@ async fn jdbc_is_answered() {
         all
     };
     let rows = |batches: &[RecordBatch]| batches.iter().map(RecordBatch::num_rows).sum::<usize>();
-    // `getMetaData()`.
+    // The requests that JDBC sends for `getMetaData()`.
     let all = ask_for(&mut flight, any(&CommandGetSqlInfo { info: Vec::new() })).await;
     assert!(rows(&all) > 80, "{}", rows(&all));
     let tables = CommandGetTables { include_schema: true, ..CommandGetTables::default() };
     assert_eq!(rows(&ask_for(&mut flight, any(&tables)).await), 1);
-    // `executeQuery()`.
+    // The requests that JDBC sends for `executeQuery()`.
     let prepare = async |flight: &mut FlightServiceClient<Channel>, query: &str| {
         let request = ActionCreatePreparedStatementRequest { query: query.to_owned(), transaction_id: None };
         let answer = act(flight, "CreatePreparedStatement", any(&request)).await.unwrap();
@@ -579,7 +579,7 @@ async fn jdbc_is_answered() {
     );
     let close = ActionClosePreparedStatementRequest { prepared_statement_handle: prepared.prepared_statement_handle };
     assert!(act(&mut flight, "ClosePreparedStatement", any(&close)).await.unwrap().is_empty());
-    // `executeUpdate()`.
+    // The requests that JDBC sends for `executeUpdate()`.
     let prepared = prepare(&mut flight, "CREATE EXTERNAL TABLE zones STORED AS PARQUET LOCATION 's3://lake/zones.parquet'").await;
     assert!(prepared.dataset_schema.is_empty(), "it answers nothing");
     let update = CommandPreparedStatementUpdate { prepared_statement_handle: prepared.prepared_statement_handle };

@@ -214,7 +214,7 @@ async fn a_prefix_is_read_anew_as_well() {
 #[tokio::test(flavor = "multi_thread")]
 async fn so_many_statements_run_at_a_time() {
     let memory_wait = std::time::Duration::from_secs(2);
-    // Reuse is off, because a reused result bypasses admission.
+    // Disable result caching, because a cached result is served without counting towards the limit on concurrent statements.
     let lake = Lake::with(Settings { sql_statements: 1, memory_wait, reuse: false, ..settings() }).await;
     let mut client = lake.client();
     // The statement must keep computing, because a statement that waits for its reader releases its admission permit.
@@ -234,7 +234,7 @@ async fn so_many_statements_run_at_a_time() {
     assert_eq!(ask(&mut lake.client(), count).await.unwrap()[0].num_rows(), 1);
     drop(stream);
 
-    // The same limit applies separately to the statements that are being planned.
+    // Planning has its own limit on concurrent statements, with the same value as the limit for execution.
     let permits = lake.cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
     let (mut one, mut other) = (lake.client(), lake.client());
     let sum = "SELECT sum(id) FROM 's3://lake/trips/'";

@@ -42,9 +42,11 @@ const STATEMENTS: [&str; 10] = [
     "SELECT length(repeat(CAST(c0 % 10 AS TEXT) || 'x', 3)) AS n, count(*) FROM t GROUP BY 1 ORDER BY 1",
 ];
 
-/// Statements whose results are sorted by `c0`, in the order of the file and after repartitioning by a few values.
+/// Statements that sort by `c0`. The first reads the file in order, and the second repartitions the rows by a key with few
+/// values.
 ///
-/// Before a node has any row of the next partition, it has far more rows of one partition than it may buffer for another node.
+/// In both, a node produces far more rows for one partition than it may buffer for a peer, before it produces any row for the
+/// next partition.
 const SORTED: [&str; 2] = [
     "SELECT * FROM t ORDER BY c0",
     "SELECT c0, c1, c2, c3, row_number() OVER (PARTITION BY c0 / 25000 ORDER BY c0) FROM t ORDER BY c0 / 25000, c0",
@@ -52,7 +54,8 @@ const SORTED: [&str; 2] = [
 
 /// A statement whose sort key is constant in each partition.
 ///
-/// No operator sorts such a partition, so its rows would be merged in the order in which they arrive from other nodes.
+/// The planner omits the sort for such a partition, so the rows could wrongly be merged in the order in which they arrive from
+/// other nodes.
 const ONE_VALUE_EACH: &str =
     "SELECT 'a' AS k, a.c1, a.c2 FROM t a JOIN t b ON a.c0 / 100000 = b.c0 UNION ALL SELECT 'b', c1, c0 FROM u ORDER BY k";
 
@@ -111,7 +114,8 @@ async fn spread_with(name: &str, change: impl Fn(Settings) -> Settings) -> Three
     three
 }
 
-/// Waits until each server has the profiles of `nodes` nodes. A node gets no tasks until its profile is known.
+/// Waits until each server has received the configuration summaries of `nodes` nodes. A node is assigned no tasks until its
+/// summary is known.
 async fn all_know(three: &ThreeServers, nodes: usize) {
     until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(nodes))).await;
 }
@@ -194,7 +198,8 @@ async fn large_lists_keep_their_elements() {
     let columns: [(&str, ArrayRef); 3] =
         [("id", Arc::new((0..30).collect::<Int64Array>())), ("l", Arc::new(lists)), ("s", Arc::new(nested))];
     let batch = RecordBatch::try_from_iter(columns).unwrap();
-    // The offsets of a single list stay valid when they are decoded with another width, so nothing would fail.
+    // Write one list per file. The offsets of a single list remain valid even if they are decoded with the wrong integer width,
+    // so such a bug would give wrong values instead of an error.
     for row in 0..batch.num_rows() {
         let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
         writer.write(&batch.slice(row, 1)).unwrap();
@@ -262,7 +267,8 @@ async fn nodes_merge_sorted_rows_without_waiting_for_each_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_nobody_reads_does_not_block_the_others() {
     let three = spread_with("unread", |settings| Settings { sql_memory: ByteSize::mib(16), ..computing(settings) }).await;
-    // One row of the build side can match. So all partitions of the join but one end without reading their probe side.
+    // Only one row of the join's build side can match. All but one of the join's partitions therefore finish without reading
+    // their probe side.
     for statement in [
         "SELECT sum(b.c0) AS n FROM (SELECT * FROM t WHERE abs(c0 - 6) + c1 % 1 < 1) a LEFT JOIN t b ON a.c1 = b.c1",
         "SELECT sum(b.c0) AS n FROM t a JOIN t b ON CASE WHEN a.c0 = 6 THEN a.c1 END = b.c1",
@@ -430,11 +436,13 @@ async fn a_node_that_drains_finishes_its_tasks() {
     until("all have their tasks", || tasks(&three) == [3; 3]).await;
     let drained = three.servers.pop().unwrap();
     let (engine, address) = (Arc::clone(drained.engine()), drained.flight_addr());
-    // Start draining early, because a shutdown gives the other nodes a fixed time to learn of it, which a busy machine exceeds.
+    // Start draining before the shutdown. A shutdown waits only a fixed time for other nodes to notice the drain, which is too
+    // short on a busy machine.
     drained.cluster().drain();
-    // Both other nodes read each side of the join, and the statement's node reads the counts.
+    // Expect five reads of the draining node's output: both peers read both join inputs, and the coordinating node reads the
+    // counts.
     let asked = until("all have asked for its rows", || engine.metrics().stage_reads.get() == 5);
-    // The timeout is below a minute, after which the other nodes would request the rows anyway.
+    // Wait for less than a minute. After a minute, the peers would request the rows even if the node were not draining.
     tokio::time::timeout(Duration::from_secs(45), asked).await.expect("a node that drains is asked at once");
     let release = async {
         until("it takes no new calls", || std::net::TcpStream::connect(address).is_err()).await;
@@ -467,7 +475,8 @@ async fn errors_keep_their_kind() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_needs_too_much_memory_fails_its_statement() {
     let three = spread("stage-guard").await;
-    // One row, and so one node, allocates 8 GB. In at least two of the three runs, that node did not receive the statement.
+    // A single row needs 8 GB, so only the node that processes this row runs out of memory. The statement is sent to each node
+    // in turn, so at least twice the failure occurs on a remote node.
     let statement = "SELECT c0 % 10, max(cardinality(range(0, CASE WHEN c0 = 7 THEN 1000000000 ELSE 1 END + n - n))) \
         FROM (SELECT c0, count(*) AS n FROM t WHERE c0 < 20000 GROUP BY c0) GROUP BY 1";
     for server in &three.servers {

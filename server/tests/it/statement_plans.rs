@@ -1,5 +1,5 @@
-//! Planning work that statements share (analysed plans and table descriptions), and the number of requests of a
-//! scan of many files.
+//! Tests that statements share planning work, such as analysed plans and table descriptions. Also counts the requests needed to
+//! scan many files.
 
 use std::sync::Arc;
 
@@ -66,7 +66,8 @@ async fn many_files_are_read_in_few_requests() {
     let before = plans();
     let sum = "SELECT sum(c0 * part) FROM 's3://lake/t/' WHERE c0 >= 25 AND c0 < 975";
     assert_eq!(numbers(&cache, sum).await, [ids().sum::<i64>()]);
-    // The bound allows for two lookups of the table, and for one or two runs of files in each partition.
+    // The bound on the number of scan plans allows for two lookups of the table, and for one or two groups of consecutive files
+    // per partition.
     let partitions = std::thread::available_parallelism().unwrap().get() as u64;
     assert!(plans() - before <= 3 + partitions, "{} plans", plans() - before);
     let rows = "SELECT c0 FROM 's3://lake/t/' WHERE c0 >= 25 AND c0 < 975 AND part = 1 ORDER BY c0";

@@ -1,4 +1,4 @@
-//! Created tables outlast their servers, and a node is ready only once it knows them.
+//! Tests that tables created with SQL survive a restart, and that a node reports readiness only after it has loaded them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -98,8 +98,8 @@ async fn a_node_that_was_away_long_brings_no_dropped_table_back() {
     let store = lake().await;
     let directory = tempfile::tempdir().unwrap();
     let stayed = start(&node("away", &[]), &store).await;
-    // A node that hears from no peer for ten rounds assumes that it is the first node.
-    // These rounds are long enough for a busy machine.
+    // A node that hears from no peer for ten gossip rounds assumes that it is the first node of the cluster. Use long rounds,
+    // so that this does not happen on a busy machine.
     let settings =
         Settings { gossip_interval: Duration::from_millis(400), ..keeping(directory.path(), node("away", &[&stayed])) };
     let away = start(&settings, &store).await;

@@ -1,4 +1,5 @@
-//! Strings with few distinct values are sent compactly to our client, and all readers get the announced types.
+//! Tests that low-cardinality strings are sent compactly to the Flightcache client, and that all clients receive the types in
+//! the result's schema.
 
 use std::sync::Arc;
 
@@ -64,7 +65,7 @@ async fn values_are_the_same_and_fewer_bytes_come() {
             assert_eq!(schema.fields(), expected.schema().fields());
             assert_eq!(concat_batches(&schema, &read).unwrap().columns(), expected.columns(), "{columns:?}");
             if columns.len() > 1 {
-                // Plain Flight clients receive the announced types.
+                // Generic Flight clients receive exactly the types in the result's schema.
                 let json = format!(r#"{{"url": "{URL}", "columns": {columns:?}}}"#);
                 let plain = cache.do_get(json).await.unwrap();
                 assert_eq!(concat_batches(&schema, &plain).unwrap().columns(), expected.columns(), "{columns:?}");

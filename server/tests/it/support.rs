@@ -41,7 +41,7 @@ pub(crate) fn settings() -> Settings {
         listen: any,
         admin: any,
         capacity: ByteSize::mib(64),
-        // The default depends on the host.
+        // Set this explicitly, because the default depends on the host's memory.
         sql_memory: ByteSize::mib(512),
         drain,
         freshness: Freshness::Immutable,
@@ -175,7 +175,7 @@ pub(crate) async fn until(what: &str, condition: impl Fn() -> bool) {
 /// It does not jump while a blocking task runs, so this type keeps one running. This type needs a single-threaded runtime, and
 /// [`until`] waits forever under it: use [`ManualClock::until`].
 pub(crate) struct ManualClock {
-    /// The blocking task ends when this is dropped.
+    /// Keeps alive a blocking task, which stops Tokio from advancing the paused clock. Dropping this sender ends the task.
     hold: std::sync::mpsc::Sender<()>,
 }
 
@@ -212,10 +212,11 @@ impl ManualClock {
         }
     }
 
-    /// Waits until no task can go on, and returns `progress` at that point.
+    /// Waits until no task can make progress, and then returns the value of `progress`.
     ///
-    /// Without the hold, a sleep ends only when no task is ready and no blocking task runs, so a slow machine is not taken for an
-    /// idle one. Each sleep also polls the sockets, and moves the clock by a millisecond.
+    /// This method lets Tokio advance the paused clock, so a sleep ends only when no task is ready and no blocking task is
+    /// running. A slow machine is therefore not mistaken for an idle one. Each sleep also polls the sockets, and advances the
+    /// clock by a millisecond.
     pub(crate) async fn until_idle(&mut self, progress: impl Fn() -> u64) -> u64 {
         const IDLE_TURNS: u32 = 50;
         self.hold = std::sync::mpsc::channel().0;

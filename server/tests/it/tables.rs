@@ -248,7 +248,7 @@ async fn joins_and_top_k_send_what_they_learn() {
     let (plan, _) =
         sessions.ask("SELECT name, count(*) FROM t JOIN zones ON t.zone = zones.zone WHERE name < 'zone 11' GROUP BY name").await;
     let matching = (0..10_500_i64).filter(|row| [100, 101, 110].contains(&(row * 7919 % 263))).count();
-    // The scans return only the matching trips and the few rows of the other side.
+    // The scans return only the trips that match the join, and the few rows of the join's other input.
     let crossed = Sessions::figure(&plan, "output_rows");
     assert!(crossed <= matching + 20, "{crossed} rows for {matching}: {}", Sessions::shown(&plan));
     // The join has the same mode as over native Parquet.
@@ -392,7 +392,7 @@ async fn tables_of_many_objects_and_columns_are_told_in_several_messages() {
         ("SELECT count(*), min(c0), max(c0) FROM wide", "| 600 | 0 | 599 |"),
         ("SELECT count(*), min(c0), sum(c0) FROM wide WHERE c0 > 14 AND c0 < 595", "| 580 | 15 | 176610 |"),
     ] {
-        // The server's own SQL engine reads the whole description too.
+        // Also run the query in the server's SQL engine, which must likewise read the table's complete metadata.
         let theirs = cache.client.sql(sql.replace("wide", "'s3://lake/wide/'")).await.unwrap().collect().await.unwrap();
         for batches in [context.sql(sql).await.unwrap().collect().await.unwrap(), theirs] {
             let shown = pretty_format_batches(&batches).unwrap().to_string();
@@ -402,7 +402,8 @@ async fn tables_of_many_objects_and_columns_are_told_in_several_messages() {
     cache.stop().await;
 }
 
-/// `DataFusion`'s listing table cannot infer a schema for such files. It needs a declared schema to cast them to.
+/// Files whose column types differ in width form one table. `DataFusion`'s own listing table cannot infer a schema for such
+/// files, and needs a declared schema.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_of_other_widths_are_one_table() {
     let cache = Cache::start().await;
@@ -430,7 +431,8 @@ async fn what_may_be_first_is_read_first() {
     let sessions = Sessions::open().await;
     let (plan, _) = sessions.ask("SELECT id, payer FROM t ORDER BY id DESC LIMIT 5").await;
     assert!(Sessions::shown(&plan).contains("read=id DESC"), "{}", Sessions::shown(&plan));
-    // Each partition begins with the last row group of the most promising object, and finds no better rows after that.
+    // Each partition first reads the last row group of the object most likely to hold the top rows. No later row group can
+    // improve on those rows.
     let read = Sessions::figure(&plan, "row_groups");
     assert!(read <= 4, "{read} row groups of 11: {}", Sessions::shown(&plan));
     sessions.ask("SELECT id, fare FROM t ORDER BY fare DESC NULLS LAST, id LIMIT 9").await;

@@ -1,4 +1,4 @@
-//! The Unix socket.
+//! Tests of serving Flight over a Unix socket.
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::UnixListener;
@@ -66,7 +66,8 @@ async fn a_scan_under_way_outlives_the_socket() {
     let cache = Cache::with(patient, TestStore::new()).await;
     cache.store.put("t.parquet", file(0, 2_000_000, 100_000, 2)).await;
     let client = Client::connect(&format!("grpc+unix://{}", path.display())).await.unwrap();
-    // Scan in one request, because shares that are requested later would find the server gone.
+    // Scan with a single request. A scan that is split into several requests would send some of them after the server has
+    // stopped.
     let mut scan = client.scan(URL).columns(["c0"]).in_one_request().send().await.unwrap();
     let first = scan.try_next().await.unwrap().unwrap();
     let stopping = tokio::spawn(cache.stop());

@@ -14,12 +14,13 @@ const DEFAULT_LIMIT_BYTES: usize = 512 << 20;
 /// nor fail because of a large job.
 const SMALL_JOB_BYTES: usize = 8 << 20;
 const SMALL_JOBS_BYTES: usize = 64 << 20;
-/// The fraction of the limit, in eighths, that one owner's jobs may allocate without declaring it, and below it the minimum in
-/// bytes. The rest stays available to other owners if these jobs get stuck.
+/// The fraction of the global memory limit, in eighths, that one user's jobs may allocate without reserving it from another
+/// budget. The result is raised to at least `MIN_OWNER_BYTES`. The rest stays available to other users, even if this user's
+/// jobs get stuck.
 const OWNER_EIGHTHS: usize = 5;
 const MIN_OWNER_BYTES: usize = 512 << 20;
-/// Minimum number of bytes by which an owner may exceed their own limit. The headroom is otherwise half of that limit, and covers
-/// plans, copies and the results of expressions.
+/// Minimum number of bytes by which a user's jobs may exceed the user's memory limit. The headroom is the larger of this value
+/// and half of the limit. It covers query plans, copies and the results of expressions.
 const MIN_OWNER_HEADROOM_BYTES: usize = 64 << 20;
 /// Maximum time that an allocation waits for stopped jobs to free their memory. `WAIT_STEP` is the polling interval.
 const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -29,8 +30,8 @@ const CLOSED: usize = 1 << (usize::BITS - 1);
 
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 static ALLOWED_BYTES: AtomicUsize = AtomicUsize::new(0);
-/// The open accounts, keyed by address. The allocator takes this lock, so a thread must be exempt from accounting while it holds
-/// the lock.
+/// The open memory accounts, keyed by address. The allocator takes this lock too, so a thread must disable memory accounting
+/// while it holds the lock, or it could deadlock.
 static OPEN: Mutex<BTreeMap<usize, Arc<Account>>> = Mutex::new(BTreeMap::new());
 
 /// Why a job was stopped.
@@ -59,7 +60,8 @@ pub fn limit_bytes() -> usize {
     }
 }
 
-/// Returns the maximum number of bytes that one owner's jobs may allocate beyond what they have declared.
+/// Returns the maximum number of bytes that one user's jobs may allocate in addition to the memory that they have reserved from
+/// other budgets.
 pub fn owner_limit_bytes() -> usize {
     let limit = limit_bytes();
     (limit / 8 * OWNER_EIGHTHS).max(MIN_OWNER_BYTES).min(limit)
@@ -76,7 +78,7 @@ pub struct Allowance(usize);
 
 impl Allowance {
     pub fn new(bytes: usize) -> Self {
-        // Sums of allowances and of charges must stay below `CLOSED`.
+        // Cap the value, so that sums of byte counts never reach the flag bit `CLOSED`.
         let bytes = bytes.min(CLOSED >> 12);
         ALLOWED_BYTES.fetch_add(bytes, Relaxed);
         Self(bytes)
@@ -104,7 +106,8 @@ pub(crate) struct Account {
     bytes: AtomicUsize,
     bytes_at_stop: AtomicUsize,
     declared_bytes: AtomicUsize,
-    /// Total bytes granted to the job's initializers that would otherwise have been refused. Freed bytes still count.
+    /// Total bytes that the job was allowed to allocate after it was stopped, so that a `Once` or `LazyLock` initializer could
+    /// finish. Freeing memory does not reduce this total.
     spared_bytes: AtomicUsize,
 }
 
@@ -129,7 +132,7 @@ impl Account {
         self.bytes.load(Relaxed) & !CLOSED
     }
 
-    /// Returns the job's allocated bytes that no other budget has granted.
+    /// Returns the bytes that the job has allocated beyond its reservations in other memory budgets.
     fn undeclared_bytes(&self) -> usize {
         self.bytes().saturating_sub(self.declared_bytes.load(Relaxed))
     }
@@ -168,7 +171,8 @@ impl Account {
         self.is_stuck.store(true, Relaxed);
     }
 
-    /// Adds `bytes` to the total granted to initializers. Returns false and adds nothing if the total would exceed `max_bytes`.
+    /// Records that a stopped job allocates `bytes` more to finish a `Once` or `LazyLock` initializer. Returns false and
+    /// records nothing if the total of such allocations would exceed `max_bytes`.
     pub(crate) fn try_spare(&self, bytes: usize, max_bytes: usize) -> bool {
         self.spared_bytes
             .fetch_update(Relaxed, Relaxed, |spared| spared.checked_add(bytes).filter(|&sum| sum <= max_bytes))
@@ -180,13 +184,13 @@ impl Account {
         self.bytes().saturating_add(bytes).saturating_sub(self.bytes_at_stop.load(SeqCst))
     }
 
-    /// Charges `bytes` within the limit, given that `freed_bytes` are about to be released. Returns `None` once this account is
-    /// stopped.
+    /// Charges `bytes` to this account, subject to the memory limits. `freed_bytes` are about to be released, so only the
+    /// difference has to fit. Returns `None` if this account's job is stopped.
     ///
-    /// At a limit, the job with the most undeclared bytes is stopped. If that is another one, the thread waits for it to free them. The
-    /// caller is exempt.
+    /// When a limit is reached, the job with the most unreserved memory is stopped. If that is a different job, the calling
+    /// thread waits for the memory to be freed. The calling thread must be exempt from accounting.
     ///
-    /// After `MAX_WAIT` without room, the thread stops its own job.
+    /// If there is still no room after `MAX_WAIT`, the calling thread stops its own job.
     pub(crate) fn try_charge(self: &Arc<Self>, bytes: usize, freed_bytes: usize) -> Option<Charge> {
         let growth = bytes.saturating_sub(freed_bytes);
         let mut waits_since = None;
@@ -219,15 +223,16 @@ impl Account {
             return false;
         }
         let limit = owner_limit_bytes();
-        // Operators often declare memory before they allocate it.
+        // Query operators often reserve memory before they allocate it, so growth within the unused reservation does not count.
         let growth = growth.saturating_sub(self.declared_bytes.load(Relaxed).saturating_sub(self.bytes()));
         allocated_bytes() + growth <= limit
             || self.make_room(growth, limit, |account| (account.owner == self.owner).then(|| account.undeclared_bytes()))
     }
 
-    /// Returns whether `growth` more bytes fit within `limit`, summing the accounts for which `counted` returns a size. If not,
-    /// stops the job with the most undeclared bytes, unless there will be room once the jobs that are already stopped have ended.
-    /// Stuck jobs are not expected to end.
+    /// Returns whether `growth` more bytes fit within `limit`. Current usage is the sum of the sizes that `counted` returns.
+    ///
+    /// If the bytes do not fit, this stops the job with the most unreserved memory, unless jobs that are already stopped will
+    /// free enough. A stuck job, which keeps computing after it was stopped, is not expected to free anything.
     fn make_room(self: &Arc<Self>, growth: usize, limit: usize, counted: impl Fn(&Self) -> Option<usize>) -> bool {
         let open = lock(&OPEN);
         let members = || open.values().filter_map(|account| Some((account, counted(account)?)));
@@ -244,7 +249,7 @@ impl Account {
 
     /// Charges `bytes` regardless of the limit. The account must be open.
     pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        // A larger allocation cannot succeed anyway.
+        // Capping the charge is harmless, because an allocation above the cap cannot succeed anyway.
         let bytes = bytes.min(CLOSED >> 12);
         TOTAL_BYTES.fetch_add(bytes, Relaxed);
         self.bytes.fetch_add(bytes, Relaxed);
@@ -252,8 +257,8 @@ impl Account {
     }
 }
 
-/// Stops the job with the most undeclared bytes among the jobs that hold at least `min_bytes`. Returns whether a job was stopped.
-/// The calling thread must be exempt from accounting.
+/// Stops the job with the most unreserved memory among the jobs that hold at least `min_bytes`. Returns whether a job was
+/// stopped. The calling thread must be exempt from accounting.
 pub(crate) fn stop_largest(min_bytes: usize) -> bool {
     let open = lock(&OPEN);
     let large = open.values().filter(|account| !account.is_stopped() && account.bytes() >= min_bytes);
@@ -271,7 +276,7 @@ impl Charge {
         self.bytes
     }
 
-    /// Returns the bytes to the account before the charge is dropped.
+    /// Subtracts the charged bytes from the account now, instead of when this value is dropped.
     pub(crate) fn release(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         if self.account.bytes.fetch_sub(bytes, Relaxed) & CLOSED == 0 {
@@ -286,8 +291,8 @@ impl Drop for Charge {
     }
 }
 
-/// A handle for reporting how much of a job's memory another budget has granted. Declared bytes do not count when a job is chosen
-/// to be stopped.
+/// A handle through which a job reports how much memory it has reserved from another budget. These *declared* bytes are ignored
+/// when memory runs out and the largest job is chosen to be stopped.
 #[derive(Debug)]
 pub struct Declared(pub(crate) Arc<Account>);
 

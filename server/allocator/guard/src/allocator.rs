@@ -11,29 +11,31 @@ use crate::armed::with_armed;
 use crate::blocks::{self, ALIGN, INTERVAL_BYTES};
 use crate::{Guard, exempt, initializer, pause, scheduler};
 
-/// Bytes by which a stopped job may grow to finish its poll before large blocks are refused. The next two constants are the
-/// thresholds for text and small boxes, and for all blocks.
+/// Number of bytes that a stopped job may still allocate, so that it can finish its current poll, before its large allocations
+/// fail. `PLAIN_BLOCKS_GROWTH` is the same threshold for strings and small boxes, and `ALL_BLOCKS_GROWTH` for all allocations.
 const LARGE_BLOCKS_GROWTH: usize = 4 << 20;
 const PLAIN_BLOCKS_GROWTH: usize = 8 << 20;
 const ALL_BLOCKS_GROWTH: usize = 32 << 20;
 /// Minimum size of an inner node of a `BTreeMap`, in bytes. An insertion cannot safely unwind from the allocation of such a node.
 const MIN_TREE_NODE_BYTES: usize = 120;
 
-/// Total bytes that a stopped job may still allocate inside initializers, including bytes that it frees again. The limit is
-/// needed because an initializer that processes a statement's input may never end.
+/// Total bytes that a stopped job may still allocate inside `Once` and `LazyLock` initializers, including bytes that it frees
+/// again. Without a limit, an initializer that processes a SQL statement's input could run forever.
 const INITIALIZER_BYTES: usize = 32 << 20;
-/// Minimum number of bytes that a block allocated in an initializer counts for, because each such block costs a stack walk.
+/// Minimum number of bytes counted for each allocation that a stopped job makes inside a `Once` or `LazyLock` initializer. This
+/// bounds the number of such allocations, each of which costs a stack walk.
 const MIN_INITIALIZER_BLOCK_BYTES: usize = 256;
 
 static IS_UNWINDING_ON: AtomicBool = AtomicBool::new(true);
-/// Whether the allocation error hook is set. The hook is never removed, so it is present for every refusal.
+/// Whether the allocation error hook is installed, which makes a failed allocation unwind instead of abort. Once installed, the
+/// hook is never removed.
 static CAN_REFUSE: AtomicBool = AtomicBool::new(false);
 
 /// Sets whether the allocator may refuse memory to a stopped job, which then unwinds. The setting is on by default, and applies
 /// to the whole process.
 ///
-/// While it is off, a stopped job gets all the memory that it asks for until its poll returns. A program that turns it off before its first
-/// job never sets the hook, so it aborts as any other does when the system has no memory.
+/// While the setting is off, a stopped job's allocations succeed until its poll returns. If a program turns it off before its
+/// first job, the allocation error hook is never installed, and running out of system memory aborts the program as usual.
 pub fn set_unwinding(is_on: bool) {
     IS_UNWINDING_ON.store(is_on, Ordering::Relaxed);
 }
@@ -80,7 +82,7 @@ impl<A> Accounted<A> {
         if let Some(charge) = account.try_charge(bytes, old_charge) {
             return Admission::Tracked(charge);
         }
-        // A second panic would abort.
+        // Never fail an allocation while the thread is panicking, because a second panic would abort the process.
         let may_refuse = can_refuse && layout.size() > old_size && !std::thread::panicking();
         let growth = account.growth_since_stop(bytes.saturating_sub(old_charge));
         if may_refuse && is_refused(layout, growth, account.is_overdue()) && !is_spared(account, layout) {
@@ -92,7 +94,7 @@ impl<A> Accounted<A> {
         if bytes == 0 { Admission::Untracked } else { Admission::Tracked(account.charge(bytes)) }
     }
 
-    /// Sets the hook when it is first needed. Returns whether blocks may be refused.
+    /// Installs the allocation error hook on first use. Returns whether the allocator may fail the allocations of stopped jobs.
     fn prepare_refusals(&self) -> bool {
         let is_on = || IS_UNWINDING_ON.load(Ordering::Relaxed) && initializer::is_recognised();
         let Some(set_hook) = self.set_hook.filter(|_| is_on()) else { return false };
@@ -104,14 +106,16 @@ impl<A> Accounted<A> {
     }
 }
 
-/// Returns whether to grant a block so that a running initializer can finish. The job's first block after the initializer is
-/// refused.
+/// Returns whether a stopped job's allocation should succeed anyway, so that a running `Once` or `LazyLock` initializer is not
+/// poisoned. The job's first allocation after the initializer fails instead.
 fn is_spared(account: &Account, layout: Layout) -> bool {
     initializer::is_running() && account.try_spare(layout.size().max(MIN_INITIALIZER_BLOCK_BYTES), INITIALIZER_BYTES)
 }
 
-/// Returns whether to refuse a block to a stopped job. Refusals come as late as possible, and first where code expects them:
-/// allocating a large buffer can always unwind, because its capacity may overflow. *Plain* blocks are text and small boxes.
+/// Returns whether to fail an allocation of a job that has grown by `growth` bytes since it was stopped.
+///
+/// Allocations fail as late as possible. Large buffers fail first, because code that allocates them must already tolerate a
+/// capacity overflow panic. Strings and small boxes (*plain* blocks) fail next, and all other allocations last.
 fn is_refused(layout: Layout, growth: usize, is_overdue: bool) -> bool {
     let allowed_growth = if layout.size() >= INTERVAL_BYTES {
         LARGE_BLOCKS_GROWTH
@@ -130,7 +134,7 @@ fn unwind_if_armed(layout: Layout) {
     if with_armed(|guard| guard.account.stop(crate::Stop::Memory)).is_some() && !std::thread::panicking() {
         std::panic::resume_unwind(Box::new(Refused));
     }
-    // The process aborts when this returns.
+    // No job can be unwound here, so the process aborts when this hook returns.
     let _ = writeln!(std::io::stderr(), "memory allocation of {} bytes failed", layout.size());
 }
 
@@ -163,8 +167,9 @@ fn allocate(admission: Admission, layout: Layout, allocate: impl FnOnce(Layout) 
     }
 }
 
-// SAFETY: every block comes from `inner` and returns to it with the layout that it was allocated with: the tracked layout exactly while it is
-// in the table of `blocks`. That layout has the caller's size, and at least its alignment. Nothing here unwinds.
+// SAFETY: every block is allocated by `inner`, and is freed by `inner` with the same layout. A block has the layout from
+// `tracked` if and only if it is registered in `blocks`. That layout has the requested size, and at least the requested
+// alignment. No method unwinds.
 #[allow(unsafe_code)]
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Accounted<A> {
     #[inline]
@@ -190,7 +195,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Accounted<A> {
         let mut old_charge = blocks::untrack(block);
         let old_layout = old_charge.as_ref().and_then(|_| tracked(layout)).unwrap_or(layout);
         let admission = self.admit(new_layout, layout.size(), old_charge.as_ref().map_or(0, Charge::bytes));
-        // Only the difference is charged while the block is copied: the new pages beyond the copy are not touched yet.
+        // Release the old block's charge first, so that a reallocation counts only its growth. The new pages beyond the copied
+        // data are not resident yet.
         if let (Admission::Tracked(_), Some(charge)) = (&admission, &mut old_charge) {
             charge.release();
         }

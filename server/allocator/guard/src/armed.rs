@@ -11,10 +11,11 @@ use crate::guard::Guard;
 type Slot = Cell<*const Arc<Guard>>;
 
 thread_local! {
-    /// The guard of the job that this thread's allocations are charged to, or null. A frame of [`arm`] further up the stack
-    /// keeps the guard alive.
+    /// The job that this thread's allocations are charged to, or null. A call of [`arm`] further up the stack keeps the pointer
+    /// valid.
     static ARMED: Slot = const { Cell::new(ptr::null()) };
-    /// The guard of the job that this thread works for, or null. Unlike `ARMED`, it stays set while the thread is exempt.
+    /// The job that this thread is running, or null. Unlike `ARMED`, it stays set while memory accounting is disabled on the
+    /// thread.
     static WORKS_FOR: Slot = const { Cell::new(ptr::null()) };
 }
 
@@ -54,7 +55,7 @@ pub fn exempt<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Polls a future as [`exempt`] work.
+/// Runs a future with memory accounting disabled during each poll. See [`exempt`].
 pub async fn exempt_future<T>(work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     std::future::poll_fn(|cx| exempt(|| work.as_mut().poll(cx))).await
@@ -75,6 +76,7 @@ pub(crate) fn works_for() -> Option<Arc<Guard>> {
 #[inline]
 #[allow(unsafe_code)]
 fn with<T>(guard: *const Arc<Guard>, look: impl FnOnce(&Arc<Guard>) -> T) -> Option<T> {
-    // SAFETY: `arm` borrows the guard for as long as a slot holds it. Scopes nest, so that frame outlives this call.
+    // SAFETY: the thread-local pointer is set only during a call of `arm`, which borrows the guard. That call is further up the
+    // stack, so it outlives this call.
     unsafe { guard.as_ref() }.map(look)
 }

@@ -1,10 +1,11 @@
 //! Tracks the blocks that are charged to accounts, by address. A freed block is credited to its own account, whichever thread
 //! frees it.
 //!
-//! Only a sample of the small blocks is tracked, as heap profilers do: one for about each [`INTERVAL_BYTES`] that a thread allocates, which is
-//! charged for all of those bytes. The estimate has no bias, is within some percent at a GiB, and returns to 0 when all is freed.
+//! Like a heap profiler, this module tracks only a sample of the small blocks. It picks about one block per [`INTERVAL_BYTES`]
+//! that a thread allocates, and charges the whole interval to that block. The estimate is unbiased, is accurate to a few
+//! percent at 1 GiB, and returns to 0 when all blocks are freed.
 //!
-//! A tracked block starts at a multiple of [`ALIGN`]. So freeing nearly any other block needs no look-up.
+//! Tracked blocks are aligned to [`ALIGN`]. Most untracked blocks are not, so they can be freed without a lookup.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -24,7 +25,8 @@ static SHARDS: [Mutex<BTreeMap<usize, Charge>>; 1 << SHARD_BITS] = [const { Mute
 thread_local! {
     static BYTES_TO_SAMPLE: Cell<usize> = const { Cell::new(INTERVAL_BYTES) };
     static RANDOM: Cell<u64> = const { Cell::new(0x2545_F491_4F6C_DD1D) };
-    /// Whether the thread holds a shard's lock. If so, any block that it frees is a node of that shard's map.
+    /// Whether this thread holds the lock of a shard in `SHARDS`. Any memory that the thread frees meanwhile belongs to the
+    /// shard's own `BTreeMap`, and is not tracked.
     static IS_IN_SHARD: Cell<bool> = const { Cell::new(false) };
 }
 

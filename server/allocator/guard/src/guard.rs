@@ -16,10 +16,10 @@ use crate::{Payer, Share, armed, exempt, lock, scheduler, watchdog};
 
 /// The grace period in which a stopped job can finish its current polls by itself.
 const GRACE: Duration = Duration::from_millis(200);
-/// CPU time that one poll of a stopped job must use, while the job frees no memory, for the job to count as stuck. Using CPU time
-/// makes this independent of the host's load.
+/// A stopped job counts as stuck once a single poll has used this much CPU time without the job freeing memory. CPU time is
+/// used instead of wall time, so that the host's load has no effect.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// A stopped job lingers if it is still in a poll after this much wall time.
+/// Wall time after which a stopped job that has not returned from its poll is counted by `stuck_jobs_of`.
 const LINGERS_AFTER: Duration = Duration::from_secs(1);
 /// CPU time for which a stuck job may run unthrottled while memory is short, so that it can finish and free its memory.
 const FINISHING_TIME: Duration = Duration::from_secs(10);
@@ -40,8 +40,9 @@ pub struct Guard {
     /// The CPU clock of the thread that opened the guard, and the reading of that clock at which the job times out.
     time_limit: Option<(ThreadClock, Duration)>,
     names: Option<Names>,
-    /// The progress of the job's polls. A thread takes the lock before and after each poll, even if the poll unwinds, and the
-    /// watchdog takes it whenever it checks a stopped job. Of this crate's locks, only the allocator's are taken inside it.
+    /// Tracks the job's running polls. Worker threads lock it before and after each poll, even if the poll unwinds, and the
+    /// watchdog locks it to check a stopped job. While it is locked, no other lock of this crate is taken, except by the
+    /// allocator.
     progress: Mutex<Progress>,
 }
 
@@ -90,7 +91,7 @@ impl Guard {
         self.names.as_ref().map(|names| names.id.as_str())
     }
 
-    /// Returns the payer that the job's work is charged to.
+    /// Returns a handle to the request that this job's CPU time is charged to.
     pub fn payer(&self) -> Option<&Payer> {
         self.names.as_ref().map(|names| &names.payer)
     }
@@ -173,8 +174,8 @@ impl Guard {
             tracing::warn!(owner, ?cause, "a stopped statement or filter is still computing: it goes on at the lowest priority");
             self.threads.upgrade().inspect(|threads| threads.demote());
         }
-        // A low-priority thread still uses up a container's CPU quota, so it is paused too. But the job can free its memory only
-        // by finishing, so it may run for a while if memory is short.
+        // Lowering a stuck thread's priority does not stop it from using up a container's CPU quota, so pause the thread too.
+        // If memory is short, let it run for a while instead, because the job frees its memory only when it finishes.
         let may_finish = computed < FINISHING_TIME && allocated_bytes() > limit_bytes() / 2;
         if !may_finish {
             self.threads.upgrade().inspect(|threads| threads.pause());
@@ -208,8 +209,8 @@ pub fn open_jobs() -> usize {
 
 /// Returns the number of `owner`'s jobs that were stopped at least a second ago and are still in a poll.
 ///
-/// This uses the wall clock, so it includes jobs that do not count as stuck yet. Measured in CPU time, jobs would be detected
-/// later the more of them share the cores.
+/// This uses wall time, so it includes jobs that the watchdog, which uses CPU time, does not consider stuck yet. With CPU time,
+/// detection would slow down as more such jobs compete for the cores.
 pub fn stuck_jobs_of(owner: &str) -> usize {
     let now = Instant::now();
     let lingers = |guard: &&Arc<Guard>| {

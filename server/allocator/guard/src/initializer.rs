@@ -1,15 +1,16 @@
 //! Detects whether the thread is running the initializer of a `Once`, `LazyLock` or `OnceLock`. Unwinding from an initializer
 //! permanently poisons a `Once` or a `LazyLock`.
 //!
-//! The standard library calls every initializer from one function that is not generic, so all their stacks share a return address. It has no
-//! public name. It is learned by comparing the stack inside an initializer with the stack outside, and checked on another initializer.
+//! The standard library calls every initializer from the same non-generic function, so the same return address is on all their
+//! stacks. That function is private. This module finds the address by comparing stack traces from inside and outside an
+//! initializer, and verifies it with a second initializer.
 
 use std::ffi::{c_int, c_void};
 use std::hint::black_box;
 use std::sync::{LazyLock, Once, OnceLock};
 
-/// The return addresses that mark a stack as inside an initializer, or none if initializers cannot be recognised. The first
-/// caller computes them while it is exempt, and takes no lock meanwhile.
+/// Return addresses that are on the stack only while a `Once` or `LazyLock` initializer runs. Empty if such initializers cannot
+/// be detected. The first caller computes the list with memory accounting disabled, and takes no lock meanwhile.
 static MARKERS: OnceLock<Vec<usize>> = OnceLock::new();
 
 /// Returns whether [`is_running`] works with this compiler and its options. The calling thread must be exempt from accounting.
@@ -17,8 +18,8 @@ pub(crate) fn is_recognised() -> bool {
     !markers().is_empty()
 }
 
-/// Returns whether the thread is inside an initializer. This walks the stack, which takes microseconds. The calling thread must
-/// be exempt from accounting.
+/// Returns whether the thread is inside the initializer of a `Once`, `LazyLock` or `OnceLock`. This walks the stack, which
+/// takes microseconds. The calling thread must be exempt from accounting.
 pub(crate) fn is_running() -> bool {
     let markers = markers();
     let mut is_found = false;
@@ -33,7 +34,8 @@ fn markers() -> &'static [usize] {
     MARKERS.get_or_init(|| {
         let mut markers = Vec::new();
         black_box(Once::new()).call_once(|| markers = return_addresses());
-        // Remove each outer address only once, because this code itself runs in an initializer.
+        // Keep the return addresses that `call_once` added to the stack. This code itself runs in an initializer, so the wanted
+        // addresses occur in both traces. Therefore remove only one occurrence for each address of the outer trace.
         for outside in return_addresses() {
             markers.iter().position(|&inside| inside == outside).map(|at| markers.swap_remove(at));
         }

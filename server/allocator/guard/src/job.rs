@@ -1,7 +1,9 @@
-//! Running work under a guard: as tasks on threads of its own, or as one call on the current thread.
+//! Runs work as a job, which has a memory limit and can be stopped. A job consists of tasks on dedicated threads, or of one
+//! call on the current thread.
 //!
-//! A task is part of a job only if it passes through `inherit` or `inherit_blocking`. The server has `DataFusion` do that in
-//! its `SpawnedTask` and `JoinSet`, so spawn with those: a task of `tokio::spawn` has no guard.
+//! A task belongs to a job only if it is wrapped by `inherit` or `inherit_blocking`. The server configures `DataFusion`'s
+//! `SpawnedTask` and `JoinSet` to do so, so use these types to spawn tasks. A task from `tokio::spawn` escapes the job's
+//! limits.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use crate::{Payer, Stop, Threads};
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Work that is supervised from outside its threads. Dropping it stops the work.
+/// A group of tasks that share a memory account, and that another thread can stop. Dropping the job stops its tasks.
 #[derive(Debug)]
 pub struct Job {
     guard: Arc<Guard>,
@@ -24,8 +26,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// Creates a job that counts towards the CPU time, the memory and the stuck jobs of `payer`'s user. The job's tasks can read
-    /// `id` from [`Guard::current`].
+    /// Creates a job on behalf of the user of the request `payer`. The job's CPU time and memory are charged to that user, and
+    /// so is the job itself if it gets stuck. The job's tasks can read `id` from [`Guard::current`].
     pub fn new(threads: Arc<Threads>, payer: Payer, id: String) -> Self {
         Self { guard: Guard::open(Some(&threads), Some(Names { payer, id }), None), threads }
     }
@@ -83,8 +85,8 @@ impl<T> Future for GuardedTask<T> {
     }
 }
 
-/// Makes a task that is about to be spawned a part of the job that the current thread's allocations are charged to, if there is
-/// one.
+/// Wraps a future before it is spawned, so that it joins the current thread's job. Does nothing if the thread's allocations are
+/// not being charged to a job.
 pub fn inherit<T: 'static>(work: BoxFuture<T>) -> BoxFuture<T> {
     match with_armed(Arc::clone) {
         Some(guard) => Box::pin(GuardedTask::new(work, guard)),
@@ -102,8 +104,9 @@ pub fn inherit_blocking<T: 'static>(work: Box<dyn FnOnce() -> T + Send>) -> Box<
     })
 }
 
-/// Runs `work` on the current thread under a guard. If the thread works for a job, even while exempt, the work belongs to that
-/// job. Otherwise it runs as a new job with a CPU time limit of `time`.
+/// Runs `work` on the current thread as part of a job, so that its memory is limited and it can be stopped. It joins the
+/// thread's current job if there is one, even while accounting is disabled. Otherwise it runs as a new job with a CPU time
+/// limit of `time`.
 pub fn confine<T>(time: Duration, work: impl FnOnce() -> T) -> Result<T, Stop> {
     works_for().unwrap_or_else(|| Guard::open(None, None, Some(time))).call(work)
 }

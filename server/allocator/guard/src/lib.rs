@@ -1,5 +1,5 @@
-//! Jobs whose memory is counted by the allocator, and which can be stopped within a call, and a scheduler that shares the cores between
-//! users. It knows nothing of SQL or of functions.
+//! Provides jobs, which are groups of tasks with a memory limit that the allocator enforces. A job can be stopped even in the
+//! middle of a function call. The crate also has a scheduler that shares the cores between users. It is independent of SQL.
 //!
 //! ```text
 //!  Job --spawns on--> Threads (its own)         watchdog: grace periods, time limits, the resident set
@@ -8,18 +8,19 @@
 //!         +-- Account <-- Accounted (the allocator) charges it, and refuses once it is stopped
 //! ```
 //!
-//! A job that is stopped ends in the first of these ways that reaches it:
+//! A stopped job is ended by the first of these mechanisms that takes effect:
 //!
 //! 1. Its tasks are not polled again.
 //! 2. A thread that stays in one poll has an allocation refused, and unwinds to the start of that poll. [`set_unwinding`] turns this off.
 //! 3. A thread that does not even allocate gets the lowest priority, is made to sleep most of the time, and is not used again.
 //!
-//! A program opts in by making [`Accounted`] its global allocator. Without that, only the first and the last way exist.
+//! A program opts in by making [`Accounted`] its global allocator. Without that, only mechanisms 1 and 3 apply.
 //!
 //! # Locks
 //!
-//! Each lock is described where it is declared. All are held briefly, never across an `await`, and only while the thread is exempt or works
-//! for no job. So their holders are neither refused memory nor put to sleep, and a cancelled future holds none.
+//! Each lock is described where it is declared. Locks are held briefly, never across an `await`, and only while the thread's
+//! allocations are not charged to a job. A thread that holds a lock is therefore never denied memory or paused, and a cancelled
+//! future holds no lock.
 //!
 //! Reading order: `job`, `guard`, `progress`, `armed`, `allocator`, `initializer`, `account`, `blocks`, `threads`, `watchdog`,
 //! `scheduler`, `pause`, `kernel`, `system`.

@@ -3,11 +3,13 @@
 //!
 //! The watchdog signals the thread at each tick. The thread then sleeps at the first of these places:
 //!
-//! 1. Where the signal finds it, if it is armed and has computed for [`QUIET`] without allocating or freeing. Code that works on shared state
-//!    is exempt, or brief, or calls the allocator: so do destructors that return memory to a cache, loggers and initializers.
-//! 2. Before its next armed allocation outside an initializer. A refusal could unwind from there, so no shared lock may be held there anyway.
+//! 1. In the signal handler, if its allocations are being charged to the job and it has run for [`QUIET`] without allocating or
+//!    freeing. Such a thread holds no shared lock, because code that works on shared state is exempt from accounting, is brief,
+//!    or calls the allocator. That includes loggers, initializers, and destructors that return memory to a cache.
+//! 2. Before its next charged allocation outside an initializer. That allocation could fail and unwind, so no shared lock may
+//!    be held there anyway.
 //!
-//! The state is the thread's own, and there is no lock. The signal's handler reads and writes it, so it is atomic.
+//! All state is thread-local, so there is no lock. The state uses atomics because the signal handler accesses it too.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -43,7 +45,8 @@ pub(crate) fn on_signal() {
     }
 }
 
-/// Puts the thread of a stuck job to sleep if a pause is due and safe. The allocator calls this while the thread is exempt.
+/// Puts the thread of a stuck job to sleep if a pause is due and safe. The allocator calls this with memory accounting
+/// disabled.
 pub(crate) fn before_allocation() {
     if IS_DUE.with(|is_due| is_due.swap(false, Relaxed)) && !std::thread::panicking() && !initializer::is_running() {
         kernel::sleep(PAUSE);

@@ -32,7 +32,7 @@ impl Progress {
         !self.polls.is_empty()
     }
 
-    /// Returns the wall time since the first call of [`Self::look`].
+    /// Returns the wall time since the watchdog first saw that the job was stopped, which is the first call of [`Self::look`].
     pub(crate) fn stopped_for(&self, now: Instant) -> Duration {
         self.stopped_at.map_or(Duration::ZERO, |stopped_at| now.saturating_duration_since(stopped_at))
     }

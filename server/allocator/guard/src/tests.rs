@@ -138,7 +138,8 @@ mod pauses {
         assert_eq!(sleeps(|| arm(&Guard::open(None, None, None), work)), 0);
     }
 
-    /// The destructor of a batch whose buffers belong to a cache frees memory and takes a lock in this way.
+    /// Simulates dropping a record batch with cached buffers, which frees memory and then locks the cache. The thread must not
+    /// be paused while it holds that lock.
     #[test]
     fn a_thread_that_frees_memory_and_takes_a_lock_sleeps_at_its_next_allocation() {
         let cache = Mutex::new(());

@@ -1,4 +1,5 @@
-//! Tokio runtimes that jobs lease, one each. So a job's threads may block while they wait for a core, and a poll that never returns holds up no other job.
+//! A pool of Tokio runtimes, from which each job borrows its own runtime. A job's threads can therefore block while they wait
+//! for a core, and a poll that never returns delays no other job.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,17 +13,18 @@ use crate::{exempt, kernel, lock, scheduler};
 /// Stack size of a job's thread, in bytes. Plans nest as deeply as statements do, and are dropped recursively. Only the pages
 /// that are used take memory.
 const STACK_BYTES: usize = 64 << 20;
-/// Number of leases per purpose that get a thread for each core. Further leases get a quarter as many threads, because the cores
-/// are busy anyway.
+/// Maximum number of runtimes in use for one `Purpose` that have one thread per core. Further runtimes have a quarter as many
+/// threads, because the cores are busy anyway.
 const WIDE_LEASES: usize = 16;
-/// Maximum number of runtimes leased to scans. Further scans share one runtime, since nothing else bounds their number.
+/// Maximum number of dedicated runtimes in use by scans. Further scans share one runtime, since the number of scans is
+/// unbounded.
 const MAX_SCAN_LEASES: usize = 128;
 /// Idle time after which a runtime is shut down. `KEPT_RUNTIMES` idle runtimes are kept regardless.
 const MAX_IDLE: Duration = Duration::from_secs(10);
 const KEPT_RUNTIMES: usize = 3;
 
-/// The idle runtimes, with the most recently used last. Leases take and return runtimes under the lock, and the watchdog shuts
-/// runtimes down outside the lock.
+/// The idle runtimes, with the most recently used last. The lock is held to take or return a runtime, but not while the
+/// watchdog shuts a runtime down.
 static IDLE: Mutex<Vec<(Workers, Instant)>> = Mutex::new(Vec::new());
 /// The runtime that jobs share. The lock is held while the runtime starts. If the start fails, the next caller tries again.
 static SHARED: Mutex<Option<Arc<Threads>>> = Mutex::new(None);
@@ -35,22 +37,22 @@ pub fn before_parking(hook: fn()) {
     BEFORE_PARKING.get_or_init(|| hook);
 }
 
-/// What threads are leased for.
+/// The kind of work for which a runtime is borrowed from the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Planning a statement, which needs only one thread.
     Planning,
     Statement,
-    /// The expressions of one request's scans.
+    /// Evaluating the expressions, such as filters, in the scans of one request.
     Scan,
 }
 
-/// The lease of a runtime, which returns to the pool when this is dropped.
+/// A Tokio runtime that is borrowed from the pool, and is returned on drop.
 #[derive(Debug)]
 pub struct Threads {
     handle: Handle,
     workers: Option<Workers>,
-    /// The purpose of the lease, or `None` for the shared runtime.
+    /// The kind of work that this runtime was borrowed for, or `None` for the runtime that all jobs share.
     purpose: Option<Purpose>,
 }
 
@@ -151,8 +153,8 @@ impl Threads {
         }
     }
 
-    /// Signals demoted threads to sleep for most of a watchdog tick. Only threads that work for a stuck job sleep, and only where
-    /// that is safe.
+    /// Signals this runtime's threads to sleep until shortly before the watchdog's next check, if their priority has been
+    /// lowered. A thread sleeps only if it is running a stuck job, and only at a safe point.
     pub(crate) fn pause(&self) {
         if let Some(workers) = self.workers.as_ref().filter(|workers| workers.is_demoted()) {
             workers.for_each_thread(kernel::pause);

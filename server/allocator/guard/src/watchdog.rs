@@ -33,8 +33,8 @@ pub fn limit_resident_bytes(limit: impl Fn() -> u64 + Send + 'static) {
     *lock(&RESIDENT_LIMIT) = Some(Box::new(limit));
 }
 
-/// Makes stuck jobs sleep nearly all the time. This installs a handler for `SIGURG`, so only a program should call it, not a
-/// library.
+/// Enables throttling of jobs that keep computing after they were stopped: their threads then sleep nearly all the time. This
+/// installs a handler for `SIGURG`, so only a program should call it, not a library.
 pub fn throttle_stuck_jobs() {
     kernel::install_pause(pause::on_signal);
 }

@@ -24,7 +24,8 @@ struct KeySet {
 }
 
 impl Issuer {
-    /// Asks the issuer for its keys. An outage is [`ErrorKind::Unavailable`]; any other error needs a change of the configuration.
+    /// Fetches the issuer's public keys. Fails with [`ErrorKind::Unavailable`] during an outage. Any other error means that the
+    /// configuration is wrong.
     pub(in super::super) async fn published_keys(&self) -> Result<Vec<Jwk>> {
         let url = &self.url;
         let configuration = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));

@@ -1,4 +1,4 @@
-//! Roles: their prefixes, their digest, and short bearers.
+//! Tests of the URL prefixes that roles grant, of the digest by which nodes compare roles, and of short bearer tokens.
 
 use super::*;
 

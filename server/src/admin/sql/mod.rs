@@ -185,7 +185,8 @@ pub(super) fn in_session(caller: Caller, zone: Option<&str>, dialect: Option<&st
 /// Starts a statement. It may not change its session, which ends with the request.
 pub(super) async fn run(request: crate::request::Request, text: &str, handle: Handle) -> Result<Response, CausedError> {
     let caller = request.caller.clone();
-    // The native dialect still accepts setting the zone, although it has no effect, because existing programs may do so.
+    // A change of time zone is rejected only in the PostgreSQL dialect. The native dialect accepts it without effect, because
+    // existing programs may set the zone.
     let zone = || caller.postgres().map(|_| caller.time_zone().ok());
     let settings = || caller.session().map(|session| (zone(), session.has_chosen_postgres()));
     let before = settings();
@@ -264,7 +265,7 @@ impl TimeLimit {
 struct Running {
     response: Response,
     limit: TimeLimit,
-    /// The rows that come next. `None` at the end.
+    /// The next batch to send, or `None` at the end of the result.
     batch: Option<RecordBatch>,
     guard: Option<FormulaGuard>,
 }

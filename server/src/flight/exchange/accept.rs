@@ -1,4 +1,5 @@
-//! Handles a client's exchange message, which may open or close templates, request rows or scans, and cancel scans.
+//! Handles one client message of a `DoExchange` stream. A message may register or remove templates (reusable scan parameters),
+//! request rows or scans, and cancel scans.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ impl Exchange {
             }
             (None, None) => return Err(Error::invalid("exchange: the first message has no descriptor")),
         };
-        // A client may announce a schema, though it has no batches to send.
+        // Ignore messages without app metadata. A client may send a schema message even though it has no batches to send.
         if data.app_metadata.is_empty() {
             return Ok(());
         }

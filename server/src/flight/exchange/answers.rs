@@ -50,8 +50,8 @@ impl AnswerQueue {
         self.format = Some(format);
     }
 
-    /// Returns whether the stream is limited to one schema and has not announced it yet. Until then, requests run sequentially,
-    /// so that the schema does not depend on which request finishes first.
+    /// Returns whether this stream supports only one schema and has not sent it yet. Until the schema is sent, requests run
+    /// sequentially, so that it does not depend on which request finishes first.
     pub(super) fn awaits_schema(&self) -> bool {
         self.format == Some(ExchangeFormat::Json) && self.schemas.is_empty()
     }

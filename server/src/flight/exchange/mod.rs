@@ -56,7 +56,8 @@ const REQUEST_BYTES: usize = 64;
 const MAX_JOINED: usize = 64;
 /// Maximum number of concurrent scans in one exchange.
 const MAX_SCANS: usize = 16;
-/// Scans get priority once in this many turns, so that row reads, which otherwise go first, cannot starve them.
+/// Scans are polled first in one of every `SCANS_TURN` scheduling rounds. Reads by row number go first in the other rounds, and
+/// could otherwise starve the scans.
 const SCANS_TURN: usize = 4;
 
 /// The operation name of an exchange's requests in the audit log.
@@ -72,7 +73,8 @@ struct Exchange {
     meter: Arc<ScanMeter>,
     requests: RequestStream,
     templates: HashMap<u32, Arc<Template>>,
-    /// The connection's memory budget. Templates are charged to it until the client closes them.
+    /// The connection's memory budget. Each template (reusable scan parameters) is charged to it until the client closes the
+    /// template.
     template_budget: Arc<RequestBudget>,
     /// The part of the connection's budget that tracks this exchange's outstanding requests.
     request_budget: Arc<RequestBudget>,
@@ -214,8 +216,8 @@ impl Exchange {
             self.bytes.resize(self.requests.unread_bytes() + outstanding * REQUEST_BYTES + rows * size_of::<u64>())?;
             let may_take = outstanding < MAX_OUTSTANDING
                 && rows < MAX_OUTSTANDING_ROWS
-                // Unparsed input alone never reaches this limit: it is at most one message plus the bytes that arrived with its
-                // end.
+                // Unparsed input alone cannot reach this limit and stall the stream, because it holds at most one message plus
+                // the rest of the last network read.
                 && self.request_budget.used() < MAX_OUTSTANDING_BYTES;
             if self.is_stopping || !may_take {
                 return Ok(false);
@@ -351,7 +353,8 @@ impl Exchange {
         // The caller's rights may have changed while the scan was queued.
         let ticket = self.request.next(AUDITED_AS).and_then(|request| Ok((request, source.into_ticket(&bytes)?)));
         match ticket {
-            // A row read that was converted to a scan has not yet been checked for a duplicate tag.
+            // Reject a tag (request ID) that is already in use. Reads by row number that fall back to a scan have not had this
+            // check yet.
             Ok(_) if self.scans.is_running(tag) => {
                 self.answers.fail(vec![tag], &Error::invalid(format!("exchange: tag {tag} belongs to a scan under way")));
             }
@@ -360,7 +363,7 @@ impl Exchange {
         }
     }
 
-    /// Writes a line of the audit log, for the URLs since the last one.
+    /// Writes an audit line that lists the URLs requested since the previous line.
     fn audit(&mut self, outcome: &str) {
         let (stats, urls) = (self.meter.snapshot(), std::mem::take(&mut self.urls));
         let urls = urls.into_iter().collect::<Vec<_>>().join(" ");

@@ -1,4 +1,4 @@
-//! Row reads: many small requests for rows of one object, which are read together.
+//! Batches many small requests for individual rows of one object, so that they are served by a single read.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
@@ -31,7 +31,8 @@ impl Template {
     }
 }
 
-/// A batch of row reads with the same template. It has each read's tag and row count, and their concatenated row numbers.
+/// A batch of requests for individual rows, all with the same scan parameters. It holds each request's tag and row count, and
+/// the row numbers of all requests concatenated.
 pub(super) struct QueuedReads {
     pub(super) template: Arc<Template>,
     pub(super) tags: Vec<u64>,
@@ -39,14 +40,14 @@ pub(super) struct QueuedReads {
     pub(super) rows: Vec<u64>,
 }
 
-/// Row reads that were read together.
+/// A batch of requests for individual rows, and the result of serving them with a single read.
 pub(super) struct JoinedReads {
     pub(super) reads: QueuedReads,
     /// The rows that were read, or `None` if each read must run separately as a scan.
     pub(super) picked: Result<Option<PickedRows>>,
 }
 
-/// The row reads of a stream that are not answered yet.
+/// The outstanding requests for individual rows on one `DoExchange` stream.
 #[derive(Default)]
 pub(super) struct RowReadQueue {
     waiting: VecDeque<QueuedReads>,

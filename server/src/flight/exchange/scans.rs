@@ -29,7 +29,7 @@ pub(super) struct QueuedScan {
 /// The request that a scan originates from.
 pub(super) enum ScanSource {
     Ticket(Box<Result<Ticket>>),
-    /// A row read that cannot be read together with others.
+    /// A request for individual rows that cannot be batched with other requests, and therefore runs as a scan.
     Rows {
         template: Arc<Template>,
         rows: Vec<u64>,
@@ -37,8 +37,8 @@ pub(super) enum ScanSource {
 }
 
 impl ScanSource {
-    /// Returns the scan's ticket. For a row read, this copies the template and charges the copy to `bytes`, so call it only when
-    /// the scan starts.
+    /// Converts the request to a scan ticket. For a read by row number, this clones the shared scan parameters and charges the
+    /// clone to `bytes`, so call it only when the scan starts.
     pub(super) fn into_ticket(self, bytes: &RequestBytes) -> Result<Ticket> {
         match self {
             Self::Ticket(ticket) => *ticket,
@@ -168,7 +168,8 @@ fn steps(engine: Arc<Engine>, ticket: Ticket, mut request: Request) -> impl Stre
     // A panic must reach the client as that request's error.
     let panicked = |_| ScanStep::Failed(Error::internal("the scan panicked; the server's log says why"));
     let steps = AssertUnwindSafe(steps).catch_unwind().map(move |step| step.unwrap_or_else(panicked)).boxed();
-    // A step that has begun is finished, even if another scan's rows fill the client's window meanwhile.
+    // Produce each event in a separate task if it has to wait. The work then finishes even if this stream stops being polled
+    // because another scan has filled the client's flow control window.
     futures::stream::unfold(steps, |steps| async {
         let (step, steps) = eager_task::begin(steps.into_future()).await.ok()?;
         Some((step?, steps))

@@ -1,7 +1,8 @@
 //! Tracks the schemas of an exchange's responses. Each is announced once, with a number that later responses refer to.
 //!
-//! Files of one table often differ only in their schema's metadata, such as who wrote them. Such schemas share a number, and the metadata of the
-//! first one is announced. If there are too many schemas, the next one takes the number of the oldest, which the client replaces as well.
+//! Files of one table often differ only in their schema metadata, such as the writer's name. Such schemas share a number, and
+//! the client receives the metadata of the first schema. When all numbers are in use, a new schema replaces the oldest schema,
+//! on both the server and the client.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ const MAX_SCHEMAS: usize = 1_024;
 #[derive(Default)]
 pub(super) struct AnnouncedSchemas {
     known: Vec<(SchemaRef, Encoder)>,
-    /// The number that the next new schema takes once there are `MAX_SCHEMAS`.
+    /// Index of the oldest schema, which is replaced next once `MAX_SCHEMAS` schemas are stored.
     oldest: usize,
 }
 

@@ -28,7 +28,7 @@ use super::messages::{PutBudget, too_large};
 const MAX_HEADER_BYTES: usize = 64 << 20;
 /// Maximum length of an array whose values occupy less than one bit each, as in a null or run-end encoded array.
 const MAX_FREE_VALUES: usize = 1 << 24;
-/// The stated size of a buffer that its sender has left uncompressed.
+/// The value of the length prefix that marks a buffer as uncompressed in a compressed IPC message.
 const NOT_COMPRESSED: i64 = -1;
 
 type Dictionaries = HashMap<i64, ArrayRef>;
@@ -110,7 +110,7 @@ fn read(header: &[u8], body: &Buffer, schema: SchemaRef, dictionaries: &mut Dict
         return read_dictionary(body, dictionary, &schema, dictionaries, &message.version()).map(|()| None).map_err(unreadable);
     }
     let rows = read_record_batch(body, batch, schema, dictionaries, None, &message.version()).map_err(unreadable)?;
-    // The reader ignores arrays that the schema lacks.
+    // Count the decoded arrays, because Arrow's reader silently ignores any extra arrays that the schema does not describe.
     let arrays: usize = rows.columns().iter().map(|column| array_count(&column.to_data())).sum();
     if batch.nodes().map_or(0, |nodes| nodes.len()) != arrays {
         return Err(unreadable("a batch has other columns than the schema"));

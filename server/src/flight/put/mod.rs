@@ -1,4 +1,4 @@
-//! The stream of a `DoPut`, as record batches.
+//! Decodes the request stream of a `DoPut` call into record batches.
 //!
 //! ```text
 //!  request body --messages.rs--> FlightData --decode.rs--> record batches --> Engine::put

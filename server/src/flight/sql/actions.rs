@@ -105,8 +105,8 @@ async fn cancel_flight_info(sql: &Sql, body: &[u8], caller: &Caller) -> Result<V
     Ok(CancelFlightInfoResult { status: CancelStatus::Cancelled as i32 }.encode_to_vec())
 }
 
-/// Cancels the running statements of a flight. If none is running, because it has ended or not begun, this fails with `NotFound`,
-/// as `Flight.proto` requires.
+/// Cancels the running statements that `info` describes. If they have already ended or not yet begun, this fails with
+/// `NotFound`, as `Flight.proto` requires.
 async fn cancel(sql: &Sql, info: &FlightInfo, caller: &Caller) -> Result<()> {
     let tickets = info.endpoint.iter().filter_map(|endpoint| endpoint.ticket.as_ref());
     let mut handles = Vec::new();

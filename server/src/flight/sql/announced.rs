@@ -1,4 +1,4 @@
-//! Keeps the rows of a ticket in line with the schema that its flight announced.
+//! Ensures that the rows from `DoGet` match the schema that `GetFlightInfo` returned to the client.
 //!
 //! `DoGet` plans a ticket's statement again, and a table or view may have changed since `GetFlightInfo`. JDBC would then read the
 //! new columns under the announced names.
@@ -19,16 +19,19 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::request::{cast_exactly, positions_by_name};
 use crate::sql::StatementStream;
 
-/// Maximum bytes of a schema in a ticket. Clients limit the size of a flight, and each of its endpoints has a ticket.
+/// Maximum size of a schema embedded in a ticket. A `FlightInfo` holds one ticket per endpoint, and must stay within the
+/// clients' message size limit.
 const MAX_SCHEMA_BYTES: usize = 32 << 10;
 
-/// The fields of a ticket that hold the announced columns, in their exact types. Tickets of older releases have neither field.
+/// Ticket fields that record the result columns as of `GetFlightInfo`, before their types are converted for drivers. Tickets
+/// from older releases lack these fields.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct AnnouncedColumns {
     /// A hash of the columns' names and types.
     #[prost(fixed64, optional, tag = "12")]
     digest: Option<u64>,
-    /// The columns as an Arrow schema message. A wide result has only its digest, and so fails after any change of its columns.
+    /// The result columns as an Arrow IPC schema, or `None` if the schema is too large for a ticket. Without the schema, rows
+    /// cannot be converted, so any change to the columns makes `DoGet` fail.
     #[prost(bytes = "vec", optional, tag = "13")]
     schema: Option<Vec<u8>>,
 }
@@ -43,7 +46,8 @@ impl AnnouncedColumns {
         Self::decode(statement_handle).map_err(|e| Error::invalid(format!("the ticket cannot be read: {e}")))
     }
 
-    /// Converts a statement's rows to the announced columns. Fails with [`ErrorKind::Changed`] if they are incompatible.
+    /// Converts a statement's rows to the columns that `GetFlightInfo` reported to the client. Fails with
+    /// [`ErrorKind::Changed`] if they are incompatible.
     pub(super) fn fit(&self, run: StatementStream) -> Result<StatementStream> {
         if self.digest.is_none_or(|announced| announced == digest(&run.schema)) {
             return Ok(run);
@@ -71,7 +75,8 @@ fn digest(schema: &Schema) -> u64 {
     hasher.finish()
 }
 
-/// Returns the position in `run` of each announced column, if both schemas have the same names and compatible types.
+/// Returns the index in the actual result schema `run` of each column of `announced`, the schema that the client expects.
+/// Returns `None` if the names differ or the types are incompatible.
 fn positions_in(announced: &Schema, run: &Schema) -> Option<Vec<usize>> {
     let [announced_names, run_names] = [announced, run].map(|schema| schema.fields().iter().map(|field| field.name().as_str()));
     let positions = positions_by_name(announced_names, run_names).into_iter().zip(announced.fields());
@@ -79,7 +84,7 @@ fn positions_in(announced: &Schema, run: &Schema) -> Option<Vec<usize>> {
     positions.collect::<Option<Vec<_>>>().filter(|positions| positions.len() == run.fields().len())
 }
 
-/// Returns whether the values of two fields mean the same, whatever their widths or units.
+/// Returns whether two fields hold the same kind of value, ignoring differences in bit width or time unit.
 fn is_same_kind(a: &Field, b: &Field) -> bool {
     use DataType::{Binary, BinaryView, Duration, LargeBinary, LargeList, List, Time32, Time64, Timestamp};
     let is_string = |data_type: &DataType| data_type.is_string() || matches!(data_type, Binary | LargeBinary | BinaryView);

@@ -55,7 +55,7 @@ pub(in super::super) async fn open(
     messages(sql, text, answer, None, caller, meter, started_at)
 }
 
-/// Encodes the rows of a statement, which logs show as `text`.
+/// Encodes a statement's result as Flight messages. `text` is the SQL text to show in logs.
 pub(in super::super) fn messages(
     sql: &Sql,
     text: String,

@@ -95,7 +95,8 @@ fn convert_column(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, A
     if column.data_type() == data_type {
         return Ok(Arc::clone(column));
     }
-    // A slice keeps the offsets of its whole array, and the cast of a list converts the items outside the slice too.
+    // Detect a small slice of a large array, which has to be copied before the cast. A slice keeps the offsets of the original
+    // array, and casting a list would also convert the items outside the slice.
     let is_slice_of_more = column.get_buffer_memory_size() > MAX_ROW_BYTES;
     let column = if is_slice_of_more { make_array(copy(&column.to_data())?) } else { Arc::clone(column) };
     cast_with_options(&column, data_type, &CastOptions { safe: false, ..CastOptions::default() })

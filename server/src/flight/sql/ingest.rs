@@ -1,4 +1,4 @@
-//! Bulk ingestion: a put whose destination is a table's name.
+//! Handles Flight SQL bulk ingestion, in which `DoPut` writes record batches to a named table.
 
 use std::sync::Arc;
 

@@ -63,7 +63,8 @@ impl Accepted {
     }
 }
 
-/// The fields that follow the [`Handle`] in a ticket. Its statement runs in the session that it was planned in, whichever client redeems it.
+/// Session settings that are appended to the [`Handle`] in a ticket. They make the statement run with the settings that it was
+/// planned with, whichever client sends the ticket.
 #[derive(Clone, PartialEq, prost::Message)]
 struct TicketSession {
     /// The session's settings, in the same encoding as in the session cookie.
@@ -106,8 +107,8 @@ pub(super) async fn info(
     let types = accepted.types;
     let Planned { schema, announced, handle, is_write } = plan(sql, &descriptor.cmd, types, true, caller, meter).await?;
     let announced = announced.encode_to_vec();
-    // The ticket of a `SET` without a session stores no settings. This response offers a cookie, so the `SET` may have a session
-    // when it runs.
+    // Store the session settings in the ticket, except for a `SET` from a client that has no session yet. This response gives
+    // that client a session cookie, and the `SET` should apply to the new session when it runs.
     let session = (caller.session().is_some() || is_write || !schema.fields().is_empty()).then(|| {
         let settings = settings_text(caller.time_zone().ok().flatten().as_deref(), caller.postgres().is_some());
         TicketSession { settings: Some(settings) }.encode_to_vec()
@@ -128,11 +129,12 @@ pub(super) async fn info(
         let ticket = handle.as_ref().map_or_else(|| descriptor.cmd.clone(), ticket);
         endpoints.push(FlightEndpoint { ticket: Some(FlightTicket { ticket }), ..FlightEndpoint::default() });
     }
-    // Omit the schema to make ADBC wait for `DoGet`. Otherwise it returns early, and its next statement cancels the `DoGet`.
+    // For a statement without result columns, omit the schema, so that ADBC waits for `DoGet` to run the statement. Otherwise
+    // ADBC returns early, and its next statement cancels the `DoGet`.
     let is_awaited = schema.fields().is_empty()
         && ((is_write && types == Types::OfDrivers)
             || matches!(command(&descriptor.cmd)?, Command::CommandPreparedStatementQuery(_)));
-    // pyarrow cannot read a flight that has no descriptor at all.
+    // pyarrow cannot read a `FlightInfo` that has no descriptor at all.
     let descriptor =
         if descriptor.cmd.len() <= MAX_REPEATED_BYTES { descriptor } else { FlightDescriptor::new_cmd(Bytes::new()) };
     Ok(FlightInfo {
@@ -160,10 +162,10 @@ pub(super) async fn schema(
 
 /// A command that was planned, and not run.
 struct Planned {
-    /// The schema of its result, in the types that the client receives.
+    /// The result schema, with the types that the client receives.
     schema: Arc<Schema>,
     announced: AnnouncedColumns,
-    /// `None` for a command that asks for metadata.
+    /// The handle of the SQL statement, or `None` for a metadata command.
     handle: Option<Handle>,
     is_write: bool,
 }

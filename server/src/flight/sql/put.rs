@@ -78,7 +78,8 @@ async fn update(call: PutCall, handle: Handle) -> Result<u64> {
     write(call, prepared).await
 }
 
-/// Runs a statement without a result set. A write is returned instead of run.
+/// Runs a statement that has no result set. If the statement writes data, it is only prepared, and is returned for the caller
+/// to run.
 async fn run_unless_write(
     sql: &Arc<Sql>,
     handle: Handle,

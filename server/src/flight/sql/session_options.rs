@@ -1,4 +1,4 @@
-//! Flight's session options. They are the settings of `SET`.
+//! Handles Flight's session option actions, which read and change the same settings as the SQL statement `SET`.
 //!
 //! The messages are those of `Flight.proto`, which `arrow-flight` lacks.
 
@@ -15,7 +15,7 @@ use crate::sql::{CATALOG, SCHEMA, set_option};
 const INVALID_NAME: i32 = 1;
 const INVALID_VALUE: i32 = 2;
 
-/// `SetSessionOptionsRequest`, and `GetSessionOptionsResult`.
+/// The protobuf message for both `SetSessionOptionsRequest` and `GetSessionOptionsResult`, which have the same fields.
 #[derive(Clone, PartialEq, prost::Message)]
 struct SessionOptions {
     #[prost(btree_map = "string, message", tag = "1")]
@@ -67,7 +67,7 @@ pub(super) fn get(caller: &Caller) -> Result<Vec<u8>> {
     let zone = caller.time_zone()?;
     let options =
         [("catalog", CATALOG), ("schema", SCHEMA), ("timezone", zone.as_deref().unwrap_or("UTC")), (DIALECT, dialect_of(caller))];
-    // Drivers look an option up in the spelling that their user has set.
+    // Also report the time zone as `TimeZone`, because drivers look up an option with the same letter case that the user wrote.
     let options = options.into_iter().chain(zone.as_deref().map(|zone| ("TimeZone", zone)));
     Ok(SessionOptions { options: options.map(option).collect() }.encode_to_vec())
 }

@@ -1,7 +1,7 @@
-//! The nodes, the store and the catalog of `changes.rs`, and the states of a table for each kind of cache.
+//! The fixture for `changes.rs`: server nodes, an object store and a catalog, with helpers that write and read numbered
+//! versions (*states*) of a table.
 //!
-//! The number of a state is the table's greatest value. A table without rows has that many columns instead, and a list has that
-//! many tables.
+//! In state N, a table's greatest value is N. A table without rows has N columns instead, and a list of tables has N entries.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct Case {
     pub(super) cached: Cached,
     /// The URL of the case's folder, without a closing slash.
     pub(super) folder: String,
-    /// The URL of the folder in which the causes change files.
+    /// The URL of the folder in which the test writes and deletes data files.
     pub(super) data: String,
     /// The URL or the name of the table.
     pub(super) table: String,
@@ -61,7 +61,7 @@ impl Case {
 
 pub(super) struct Lake {
     store: Arc<TestStore>,
-    /// The location and the state of the catalog's tables.
+    /// The storage location of the mock catalog's tables, and their current version number.
     catalog: Arc<Mutex<(String, i64)>>,
     pub(super) nodes: Vec<(Server, Client)>,
 }
@@ -110,7 +110,7 @@ impl Lake {
         TestStore::put(&self.store, &url[ROOT.len()..], bytes).await;
     }
 
-    /// Creates the table of a case in state 1, and makes all nodes cache it.
+    /// Creates the first version of a test case's table, and makes all nodes cache it.
     pub(super) async fn create(&self, cause: Cause, cached: Cached) -> Case {
         let case = Case::new(cause, cached);
         let other = row(0);
@@ -120,7 +120,7 @@ impl Lake {
         self.write(&case, 1).await;
         match case.cached {
             Cached::Dataset => self.put(&case.table, 1).await,
-            // These 5,000 files and the file in `k=50` make the smallest large table.
+            // Together with the file in `k=50`, these 5,000 files are just enough for the server to treat the table as large.
             Cached::LargeListing | Cached::LargeSize => {
                 for at in 0..5_000 {
                     self.upload(&format!("{}/k={}/{at}.parquet", case.folder, 1 + 2 * (at % 50)), other.clone()).await;
@@ -136,7 +136,8 @@ impl Lake {
         case
     }
 
-    /// Writes a state directly to the store and the catalog. Only the case's kind of cache hides the change.
+    /// Writes version `state` of the table directly to the store and the catalog, bypassing the servers. Only the cache under
+    /// test keeps the servers from seeing the change.
     pub(super) async fn write(&self, case: &Case, state: i64) {
         let folder = &case.folder;
         let commit = |version: i64| format!("{folder}/_delta_log/{version:020}.json");
@@ -166,7 +167,8 @@ impl Lake {
         }
     }
 
-    /// Asserts the state at all nodes. The last node reads first, because in a cluster it receives no user's request.
+    /// Asserts that all nodes see version `state` of the table. The last node is checked first, because in a cluster it does
+    /// not receive the invalidating request directly.
     pub(super) async fn expect(&self, case: &Case, state: i64, when: &str) {
         self.expect_at_last_node(case, state, when).await;
         for (at, (server, client)) in self.nodes.iter().enumerate().rev() {
@@ -174,7 +176,8 @@ impl Lake {
         }
     }
 
-    /// Asserts the state at the last node, by a statement if the state is in the table's rows or columns.
+    /// Asserts that the last node sees version `state` of the table. Uses a SQL query if the version shows in the table's rows
+    /// or columns.
     pub(super) async fn expect_at_last_node(&self, case: &Case, state: i64, when: &str) {
         let (server, client) = self.nodes.last().unwrap();
         let table = &case.table;
@@ -245,7 +248,8 @@ fn iceberg_metadata(location: &str, state: i64) -> String {
         .to_string()
 }
 
-/// Starts an Iceberg REST catalog with the tables `sales.t1` to `sales.tN` in state N. Returns the catalog's URL.
+/// Starts a mock Iceberg REST catalog, and returns its URL. It lists `sales.t1` to `sales.tN`, where N is the number in
+/// `tables`.
 async fn serve_catalog(tables: Arc<Mutex<(String, i64)>>) -> String {
     let respond = move |uri: http::Uri| {
         let (location, state) = tables.lock().unwrap().clone();

@@ -1,6 +1,7 @@
-//! Typical bugs of result caches. Each test runs similar queries in turn, and compares every result with that of reuse off.
+//! Tests for typical bugs of result caches. Each test runs a series of similar queries, and compares every result with that of
+//! a server without result caching.
 //!
-//! Deleted rows and swapped names need a table format, so `ci/tests/test_reuse.py` tests them.
+//! Tests with deleted rows or swapped names need an Iceberg or Delta table, and are in `ci/tests/test_reuse.py`.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::pair::{EVENTS, FILE_ROWS, Pair, Reused, events, parquet, rows_of};
 use crate::store::Fate;
 use crate::support::until;
 
-/// Runs each query twice, and asserts that the first run reuses no states of other queries, and the second run reuses its own.
+/// Runs each query twice. Asserts that the first run reuses no cached partial aggregates of other queries, and that the second
+/// run reuses those of the first.
 async fn each_has_its_own_states(pair: &Pair, queries: impl IntoIterator<Item = String>) {
     for sql in queries {
         assert_eq!(pair.ask(&sql).await.states().0, 0, "{sql}");
@@ -94,8 +96,8 @@ async fn constants_outside_the_file_and_conversions_are_part_of_the_key() {
         let columns = format!("(amount {amount}, missing BIGINT) PARTITIONED BY (month {month})");
         pair.compare(&format!("CREATE EXTERNAL TABLE {name} {columns} STORED AS PARQUET LOCATION 's3://lake/sales/'")).await;
     }
-    // All cases read the same file. The key is a partition value as a number or as text, or is NULL.
-    // The last case converts `amount`.
+    // All cases read the same file, but must not share cached results. They group by a numeric partition value, a text
+    // partition value, or a missing column. The last case reads `amount` as a double.
     let cases = [("numbers", "month"), ("texts", "month"), ("numbers", "missing"), ("doubles", "month")];
     each_has_its_own_states(&pair, cases.map(|(table, key)| format!("SELECT {key}, sum(amount / 2) FROM {table} GROUP BY 1")))
         .await;

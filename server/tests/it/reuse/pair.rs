@@ -1,4 +1,4 @@
-//! Two servers over one store, with reuse on and off, and a table of events.
+//! Test fixture with two servers that read the same table of events, one with result caching and one without.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -69,7 +69,8 @@ pub(super) async fn rows_of(client: &Client, sql: &str) -> flightcache::Result<S
     Ok(text(&client.sql(sql).await?.collect().await?))
 }
 
-/// The numbers of masks and of states that a server has reused and published.
+/// Counts how many per-row-group results (filter bitmaps and partial aggregates) a server has reused from its cache, and how
+/// many it has added.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reused([u64; 4]);
 
@@ -85,12 +86,12 @@ impl Reused {
         Self(std::array::from_fn(|at| self.0[at] - before.0[at]))
     }
 
-    /// Returns the numbers of reused and of published masks.
+    /// Returns how many filter bitmaps were reused from the cache, and how many were added to it.
     pub(super) fn masks(self) -> (u64, u64) {
         (self.0[0], self.0[1])
     }
 
-    /// Returns the numbers of reused and of published states.
+    /// Returns how many partial aggregates were reused from the cache, and how many were added to it.
     pub(super) fn states(self) -> (u64, u64) {
         (self.0[2], self.0[3])
     }

@@ -1,4 +1,5 @@
-//! Compares reuse on with reuse off, over random statements while files are appended, overwritten and deleted.
+//! Compares a server with result caching against a server without it, using random statements while files are added,
+//! overwritten and deleted.
 
 use object_store::path::Path;
 use rand::rngs::StdRng;
@@ -57,7 +58,7 @@ fn panel(random: &mut StdRng) -> String {
 async fn compare(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let pair = Pair::start(0).await;
-    // Few panels and filters, so that they repeat.
+    // Use only a few distinct queries and filters, so that they repeat and hit the cache.
     let panels: Vec<String> = (0..4).map(|_| panel(&mut random)).collect();
     let conjuncts: Vec<&str> = CONJUNCTS.choose_multiple(&mut random, 2).copied().collect();
     let mut files: Vec<String> = Vec::new();

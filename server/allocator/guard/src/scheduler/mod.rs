@@ -1,4 +1,5 @@
-//! Shares the cores between users. Work asks for a [`Core`] before it computes, and pays with the processor time that it has used.
+//! Shares the cores fairly between users. Work acquires a [`Core`] before it runs, and its CPU time is then charged to its
+//! user.
 //!
 //! | work | holds a core |
 //! |---|---|
@@ -6,10 +7,11 @@
 //! | a [`scheduled`] future | for one poll |
 //! | a closure | during [`Core::run`] |
 //!
-//! `queue.rs` decides who is next. Work on a thread that holds a core already runs at once.
+//! `queue.rs` decides which work runs next. Work on a thread that already holds a core runs immediately.
 //!
-//! One lock guards the queue. It is taken only by exempt threads, and wakers are called outside it. A dropped [`Core`] leaves the queue, on
-//! cancellation, errors and panics alike. The watchdog looks at the queue too, so a holder that blocks delays others only for a bounded time.
+//! One lock guards the queue. Threads take the lock only while exempt from memory accounting, and release it before calling
+//! wakers. Dropping a [`Core`] removes it from the queue, which covers cancellation, errors and panics. The watchdog also
+//! checks the queue, so work that blocks while holding a core delays other work only for a bounded time.
 
 mod queue;
 #[cfg(test)]
@@ -166,7 +168,7 @@ impl Drop for Core {
     }
 }
 
-/// Polls a future only while it has a core.
+/// Runs a future under the fair CPU scheduler. Each poll first waits for a core, and its CPU time is charged to `payer`.
 pub async fn scheduled<T>(payer: Payer, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     let mut queued: Option<Core> = None;

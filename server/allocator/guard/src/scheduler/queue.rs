@@ -1,14 +1,17 @@
 //! Decides which work gets the next core, by weighted fair queueing on two levels. The caller passes in the current time.
 //!
-//! 1. Each user has a *virtual time*: their processor time, divided by their weight. The waiting user with the least goes first.
-//! 2. A user's requests fall into *lanes* by the time that they have used. Lanes share the user's time in the same way, and those of short
-//!    requests weigh more. Within a lane, work runs in the order of its arrival. So nothing starves.
-//! 3. Work need not wait for holders that it *outranks*: those of a user or a longer lane that is well ahead in virtual time. It starts at
-//!    once, and they give up their cores as soon as they can.
-//! 4. A user who is alone may have two holders for each core. Then no core is idle while one thread wakes the next.
+//! 1. Each user has a *virtual time*, which is their CPU time divided by their weight. The waiting user with the lowest virtual
+//!    time goes first.
+//! 2. A user's requests are sorted into priority classes, called *lanes*, by the CPU time that they have used. Lanes share the
+//!    user's time in the same way, and lanes of short requests have higher weights. Within a lane, work runs in order of
+//!    arrival, so nothing starves.
+//! 3. Waiting work *outranks* the running work of a user, or of a lane of longer requests, whose virtual time is much higher.
+//!    It then starts immediately, and the outranked work yields its cores as soon as it can.
+//! 4. If only one user is active, two work items may run per core, so that no core is idle while one thread wakes the next.
 //!
-//! For example, `etl` keeps both of two cores busy, and `bi` has been idle. `bi` starts [`CREDIT`] behind `etl`, and so outranks it. Its
-//! statement has both cores for the first 100 ms of processor time. From then on the two users get one core each.
+//! For example, user `etl` keeps both cores of a machine busy, and user `bi` has been idle. The virtual time of `bi` starts
+//! [`CREDIT`] below that of `etl`, so a statement of `bi` gets both cores for its first 100 ms of CPU time. After that, each
+//! user gets one core.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,8 +38,8 @@ const LANES: [(Duration, f64); 4] = [
 /// Time after which running work no longer counts as holding a core. Such work is blocked, or is in a call that never allocates,
 /// so the kernel shares the cores between it and other work.
 const MAX_HOLD: Duration = Duration::from_secs(1);
-/// Time after which work that was granted a core but has not started no longer counts as holding it. Its future may never be
-/// polled again.
+/// Time after which the scheduler reclaims a core that was granted but never used. The future that requested the core may never
+/// be polled again.
 const MAX_UNUSED: Duration = Duration::from_millis(10);
 /// A user counts as alone once no other user has been granted a core for this long.
 const ALONE_AFTER: Duration = Duration::from_millis(100);
@@ -95,13 +98,13 @@ impl User {
 
 pub(super) struct Queue {
     pub(super) cores: usize,
-    /// The greatest virtual time at which a user got a core.
+    /// The highest virtual time (CPU time divided by weight) that any user had when they were granted a core.
     clock: f64,
     users: Vec<User>,
     holders: Vec<(Arc<Ticket>, Instant)>,
     waiting: usize,
     last_user: u64,
-    /// The last time that a core was granted to a different user than the previous core.
+    /// The last time that two consecutive grants of a core went to different users.
     shared_at: Option<Instant>,
 }
 
@@ -189,15 +192,15 @@ impl Queue {
         wakers
     }
 
-    /// Returns a user's virtual time, including the uncharged time of their running work. Otherwise a user whose work never
-    /// returns would stay first in the queue.
+    /// Returns a user's virtual time (CPU time divided by weight), including the time of work that is still running. Otherwise,
+    /// a user whose work never finishes would never be charged, and would stay first in the queue.
     fn time_of(&self, user: &User, now: Instant) -> f64 {
         let own = self.holders.iter().filter(|(holder, _)| holder.user == user.key && holder.has_begun.load(Relaxed));
         user.time + own.map(|(_, since)| now.duration_since(*since).min(MAX_HOLD)).sum::<Duration>().as_secs_f64() / user.weight
     }
 
-    /// Returns whether the first waiting work in a user's priority class `lane` may start. Marks the running work that must
-    /// yield its core to that work.
+    /// Returns whether the next work item in `user`'s priority class `lane` may start. Also flags any running work that has to
+    /// be preempted for that item.
     fn make_room(&self, user: &User, lane: usize, now: Instant) -> bool {
         if self.holders.len() < self.cores {
             return true;

@@ -1,4 +1,4 @@
-//! The queue on a simulated clock.
+//! Tests of the CPU scheduler's queue, with a simulated clock.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,7 +31,8 @@ impl Machine {
         self.threads.iter().filter(|(_, ticket)| ticket.is_granted()).for_each(|(_, ticket)| ticket.begin());
     }
 
-    /// The kernel shares the cores equally between the holders, which queue again after each slice.
+    /// Advances the simulation by `time`. All running work gets an equal part of the cores, as under the kernel's scheduler,
+    /// and queues again after each time slice.
     fn run(&mut self, time: Duration) {
         for _ in 0..time.as_millis() / SLICE.as_millis() {
             let holders = self.holders();

@@ -18,7 +18,7 @@ const ROWS: usize = 1_500;
 
 const CORPUS_VARIABLE: &str = "FLIGHTCACHE_TEST_PARQUET_TESTING";
 
-/// Our own files, and those of parquet-testing if they are there.
+/// The name and rows of each test file: the generated files, plus those of Apache's parquet-testing if available.
 static FILES: LazyLock<Vec<(String, RecordBatch)>> =
     LazyLock::new(|| own_batches().into_iter().chain(corpus_batches().unwrap_or_default()).collect());
 
@@ -44,7 +44,7 @@ fn corpus_batches() -> Option<Vec<(String, RecordBatch)>> {
     let mut all = Vec::new();
     for path in paths {
         let name = path.file_name().unwrap().to_string_lossy();
-        // The large map is one row of a gigabyte.
+        // Skip `large_string_map`, in which a single row takes a gigabyte.
         if name.ends_with(".parquet") && !name.starts_with("large_string_map") {
             all.extend(batches(&name, &std::fs::read(&path).unwrap().into()));
         }
@@ -86,7 +86,7 @@ fn with_views(field: &FieldRef) -> FieldRef {
 #[derive(Clone, Debug)]
 enum Rows {
     All,
-    /// Selects the rows whose hashed index is below this threshold out of 256.
+    /// Selects a pseudorandom subset of the rows. Each row is kept with a probability of this value divided by 256.
     Some(u8),
     /// Selects the rows at these indexes, which are scaled to the row count.
     Taken(Vec<prop::sample::Index>),

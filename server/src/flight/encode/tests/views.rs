@@ -95,7 +95,8 @@ fn small_buffers_become_one() {
 
 #[test]
 fn copies_are_cut_before_their_offsets_overflow() {
-    // A single list row may refer to 5 MB out of 15, which is more than a frame. Rebasing must still keep the values intact.
+    // A single list row may refer to 5 MB of these 15 MB of strings, which exceeds the frame size. Trimming the buffers must
+    // still preserve the values.
     let array = views(375_000, 16 << 20);
     let mask: BooleanArray = (0..375_000).map(|row| Some(row % 3 == 0)).collect();
     let rows = filter(&array, &mask).unwrap();
@@ -109,7 +110,7 @@ fn copies_are_cut_before_their_offsets_overflow() {
 
 #[test]
 fn a_row_that_fits_only_without_gaps_is_sent_without() {
-    // Every other value of 2.4 MB, in one list.
+    // Build one list that holds every second string of a 2.4 MB array.
     let array = views(60_000, 16 << 20);
     let mask: BooleanArray = (0..60_000).map(|row| Some(row % 2 == 0)).collect();
     let values = filter(&array, &mask).unwrap();

@@ -67,7 +67,7 @@ fn table(rows: usize) -> RecordBatch {
         DataType::Time64(TimeUnit::Microsecond),
         DataType::Timestamp(TimeUnit::Nanosecond, None),
         DataType::Timestamp(TimeUnit::Millisecond, Some("+01:00".into())),
-        // Stored as INT32, as INT64 and as bytes.
+        // Parquet stores these three decimal types as INT32, INT64 and a byte array respectively.
         DataType::Decimal128(7, 2),
         DataType::Decimal128(15, 2),
         DataType::Decimal128(30, 2),

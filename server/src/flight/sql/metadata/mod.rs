@@ -69,7 +69,7 @@ pub(super) async fn batch(sql: &Arc<Sql>, command: &Command, caller: &Caller) ->
             builder.append(VIEW);
             builder.build()
         }
-        // There are no keys.
+        // Tables have no primary or foreign keys, so the commands that list keys return no rows.
         other => return Ok(schema(&other).map(RecordBatch::new_empty)),
     };
     batch.map(Some).map_err(|e| Error::internal(e.to_string()))

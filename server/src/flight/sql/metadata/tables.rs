@@ -45,7 +45,7 @@ pub(super) async fn tables(sql: &Arc<Sql>, mut command: CommandGetTables, caller
     if wanted.num_rows() == 0
         && let Some(pattern) = &command.table_name_filter_pattern
     {
-        // Drivers fold an unquoted name to lower case before they ask for it.
+        // Retry regardless of letter case, because drivers convert an unquoted table name to lower case before they look it up.
         command.table_name_filter_pattern = Some(in_other_case(pattern, &all).unwrap_or_else(|| pattern.clone()));
         wanted = matching(&all, &views, &command).map_err(failed)?;
     }
@@ -98,7 +98,8 @@ fn matching(all: &TableNames, views: &BTreeSet<String>, command: &CommandGetTabl
     builder.build()
 }
 
-/// Returns a `LIKE` pattern for the exact name of the table that `pattern` names in a different letter case, if there is one.
+/// Looks for a table whose name equals `pattern` apart from letter case. Returns a `LIKE` pattern that matches exactly that
+/// table's name.
 fn in_other_case(pattern: &str, all: &TableNames) -> Option<String> {
     let name = pattern.replace("\\_", "_").replace("\\%", "%");
     let names = all.values().flat_map(BTreeMap::values).flatten();
