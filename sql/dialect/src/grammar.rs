@@ -1,4 +1,4 @@
-//! The parser's grammars, with the precedence of operators that `PostgreSQL` and `DuckDB` share (`PostgreSQL`'s manual, section
+//! SQL parser dialects with the operator precedence that `PostgreSQL` and `DuckDB` share (`PostgreSQL`'s manual, section
 //! 4.1.6).
 //!
 //! From the tightest: `::`; a sign; `AT TIME ZONE`; `^`; `*`, `/`, `//`, `%`; `+`, `-`; other operators, such as `||`, `|` and
@@ -40,7 +40,7 @@ pub struct Grammar {
     /// The parser ends the next expression at any operator with this precedence or a lower one. The value is 0, except right
     /// after `IS DISTINCT FROM`.
     next_floor: Cell<u8>,
-    /// The tokenizer is reading a `--` comment.
+    /// Whether the tokenizer is inside a `--` comment.
     is_in_comment: Cell<bool>,
     /// Whether the content of a `/*! … */` hint comment is tokenized as SQL, provided that the base dialect supports hints.
     has_hints: bool,
@@ -77,8 +77,8 @@ impl Grammar {
     }
 }
 
-/// Splits a text of either dialect into tokens. Use it in place of the parser's own tokenizer, whose `--` comments run past a
-/// carriage return.
+/// Tokenizes SQL in either the native or the `PostgreSQL` dialect. Use this instead of `sqlparser`'s tokenizer, which does not
+/// end a `--` comment at a carriage return.
 pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let mut tokens = Vec::new();
     Grammar::own().tokenize_into(sql, &mut tokens, || {}).map(|()| tokens)
@@ -99,8 +99,9 @@ macro_rules! as_in_base {
 }
 
 impl Dialect for Grammar {
-    /// Identifies this dialect as `PostgreSQL`'s while a `--` comment is being read, because only then does the tokenizer end the
-    /// comment at a carriage return. Elsewhere it identifies the base dialect, since `PostgreSQL`'s lacks our `//` and `r'…'`.
+    /// Reports this dialect as `PostgreSQL` while the tokenizer is inside a `--` comment, because only that dialect ends a
+    /// comment at a carriage return. At all other times it reports the base dialect, because `PostgreSQL` lacks `//` and
+    /// `r'…'`.
     fn dialect(&self) -> TypeId {
         if self.is_in_comment.get() { TypeId::of::<PostgreSqlDialect>() } else { self.base.dialect() }
     }

@@ -1,5 +1,5 @@
-//! The SQL that analysts bring from `DuckDB`, Athena and `PostgreSQL`, on `DataFusion`'s parser and planner. No clause is dropped: each one
-//! works, or is refused by name.
+//! Extends `DataFusion`'s parser and planner with SQL syntax from `DuckDB`, Athena and `PostgreSQL`. No clause is silently
+//! ignored: it either works, or is rejected with an error that names it.
 //!
 //! ```text
 //!  tokens --tokens/--> standard tokens --parser--> syntax tree --syntax/--> tree with deferred operations
@@ -59,7 +59,7 @@ pub enum ColumnNames {
 /// Rewrites a statement into forms that `DataFusion` can plan. A [`Grammar`] must have parsed it from [`standard_tokens`].
 /// Returns a modified session if the rewritten statement needs one, or `None` if `state` can plan it.
 ///
-/// Give the statement to that session's planner, and its plan to [`keep_inner_order`].
+/// Plan the statement with that session, and then pass the plan to [`keep_inner_order`].
 pub fn rewrite(
     state: &SessionState,
     statement: &mut Statement,

@@ -161,7 +161,7 @@ pub(crate) fn sort_keys(order_by: &mut Option<OrderBy>) -> &mut [OrderByExpr] {
 pub(crate) fn plain_text<N: SyntaxNode + Clone + Display>(node: &N, with_casts: bool) -> String {
     let mut node = node.clone();
     for_own_expressions(&mut node, |expr| match expr {
-        // A custom operator may represent a cast, as it does in `PostgreSQL`'s dialect.
+        // The rewrite for the `PostgreSQL` dialect encodes casts as custom binary operators, so remove those too.
         Expr::Cast { expr: inner, .. } | Expr::BinaryOp { left: inner, op: BinaryOperator::Custom(_), .. } if !with_casts => {
             *expr = take_expr(inner);
         }

@@ -1,4 +1,5 @@
-//! A statement fails if it uses a column whose files have no common type, even if the optimiser would fold that use away.
+//! Rejects statements that use a column with incompatible types in different files of its table, even if the optimiser would
+//! remove that use.
 
 use arrow::datatypes::Field;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -9,8 +10,8 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use crate::{schema, to_datafusion};
 
-/// Fails if an unoptimised plan uses a column whose files have no common type. A subquery may pass such a column through, as
-/// `SELECT *` does, as long as the outer query does not read it.
+/// Fails if an unoptimised plan uses a column that has incompatible types in different files. A subquery may pass such a column
+/// through, as `SELECT *` does, as long as the outer query does not read it.
 pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
     let mut has_conflict = false;
     plan.apply_with_subqueries_dyn(|node| {

@@ -1,6 +1,7 @@
 //! Marker functions, which return a value equal to their argument. Our fixes for `DataFusion` wrap expressions in them.
 //!
-//! A marked expression has the name of its operand. Predicates and aggregations carry no markers, so servers of any version read them.
+//! A marked expression has the same column name as its operand. Markers are omitted from the predicates and aggregations that
+//! are sent to servers, so that servers of any version can read them.
 
 use std::sync::{Arc, LazyLock};
 
@@ -51,7 +52,8 @@ pub enum Marker {
     Dividend,
     /// Hides an expression, and whether it can be NULL, for one run of the simplifier.
     Shield,
-    /// Like [`Marker::Shield`], for a constant. It counts as volatile, so it is not folded.
+    /// Hides a constant from the simplifier, like [`Marker::Shield`]. The marker is declared volatile, so that constant folding
+    /// does not remove it.
     ConstantShield,
 }
 

@@ -23,7 +23,8 @@ pub fn answer_schema(plan: &LogicalPlan) -> SchemaRef {
         if !field.name().contains('.') {
             return field.name().clone();
         }
-        // A renamed duplicate always has an alias. The column that kept the name shows whether the user chose that name.
+        // A column that was renamed as a duplicate always has a generated alias. To find out whether the user chose its name,
+        // check the original column instead.
         let original = repeated_name(field.name()).map_or(Some(at), |name| positions.get(name).copied());
         without_tables(field.name(), if original.is_some_and(|at| is_given(plan, at)) { &urls } else { &tables })
     };

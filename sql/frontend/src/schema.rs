@@ -16,10 +16,10 @@ pub const VARIANT: &str = "arrow.parquet.variant";
 
 /// The key of a schema's metadata that holds its [`SnapshotHeader`], as JSON.
 const SNAPSHOT: &str = "flightcache.snapshot";
-/// The field metadata key that holds the error message for a column whose files have no common type.
+/// The field metadata key that holds the error message for a column that has incompatible types in different files.
 const CONFLICT: &str = "flightcache.conflict";
-/// The field metadata key that marks a column as unreadable because its type is unsupported, rather than because its files
-/// disagree.
+/// The field metadata key that marks a column as unreadable because its type is unsupported, rather than because its type
+/// differs between files.
 const UNSUPPORTED: &str = "flightcache.unsupported";
 /// Maximum size of a fixed-width value. Larger types are rejected, because every row takes that much memory, even if it is NULL.
 const MAX_FIXED_BYTES: u64 = 2 << 20;
@@ -71,8 +71,8 @@ pub fn read_with_header(message: &[u8]) -> Result<(SnapshotHeader, Schema), Stri
     Ok((header.map_err(|e| format!("its snapshot cannot be read: {e}"))?.unwrap_or_default(), schema))
 }
 
-/// Builds the field for a column whose files have no common type. Its type is `Null`, which any expression accepts, so a
-/// statement that uses the column fails with `message` rather than with a type error.
+/// Builds the field for a column that has incompatible types in different files. Its type is `Null`, which any expression
+/// accepts, so a statement that uses the column fails with `message` rather than with a type error.
 pub fn conflicting_field(name: &str, message: String) -> Field {
     Field::new(name, DataType::Null, true).with_metadata([(CONFLICT.to_owned(), message)].into())
 }
@@ -86,8 +86,8 @@ pub fn unsupported_field(name: &str, type_name: &str) -> Field {
     field
 }
 
-/// Returns the error for reading a column whose files have no common type, or whose type is unsupported. Returns `None` for all
-/// other columns.
+/// Returns the error to report when this column is read, if its type is unsupported or differs incompatibly between files.
+/// Returns `None` for readable columns.
 pub fn conflict(field: &Field) -> Option<Error> {
     let message = field.metadata().get(CONFLICT).filter(|_| field.data_type().is_null())?;
     let kind = if field.metadata().contains_key(UNSUPPORTED) { ErrorKind::Unsupported } else { ErrorKind::InvalidRequest };

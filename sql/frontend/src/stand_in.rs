@@ -1,7 +1,7 @@
-//! Lets a rewritten expression keep the column name of the original expression.
+//! Provides a wrapper function that gives a rewritten expression the column name of the original expression.
 //!
-//! The analyzer would keep the name with an alias. But table qualifiers are removed only from the names of result columns that
-//! have no alias.
+//! An alias would also preserve the name. But aliases are treated as chosen by the user, so table qualifiers would not be
+//! removed from the result column's name.
 
 use std::sync::Arc;
 

@@ -18,8 +18,8 @@ use flightcache_dialect::walk::visit_mut;
 
 use crate::variant::AS_JSON;
 
-/// Rewrites `x -> …` to a lambda in calls of higher-order functions, and `a ^ b` to `power(a, b)`. It also rewrites a cast to
-/// JSON as a cast to text, which first encodes a VARIANT operand as JSON.
+/// Rewrites `x -> …` to a lambda in calls of higher-order functions, and `a ^ b` to `power(a, b)`. A cast to JSON becomes a
+/// cast to text, and a VARIANT operand is encoded as JSON first.
 pub fn bind_arrows(node: &mut impl VisitMut) {
     let _ = node.visit(&mut Arrows);
 }

@@ -68,8 +68,8 @@ fn in_range(arguments: &Arguments) -> Result<ArrayRef> {
     })
 }
 
-/// Returns the number of the bucket that contains `value`, or `None` on overflow. For a value between the bounds, `before` must
-/// return the number of whole buckets that precede it, or `None` on overflow.
+/// Returns the number of the bucket that contains `value`, or `None` on overflow. `before` is called only for a value between
+/// the bounds. It must return the number of whole buckets below the value, or `None` on overflow.
 fn bucket<T: PartialOrd>([value, low, high]: [T; 3], count: i64, before: impl Fn() -> Option<i64>) -> Result<Option<i64>> {
     if count <= 0 || low == high {
         return exec_err!("width_bucket takes two different bounds, and a count above 0");

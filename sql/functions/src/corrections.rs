@@ -58,8 +58,8 @@ pub(crate) fn respell(expr: &mut ast::Expr) {
             let signed = binary(take_expr(value), BinaryOperator::Custom(AS_SIGNED.to_owned()), ast::Expr::value(Value::Null));
             **value = Nested(signed.into());
         }
-        // The planner ignores a NULL in the list of `ANY`, but handles it for `ALL`, so use `NOT ALL` with the opposite operator.
-        // `= ANY` is corrected later, so that it can still prune.
+        // The planner mishandles NULL list items in `ANY` but not in `ALL`, so rewrite `x < ANY (list)` as
+        // `NOT (x >= ALL (list))`. `= ANY` is corrected later instead, so that it can still prune row groups.
         AnyOp { left, compare_op, right, .. } if !matches!(**right, Subquery(_)) => {
             let opposites = [(NotEq, Eq), (Lt, GtEq), (LtEq, Gt), (Gt, LtEq), (GtEq, Lt)];
             if let Some((_, compare_op)) = opposites.into_iter().find(|(own, _)| own == compare_op) {

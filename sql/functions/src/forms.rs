@@ -6,7 +6,8 @@ use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 pub(crate) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
 pub(crate) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
-/// The class of types that an argument accepts. All but `Date` also accept the NULL type, which an unbound parameter has too.
+/// The class of types that a function argument accepts. Every class except `Date` also accepts the NULL type, which is the type
+/// of an unbound parameter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Takes {
     Any,

@@ -227,7 +227,8 @@ impl ScalarUDFImpl for Registered {
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        // Constant folding calls this method before `simplify`. After an error it keeps the call, which `simplify` then rewrites.
+        // Constant folding may call a function that has no kernel, before `simplify` has rewritten the call. The error is
+        // harmless: constant folding then leaves the call for `simplify`.
         let Some(kernel) = self.function.kernel else { return internal_err!("{} was not rewritten", self.name()) };
         let types: Vec<DataType> = call.args.iter().map(ColumnarValue::data_type).collect();
         self.resolve(&types)?;

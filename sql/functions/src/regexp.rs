@@ -221,7 +221,7 @@ fn split(arguments: &Arguments) -> Result<ArrayRef> {
         let mut start = 0;
         for groups in regex.captures_iter(text) {
             let found = groups.get_match();
-            // An empty match splits only between two characters.
+            // An empty match splits the text only between two characters, never at the start of a part or the end of the text.
             if !found.is_empty() || (found.start() > start && found.end() < text.len()) {
                 push(Some(&text[start..found.start()]))?;
                 start = found.end();

@@ -13,7 +13,8 @@ const MAX_PATTERN_BYTES: usize = 256;
 /// Returns the regular expression that tokenises a pattern. A token is a parenthesis, or a character or character class with an
 /// optional quantifier.
 fn token() -> &'static Regex {
-    // A `LazyLock` would stay poisoned if a resource limit stopped a statement by unwinding during the initialisation.
+    // Use `OnceLock` instead of `LazyLock`. A statement that exceeds its limits may unwind during the initialisation, which
+    // would poison a `LazyLock` permanently.
     static TOKEN: OnceLock<Regex> = OnceLock::new();
     TOKEN.get_or_init(|| {
         let class = r"\[\^?(?:[^\[\]\\^]|\\[[:punct:]tnfr]|\[[[:word:]-]+\])+\]";

@@ -16,7 +16,7 @@ use crate::read::{Value, with_values};
 use crate::text::{byte_strings, texts};
 
 const RANKED_SCALE: u8 = 18;
-/// The type of [`Target::RankedNumber`].
+/// The decimal type to which variants are converted for comparisons with numeric constants. See [`Target::RankedNumber`].
 pub(crate) const RANKED_NUMBER: DataType = DataType::Decimal128(38, RANKED_SCALE as i8);
 const GREATEST_NUMBER: i128 = 10_i128.pow(38) - 1;
 const GREATEST_TEXT: &str = "\u{10ffff}";
@@ -100,8 +100,8 @@ fn write_bytes(bytes: &[u8], key: &mut Vec<u8>) {
     key.push(0);
 }
 
-/// Prepares a comparison of variants with `constant` as a plain decimal or string comparison. Returns the target to extract the
-/// variants as, and the converted constant, or `None` if the constant does not allow this.
+/// Turns a comparison of variants with `constant` into a plain decimal or string comparison. Returns the conversion to apply to
+/// the variants, and the converted constant. Returns `None` if the constant is unsuitable.
 ///
 /// Unlike a sort key, the extracted value equals the value in a shredded column, so that column's statistics can be used for
 /// pruning.

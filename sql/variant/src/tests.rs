@@ -122,7 +122,8 @@ fn shredding_changes_no_result() {
     }
 }
 
-/// Compares Arrow's cast with the row-by-row extraction, which an array of primitives always uses.
+/// Checks that the fast path, an Arrow cast, agrees with row-by-row extraction. An array of primitives serves as the reference,
+/// because it never takes the fast path.
 #[test]
 fn arrow_casts_only_where_it_gives_the_same() {
     let numbers: ArrayRef = Arc::new(Int64Array::from(vec![-100, -1, 0, 9, 10, 99]));
@@ -196,7 +197,7 @@ fn work_is_bounded() {
     assert_eq!(kinds(&[1, 0, 0], &nested(128)), [None; 4]);
     assert_eq!(kinds(&[1, 0, 0], &nested(5_000)), [Some(ErrorKind::Unsupported); 4]);
 
-    // Both members of each object are the same bytes, which would double the work at each level.
+    // Build nested objects whose two members point to the same bytes. A naive reader would double its work at each level.
     let overlapping = (0..30).fold(vec![0], |inner, _| [&[2, 2, 0, 1, 0, 0, inner.len() as u8][..], &inner].concat());
     assert_eq!(kinds(&[1, 2, 0, 1, 2, b'a', b'b'], &overlapping), [Some(ErrorKind::Corrupt); 4]);
 

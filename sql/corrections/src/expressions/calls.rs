@@ -32,7 +32,8 @@ pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
         "array_add" | "array_subtract" | "array_scale" | "array_normalize" => amended(built_in, with_declared_items, |_| true),
         "map_extract" => amended(built_in, null_of_null, |_| true),
         "coalesce" | "greatest" | "least" => with_more_types(built_in, text_as_times),
-        // This only makes the signature accept binary values. `types.rs` rewrites such calls.
+        // Extend the signature of `octet_length` to accept binary values. Such calls are never executed, because `types.rs`
+        // rewrites them.
         "octet_length" => {
             with_more_types(built_in, |types| matches!(types, [blob] if is_blob(blob)).then(|| vec![DataType::Binary]))
         }

@@ -17,7 +17,8 @@ pub(super) fn hide(expr: &mut Expr, schema: &DFSchema) {
         Expr::InList(list) if list.list.iter().any(|item| cut_off(&list.expr, item, schema).is_some()) => {
             Marker::Opaque.put(&mut list.expr);
         }
-        // An earlier pass marked this cast, and this pass has just marked it again. Keep a single marker.
+        // The cast was wrapped in the `Opaque` marker both by an earlier optimizer pass and by this pass. Keep only one
+        // wrapper.
         _ if matches!(Marker::of(expr), Some((Marker::Opaque, _))) => {
             while Marker::Opaque.remove(expr) {}
             Marker::Opaque.put(expr);
@@ -31,7 +32,7 @@ fn may_change_order(expr: &Expr, schema: &DFSchema) -> Option<bool> {
     let (operand, is_try) = match expr {
         Expr::Cast(cast) => (&*cast.expr, false),
         Expr::TryCast(cast) => (&*cast.expr, true),
-        // The simplifier turns these into casts.
+        // Treat these functions as casts, because the simplifier later turns them into casts.
         Expr::ScalarFunction(call) => match call.name() {
             "arrow_cast" | "cast_to_type" => (call.args.first()?, false),
             "arrow_try_cast" | "try_cast_to_type" => (call.args.first()?, true),

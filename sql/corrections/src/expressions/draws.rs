@@ -1,8 +1,8 @@
 //! Numbers the calls of volatile functions, so that no optimizer rule treats two calls as the same expression.
 //!
-//! Rules merge equal subqueries, conditions and projections, and most do not check whether those call `random()`. With numbers,
-//! `(SELECT random())` equals only the copies that a rule makes of it. The number is stored in the function's list of aliases,
-//! which affects equality but not column names.
+//! Optimizer rules merge equal subqueries, conditions and projections, and most do not check for calls of `random()`. Once each
+//! call has a unique number, a subquery such as `(SELECT random())` is equal only to its own copies. The number is stored in
+//! the function's list of aliases, which affects equality but not column names.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,15 +44,16 @@ fn has_draws(plan: &LogicalPlan) -> Result<bool> {
     Ok(plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(until_found))? == TreeNodeRecursion::Stop)
 }
 
-/// Returns a new number for a volatile call. Numbers are unique in the process, because a granted view is analysed separately
-/// from the statement that uses it.
+/// Returns a new ID for a volatile call such as `random()`. IDs are unique across the process, because a view may be analysed
+/// separately from the statement that uses it.
 fn next_number() -> u64 {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     COUNT.fetch_add(1, Ordering::Relaxed)
 }
 
 fn numbered(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    // Grouping sets, windows and `DISTINCT` hold several copies of a key, and those copies must stay equal.
+    // Grouping sets, windows and `DISTINCT` store several copies of each key expression. Volatile calls in these copies must
+    // not get different IDs, because the copies must stay equal.
     let repeats_keys = match &plan {
         LogicalPlan::Aggregate(node) => node.group_expr.iter().any(|key| matches!(key.clone().unalias(), Expr::GroupingSet(_))),
         other => matches!(other, LogicalPlan::Window(_) | LogicalPlan::Distinct(_)),

@@ -1,9 +1,10 @@
 //! Makes floats canonical wherever they are compared, hashed or sorted: -0.0 equals 0.0, and all NaNs are equal and above all numbers.
 //!
-//! Arrow orders floats by their bits. So the NaN of `inf - inf`, whose sign is set, is less than all numbers and differs from `'NaN'`.
+//! Arrow orders floats by their bits. The NaN that `inf - inf` produces has its sign bit set, so it would sort below all
+//! numbers and differ from `'NaN'`.
 //!
-//! Arrow compares intervals field by field, so 25 hours are less than a day. Intervals are made canonical in comparisons and
-//! sorts, whose operands are not returned.
+//! Arrow compares intervals field by field, so it considers 25 hours to be less than a day. Intervals are normalized only in
+//! comparisons and sort keys, where the user does not see the normalized value.
 
 use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::{DFSchema, ScalarValue};
@@ -14,7 +15,8 @@ use flightcache_frontend::markers::{Marker, has_floats};
 use super::simplifier::is_comparison;
 use crate::operators::SORT_KEY;
 
-/// Aggregates that compare the values of their first argument. `min` and `max` order floats by themselves.
+/// Aggregates that compare the values of their first argument, so that floats must be normalized first. `min` and `max` are not
+/// listed, because they already order floats correctly.
 const COMPARES_VALUES: [&str; 5] = ["median", "mode", "percentile_cont", "quantile_cont", "quantile_disc"];
 /// Aggregates that compare the values of their second argument.
 const COMPARES_KEYS: [&str; 4] = ["arg_max", "arg_max_null", "arg_min", "arg_min_null"];
@@ -82,7 +84,7 @@ pub(super) fn canonicalize_keys(plan: &mut LogicalPlan, schema: &DFSchema) {
             for (left, right) in &mut join.on {
                 compared([&mut *left], join.left.schema());
                 compared([&mut *right], join.right.schema());
-                // The keys of `USING` have to be columns.
+                // `USING` supports only plain columns as join keys, so switch to `ON` if a key is now wrapped in a function.
                 if Marker::of(left).or(Marker::of(right)).is_some() {
                     join.join_constraint = JoinConstraint::On;
                 }

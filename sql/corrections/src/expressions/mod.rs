@@ -4,9 +4,9 @@
 //!  expression --casts.rs, floats.rs, operands.rs: for good--> --shields.rs--> DataFusion's simplifier --shields removed-->
 //! ```
 //!
-//! `simplifier.rs` does so in each pass of the optimizer, and so also sees the joins and aggregates that other rules have made.
-//! `volatile.rs` keeps the simplifier from copying a random operand, and `draws.rs` keeps all rules from merging two.
-//! `division.rs`, `types.rs` and `calls.rs` act before that, on types and on single functions.
+//! `simplifier.rs` runs this pipeline in each optimizer pass, so it also covers the joins and aggregates that other rules
+//! create. `volatile.rs` keeps the simplifier from duplicating a volatile operand, and `draws.rs` keeps all rules from merging
+//! two volatile calls. `division.rs`, `types.rs` and `calls.rs` run earlier, and correct types and individual functions.
 
 mod calls;
 mod casts;

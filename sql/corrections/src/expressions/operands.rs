@@ -24,8 +24,8 @@ pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
                 **text = lit(complete);
             }
         }
-        // `DataFusion` treats a list item as a constant if it yields a value for an empty batch, as a `CASE` may. So computed
-        // items become separate comparisons.
+        // `DataFusion` assumes that an `IN` list item is constant if it can be evaluated on an empty batch, which is wrong for
+        // some `CASE` expressions. Turn computed items into separate comparisons to avoid that.
         Expr::InList(list) if list.list.iter().any(is_computed) && !list.expr.is_volatile() => {
             let (computed, others): (Vec<_>, Vec<_>) = std::mem::take(&mut list.list).into_iter().partition(is_computed);
             let op = if list.negated { Operator::NotEq } else { Operator::Eq };

@@ -25,7 +25,7 @@ use super::simplifier::{contains, is_comparison};
 pub(super) fn put(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     let mut lists = 0;
     expr.apply_dyn(|part| {
-        // A chain such as `k = 1 OR k = 2 OR k = 3` counts as one list, at its innermost `OR`.
+        // The simplifier turns `k = 1 OR k = 2 OR k = 3` into an `IN` list. Count such a chain once, at its innermost `OR`.
         lists += usize::from(is_list(part) || as_or(part).is_some_and(|operands| operands.into_iter().all(is_equality)));
         Ok(TreeNodeRecursion::Continue)
     })?;
@@ -69,8 +69,8 @@ fn as_or(expr: &Expr) -> Option<[&Expr; 2]> {
     }
 }
 
-/// Shields an `IN` list, or an expression that may become one, from being merged with other lists. A chain such as
-/// `k = 1 OR k = 2` gets a single shield, so that the simplifier can still turn it into a list.
+/// Wraps an `IN` list, or an expression that may become one, in a marker function, so that the simplifier cannot merge it with
+/// other lists. A chain such as `k = 1 OR k = 2` is wrapped as a whole, so that it can still become a list.
 fn shield_list(expr: &mut Expr) {
     let is_item = |operand: &Expr| is_equality(operand) || matches!(Marker::of(operand), Some((Marker::Shield, _)));
     let is_chain = as_or(expr).is_some_and(|operands| operands.into_iter().all(is_item) && operands.into_iter().any(is_equality));
@@ -114,7 +114,8 @@ fn shield_operands(expr: &mut Expr, schema: &DFSchema) {
             shield_far_year(right, left);
         }
         Expr::InList(list) => list.list.iter().for_each(|item| shield_far_year(&mut list.expr, item)),
-        // The simplifier leaves `CASE true WHEN` alone.
+        // The simplifier turns a boolean `CASE WHEN` into `AND` and `OR`, which may evaluate a failing cast on excluded rows.
+        // It does not rewrite the equivalent `CASE true WHEN`.
         Expr::Case(case) if case.expr.is_none() => {
             let is_boolean = |(_, then): &(_, Box<Expr>)| matches!(then.get_type(schema), Ok(DataType::Boolean));
             let conditions = case.when_then_expr.iter().skip(1).map(|(when, _)| when);

@@ -26,7 +26,8 @@ pub fn simplify_filter(simplifier: &ExprSimplifier, filter: Expr, schema: &DFSch
 
 fn guarded(expr: Expr, schema: &DFSchema, canonicalizes_floats: bool) -> Result<Expr> {
     let corrected = expr.transform_up_dyn(|mut part| {
-        // `DataFusion` turns a correlated comparison into a join only if it sees a column. The next pass corrects that join.
+        // Remove our marker functions from a correlated comparison, because `DataFusion` turns it into a join only if it sees a
+        // plain column. The next optimizer pass then corrects the join's keys.
         if let Expr::BinaryExpr(BinaryExpr { left, op, right }) = &mut part
             && is_comparison(*op)
             && (left.contains_outer() || right.contains_outer())
@@ -65,7 +66,7 @@ impl OptimizerRule for GuardedSimplifier {
         floats::canonicalize_keys(&mut plan, &schema);
         let mut keys_left = if let LogicalPlan::Aggregate(aggregate) = &plan { aggregate.group_expr.len() } else { 0 };
         let plan = plan.map_expressions_dyn(|expr| {
-            // An aggregate's grouping keys are visited before its calls.
+            // An aggregate node's grouping keys are visited before its aggregate calls, so the first expressions are the keys.
             let is_key = keys_left > 0;
             keys_left -= usize::from(is_key);
             if !is_key && matches!(expr, Expr::Column(_) | Expr::Literal(..)) {
@@ -80,7 +81,8 @@ impl OptimizerRule for GuardedSimplifier {
         })?;
         let is_aggregate = matches!(plan.data, LogicalPlan::Aggregate(_));
         let mut plan = self.0.rewrite(plan.data, config)?.data;
-        // The rule may put a projection above an aggregate.
+        // The simplifier may have put a projection above the aggregate. The temporary markers must then be removed from the
+        // aggregate below it too.
         if is_aggregate && matches!(plan, LogicalPlan::Projection(_)) {
             plan = plan.map_children_dyn(without_shields)?.data;
         }

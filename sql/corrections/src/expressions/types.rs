@@ -162,8 +162,8 @@ fn complete_times(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
         && operands.iter_mut().fold(false, |is_changed, operand| add_seconds(operand, schema) | is_changed)
 }
 
-/// Adds a digit of precision to the decimal argument of `ceil` or `floor`. The result has the argument's type, so rounding 9.9 up
-/// would overflow. A marker prevents a second widening. Returns whether `number` changed.
+/// Adds a digit of precision to the decimal argument of `ceil` or `floor`, and returns whether `number` changed. The result has
+/// the argument's type, so rounding 9.9 up would otherwise overflow. The argument is marked, so that it is widened only once.
 fn make_room_to_round_up(number: &mut Expr, schema: &DFSchema) -> bool {
     let Ok(DataType::Decimal128(precision @ ..DECIMAL128_MAX_PRECISION, scale @ 1..)) = number.get_type(schema) else {
         return false;
@@ -176,8 +176,10 @@ fn make_room_to_round_up(number: &mut Expr, schema: &DFSchema) -> bool {
     is_narrow
 }
 
-/// Converts a constant `places` argument of `round` to an `Int32` literal, and returns whether it changed. A rounded decimal's
-/// type depends on whether that argument is a literal, and coercion would hide it in a cast until constants are folded.
+/// Converts a constant `places` argument of `round` to an `Int32` literal, and returns whether it changed.
+///
+/// The result type of rounding a decimal depends on whether `places` is a literal. Type coercion would wrap the literal in a
+/// cast, so the result type would change later, when the cast is folded.
 fn fix_places(places: &mut Expr) -> bool {
     let literal = if let Expr::Cast(cast) = places { cast.expr.as_literal() } else { places.as_literal() };
     let whole = literal.filter(|value| value.data_type().is_integer()).and_then(|value| value.cast_to(&DataType::Int32).ok());
@@ -190,7 +192,8 @@ fn fix_places(places: &mut Expr) -> bool {
 /// which cannot hold NaN, infinity or 1e-20.
 fn compared(operands: &mut [&mut Expr], schema: &DFSchema) -> bool {
     let is_float = |operand: &Expr| operand.get_type(schema).is_ok_and(|data_type| data_type.is_floating());
-    // Only floats from columns and subqueries count. Other floats come from literals, and are meant as decimals.
+    // Count an operand as a float only if it comes from a float column or subquery. A literal such as `1.5` is parsed as a
+    // float, but the user means a decimal.
     let has_floats = |operand: &Expr| {
         is_float(operand) && contains(operand, |part| matches!(part, Expr::Column(_) | Expr::ScalarSubquery(_)) && is_float(part))
     };

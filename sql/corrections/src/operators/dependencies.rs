@@ -1,8 +1,8 @@
 //! Hides unreliable functional dependencies, which say that the keys of a `GROUP BY` determine its other columns.
 //!
-//! `DataFusion` keeps them across `UNNEST` and further aggregates, where they no longer hold, and it treats `CAST(key AS …)` as
-//! the key. It then drops a `DISTINCT` or keys of `GROUP BY` and `ORDER BY`, and ignores ties in a window's order. Every rebuilt
-//! node derives the dependencies again, so they must be hidden separately from each rule that uses them.
+//! `DataFusion` keeps these dependencies across `UNNEST` and further aggregates, where they no longer hold, and it treats
+//! `CAST(key AS …)` as the key. It then wrongly drops a `DISTINCT` or keys of `GROUP BY` and `ORDER BY`, and ignores ties in a
+//! window's order. Rebuilding a plan node derives the dependencies again, so each rule that uses them needs its own workaround.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -98,8 +98,8 @@ pub fn replace_distinct(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dy
     }
 }
 
-/// Runs the rule that removes redundant keys, except on a sort with functional dependencies, which may be wrong. The physical
-/// planner still removes that sort's duplicate keys.
+/// Runs the optimizer rule that removes redundant keys. Sorts with functional dependencies are skipped, because `DataFusion`
+/// may have derived those dependencies incorrectly. The physical planner still removes their duplicate keys.
 pub fn drop_repeated_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     if matches!(plan, LogicalPlan::Sort(_)) && has_dependencies(&plan) {
         return Ok(Transformed::no(plan));

@@ -59,13 +59,13 @@ fn open_columns(plan: &Plan) -> HashSet<usize> {
     let is_open = |at: usize, name: &str| {
         let inputs_with_name = counts[..inputs.len()].iter().filter(|counts| counts.contains_key(name)).count();
         let is_its_own = if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
-            // A computed key may have the name of its operand.
+            // A computed grouping key may have the same name as its input column, so check that the key really is that column.
             let is_that_column = |key: &Arc<dyn PhysicalExpr>| key.downcast_ref::<Column>().is_some_and(|key| key.name() == name);
             inputs_with_name == 0 || aggregate.group_expr().expr().get(at).is_some_and(|(key, _)| is_that_column(key))
         } else if plan.is::<UnionExec>() {
             inputs.iter().all(|input| input.field(at).name() == name)
         } else {
-            // A semi join passes a filter on its key to both sides.
+            // A semi join pushes a filter on its key to both inputs, so the column name must not occur in both.
             inputs_with_name < 2 || !plan.downcast_ref().is_some_and(is_semi_join)
         };
         is_its_own && counts.iter().all(|counts| counts.get(name).is_none_or(|&count| count == 1))

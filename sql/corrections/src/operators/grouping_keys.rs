@@ -1,8 +1,8 @@
 //! Adds an alias to each computed key of grouping sets.
 //!
-//! A rule that rewrites an expression preserves its name with an alias. Rules treat all grouping sets as one expression and wrap
-//! that in the alias, so the planner no longer recognizes the sets. A key that has its own alias keeps its name without that
-//! wrapper.
+//! An optimizer rule that rewrites an expression preserves its name by adding an alias. For grouping sets, the alias would wrap
+//! the whole `GROUPING SETS` expression, which the planner then no longer recognizes. If each key has its own alias, the name
+//! does not change, and no such wrapper is added.
 
 use std::collections::HashMap;
 

@@ -41,8 +41,8 @@ impl<R: PhysicalOptimizerRule> PhysicalOptimizerRule for Around<R> {
 
 /// Runs the rule that computes aggregates from statistics, unless the plan has an aggregate with `DISTINCT` or `FILTER`.
 ///
-/// An equality filter reports one distinct value even if no row passes. For an aggregate with `FILTER`, the rule returns the
-/// result of the aggregate below it.
+/// The rule gets both cases wrong. For `DISTINCT`, the statistics of an equality filter claim one distinct value even if no row
+/// passes. For `FILTER`, the rule returns the result of the aggregate below instead.
 pub fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let is_misread = |node: &AggregateExec| {
         node.aggr_expr().iter().any(|call| call.is_distinct()) || node.filter_expr().iter().any(Option::is_some)
@@ -50,8 +50,8 @@ pub fn answer_from_statistics(rule: &dyn PhysicalOptimizerRule, plan: Plan, conf
     if plan.exists(|node| Ok(node.downcast_ref().is_some_and(is_misread)))? { Ok(plan) } else { rule.optimize(plan, config) }
 }
 
-/// Removes a round-robin repartition above the final sort, and then runs `rule`, which removes the mark that identifies that
-/// sort.
+/// Removes any round-robin repartition above a query's final sort, and then runs `rule`. The order of the steps matters,
+/// because `rule` removes the node that identifies the final sort.
 ///
 /// `DataFusion` adds the repartition for a projection above the sort, such as the one that applies the session's time zone.
 /// Nothing merges the partitions again, so the order would be lost.

@@ -36,7 +36,7 @@ pub(super) struct PlainAggregates(HashMap<String, Arc<AggregateUDF>>);
 impl PlainAggregates {
     pub(super) fn new(aggregates: &[Arc<AggregateUDF>]) -> Self {
         let plain = |inner: &Arc<AggregateUDF>| Plain { name: format!("_plain_{}", inner.name()), inner: Arc::clone(inner) };
-        // `variance` is a shorthand, which is replaced while a statement is planned.
+        // Skip `variance`, which is only an alias and is replaced during planning.
         let needed = aggregates.iter().filter(|inner| match inner.name() {
             "variance" => false,
             name => slides_by_merging(name) || matches!(name, "array_agg" | "string_agg" | "percentile_cont"),

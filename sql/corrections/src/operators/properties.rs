@@ -1,4 +1,5 @@
-//! Hides the orderings and constants that operators claim falsely, before the planner relies on them to drop sorts and their keys.
+//! Some physical operators wrongly report columns as sorted or constant. This module hides those claims, so that the planner
+//! does not remove sorts or sort keys that are needed.
 //!
 //! | operator | false claim |
 //! |---|---|
@@ -11,7 +12,7 @@
 //! | limit | a sort above it may move below it, and then needs no more rows than the limit returns |
 //! | offset | it needs no order |
 //!
-//! A projection passes those columns through `_opaque`, which returns its argument and of which the planner knows nothing.
+//! A projection wraps each affected column in `_opaque`, an identity function that the planner cannot see through.
 
 use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
@@ -145,8 +146,8 @@ fn hide(plan: Plan, columns: &HashSet<usize>, config: &ConfigOptions) -> Result<
     let mut exprs = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
         let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), at));
-        // A function of constants counts as constant, so pass a call without arguments, which does not. The index keeps equal
-        // columns from giving equal expressions.
+        // The optimizer treats a function as constant if all its arguments are constant. The second argument, a call without
+        // arguments, prevents that. The third argument makes the expressions of two equal columns differ.
         let value = if columns.contains(&at) { call(vec![column, call(Vec::new())?, lit(at as u64)])? } else { column };
         exprs.push((value, field.name().clone()));
     }

@@ -86,8 +86,8 @@ pub fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn Opt
     rule.rewrite(plan, config)
 }
 
-/// Runs the rule that merges projections, after adding a marker that makes identical stacked projections differ. The rule would
-/// drop one of them, and so apply `k * 2 AS k` once instead of twice.
+/// Runs the optimizer rule that merges projections. If two stacked projections are identical, the rule drops one, and so would
+/// apply `k * 2 AS k` once instead of twice. This wrapper first adds a marker function to make them differ.
 pub fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     if dependencies::exists_with_subqueries(&plan, |node| !repeated_items(node).is_empty())? {
         let mark = |mut node| {
@@ -165,8 +165,9 @@ pub fn drop_dependent_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: 
 /// Wraps each computed join key in a cast to its own type. It runs at the end of the optimizer, since the simplifier removes such
 /// casts.
 ///
-/// The physical planner computes join keys in columns that are named after them, and fails on duplicate names. A column inside a
-/// marker function has the same name as the plain column. Only a cast gets a unique name.
+/// The physical planner evaluates each computed join key into a column named after the expression, and fails if the name
+/// already exists. That happens with our marker functions, which take the name of their operand. The planner generates a unique
+/// name only for a cast.
 #[derive(Debug)]
 pub struct NameJoinKeys;
 

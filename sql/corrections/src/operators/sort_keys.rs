@@ -90,7 +90,8 @@ fn computed_key(key: &Expr, input: &DFSchema, is_sort: bool) -> Result<Option<Ex
     if has_ordered_bytes(&key.get_type(input)?) {
         return Ok(Some(sort_key_udf().call(vec![key.clone()])));
     }
-    // A top-k sort pushes a dynamic filter down to the scan. The scan understands a marked or cast column, so such keys are kept.
+    // Keep a key that is only a column inside casts or marker functions. A top-k sort derives a dynamic filter from its key,
+    // and the scan can evaluate that filter for such keys.
     let mut operand = key;
     loop {
         operand = match (operand, Marker::of(operand)) {

@@ -37,7 +37,7 @@ impl PhysicalOptimizerRule for AvoidFaultyStreams {
                 let whole = WindowAggExec::try_new(window.window_expr().to_vec(), Arc::clone(window.input()), is_partitioned)?;
                 return Ok(Transformed::yes(Arc::new(whole) as _));
             }
-            // A sort-merge join skips a filter that has no column.
+            // `DataFusion`'s sort-merge join wrongly ignores a filter that refers to no column.
             if let Some(join) = plan.downcast_ref::<SortMergeJoinExec>()
                 && let Some(filter) = join.filter().as_ref().filter(|filter| filter.column_indices().is_empty())
             {

@@ -17,7 +17,7 @@ use futures::future::{BoxFuture, Shared};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
-/// Where sharing a subplan's result is optional, the buffered rows may use at most `1 / POOL_SHARE` of the memory pool.
+/// When a repeated subplan could also be recomputed, its buffered result may use at most `1 / POOL_SHARE` of the memory pool.
 const POOL_SHARE: usize = 4;
 
 /// The result of a subplan that occurs several times in a statement. The copy that is executed first computes the rows from its
@@ -46,8 +46,8 @@ enum Rows {
         batches: Vec<RecordBatch>,
         _reservation: MemoryReservation,
     },
-    /// The result was too large to buffer. The stream yields all its rows, and only the copy that started the computation takes
-    /// it. The lock is held only to take the stream.
+    /// The subplan's result was too large to buffer. This stream yields the whole result, and is taken by the consumer that
+    /// started the computation. The lock is held only to take the stream.
     TooLarge(Mutex<Option<BoxStream<'static, Result<RecordBatch>>>>),
 }
 

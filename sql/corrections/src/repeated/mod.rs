@@ -26,8 +26,8 @@ pub fn mark_repeated(name: String, input: LogicalPlan) -> LogicalPlan {
     Repeated { name, input, must_share: false }.into_plan()
 }
 
-/// Marks `input` as one copy of an unoptimised subplan, whose copies with the same `name` must share one result. A dummy limit on
-/// top keeps the optimizer from pushing filters without columns into a single copy.
+/// Marks `input` as one occurrence of an unoptimised subplan. All occurrences with the same `name` must share one result. A
+/// dummy limit is added on top, so that the optimizer cannot push a filter without columns into just one occurrence.
 pub(crate) fn repeat(name: String, input: LogicalPlan) -> LogicalPlan {
     let input = Arc::new(Repeated { name, input, must_share: true }.into_plan());
     LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(i64::MAX))), input })

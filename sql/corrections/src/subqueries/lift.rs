@@ -19,7 +19,7 @@ pub(super) struct Lifted {
     /// `order` need.
     pub(super) plan: LogicalPlan,
     pub(super) conditions: Vec<Expr>,
-    /// The subquery's `ORDER BY`, for a `LIMIT` further up.
+    /// The subquery's `ORDER BY` keys, which are kept in case a `LIMIT` higher in the plan needs them.
     pub(super) order: Vec<SortExpr>,
 }
 
@@ -28,7 +28,8 @@ impl Lifted {
         Self { plan, conditions, order: Vec::new() }
     }
 
-    /// Returns the plan's column that holds the value of the column `outer`, if the distinct outer values have been joined in.
+    /// Returns the column of this decorrelated subquery that holds the values of the outer query's column `outer`. Returns
+    /// `None` if those values have not been joined into the subquery.
     pub(super) fn bound(&self, outer: &Column) -> Option<Expr> {
         self.conditions.iter().find_map(|condition| match condition {
             Expr::BinaryExpr(same) if same.op == Operator::IsNotDistinctFrom => match (&*same.left, &*same.right) {
@@ -55,8 +56,9 @@ impl Lifted {
 
 const DOMAIN: &str = "_domain";
 
-/// Returns whether `column` was generated to hold the distinct values of an outer column. A column that a user compares with
-/// `IS NOT DISTINCT FROM` cannot replace the outer column, because their types may differ.
+/// Returns whether decorrelation generated `column` to hold the distinct values of an outer query's column. Only such a column
+/// can replace the outer column. A user's column might have a different type, even if it is compared with
+/// `IS NOT DISTINCT FROM`.
 pub(super) fn is_domain(column: &Column) -> bool {
     column.name.starts_with("__subquery_") && column.name.ends_with(DOMAIN)
 }
@@ -161,7 +163,8 @@ impl Outer<'_> {
         (expr.alias(&name), Expr::Column(Column::new_unqualified(name)))
     }
 
-    /// Builds the domain of the `outer` columns: a plan of their distinct values in the outer query.
+    /// Builds a plan that returns the distinct values of the outer query's columns `outer`. Decorrelation calls this their
+    /// *domain*.
     pub(super) fn domain(&self, outer: &[Column]) -> Result<Lifted> {
         let (outputs, inner): (Vec<_>, Vec<_>) = outer.iter().map(|column| self.define_domain(column.clone().into())).unzip();
         Ok(Lifted::new(distinct(project(self.rows_again(), outputs)?), self.tie(inner, outer)?))
@@ -174,8 +177,8 @@ impl Outer<'_> {
         if outer.is_empty() {
             return Ok(input);
         }
-        // Include the outer columns of all conditions. The domain then holds only combinations that occur, and the conditions can
-        // serve as join keys.
+        // Also include the outer columns that the correlated conditions use. The distinct outer values then contain only
+        // combinations that really occur, and the conditions can serve as join keys.
         for column in self.columns_of(&input.conditions)? {
             if !outer.contains(&column) {
                 outer.push(column);

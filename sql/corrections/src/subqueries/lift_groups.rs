@@ -69,8 +69,8 @@ impl Outer<'_> {
         let mut decided = Vec::new();
         for condition in &input.conditions {
             let Some((inner, op, outer)) = self.as_key(condition, input.plan.schema())? else {
-                // This condition is not a key. It is either evaluated here on the joined outer values, or refers only to the
-                // outer row and stays pending.
+                // This correlated condition cannot become a grouping key. If it reads the subquery's columns, evaluate it here,
+                // using the outer values that were joined in. If it reads only outer columns, keep pulling it up.
                 if condition.any_column_refs() {
                     decided.push(input.resolve(condition.clone())?);
                 } else {

@@ -34,8 +34,8 @@ impl Outer<'_> {
         Ok(Lifted::new(join(left, node.join_type, right, on)?, kept.conditions))
     }
 
-    /// Builds a plan with the rows of `plan` for every distinct value of the `outer` columns, and with no pending conditions.
-    /// Also returns the columns that hold the outer values.
+    /// Builds a plan that evaluates the correlated `plan` for every distinct value of the `outer` columns, so that no
+    /// correlated conditions remain. Also returns the columns that hold the outer values.
     fn for_each_value(&self, plan: &LogicalPlan, outer: &[Column]) -> Result<(LogicalPlan, Vec<Expr>)> {
         let lifted = self.bind(self.lift(plan)?, outer.to_vec())?;
         let Some(values) = outer.iter().map(|column| lifted.bound(column)).collect() else {

@@ -1,15 +1,17 @@
-//! Turns subqueries into joins, after Neumann and Kemper, "Unnesting Arbitrary Queries" (BTW 2015). It replaces `DataFusion`'s three rules for
-//! that, which refuse most forms, and lose NULLs and the rows of empty aggregates in others.
+//! Turns subqueries into joins, following Neumann and Kemper, "Unnesting Arbitrary Queries" (BTW 2015). This replaces
+//! `DataFusion`'s three decorrelation rules. They reject most forms of subqueries, and in others they mishandle NULLs and
+//! aggregates over empty input.
 //!
 //! 1. `nodes.rs` finds the subqueries of each node, innermost first.
 //! 2. `lift*.rs` moves a subquery's references to the outer query up, until they are the conditions of a join. Where a reference cannot pass an
 //!    operator, the distinct outer values, the *domain*, are joined in below it.
 //! 3. `scalar.rs` and `quantified.rs` join the result to the outer rows, and return the expression that stands for the subquery.
 //!
-//! For `SELECT (SELECT max(w) FROM u WHERE u.k = t.k) FROM t`, the condition passes the aggregate by becoming its key:
-//! `t LEFT JOIN (SELECT k, max(w) FROM u GROUP BY k) USING (k)`. With `u.k < t.k` it cannot, so `u` is first joined with the distinct `t.k`.
+//! In `SELECT (SELECT max(w) FROM u WHERE u.k = t.k) FROM t`, the condition moves above the aggregate by making `k` a grouping
+//! key: `t LEFT JOIN (SELECT k, max(w) FROM u GROUP BY k) USING (k)`. That does not work for `u.k < t.k`, so in that case `u`
+//! is first joined with the distinct values of `t.k`.
 //!
-//! A scalar subquery without outer references stays: `DataFusion` computes it once.
+//! An uncorrelated scalar subquery is left unchanged, because `DataFusion` computes it only once.
 
 mod lift;
 mod lift_groups;

@@ -52,8 +52,8 @@ impl Unnester {
         if let LogicalPlan::Subquery(lateral) = plan {
             return self.plan(Arc::unwrap_or_clone(lateral.subquery), true);
         }
-        // The planner does not mark a table as lateral if all its outer references are within its own subqueries. In a top-level
-        // query, such references can only be lateral.
+        // The planner fails to mark a joined table as `LATERAL` if its outer references occur only inside nested subqueries. A
+        // top-level query has no enclosing query, so there any outer reference must be lateral.
         let may_be_lateral = matches!(&plan, LogicalPlan::Join(join) if !is_nested || is_lateral(&join.right));
         let plan = plan.map_children_dyn(|input| with_stack(|| self.plan(input, is_nested)).map(Transformed::yes))?.data;
         let plan = plan.map_subqueries_dyn(|subquery| self.subquery(subquery).map(Transformed::yes))?.data;
@@ -117,7 +117,7 @@ impl Unnester {
         }
         let names = NamePreserver::new(node);
         let (input, rewritten) = Outer::extend(&self.names, input.clone(), |outer| {
-            // The same expression may stand in several grouping sets.
+            // Cache the rewritten expressions, because the same expression may occur in several grouping sets.
             let mut known: Vec<(Expr, Expr)> = Vec::new();
             let mut rewrite = |expr: Expr| {
                 if let Some((_, value)) = known.iter().find(|(other, _)| *other == expr && !expr.is_volatile()) {
@@ -214,7 +214,7 @@ impl Unnester {
             let [left, right] = sides;
             return self.filter(join(left, JoinType::Inner, right, Vec::new())?, on);
         }
-        // A subquery that needs the columns of one side becomes a column of that side.
+        // If a subquery in the join condition refers to only one input, compute it as an extra column of that input.
         for (side, other) in sides.iter_mut().zip([node.right.schema(), node.left.schema()]) {
             (*side, on) = Outer::extend(&self.names, side.clone(), |outer| {
                 let mut as_column = |expr: Expr| {

@@ -36,8 +36,10 @@ pub(super) struct Inner {
 }
 
 impl<'a> Outer<'a> {
-    /// Calls `add` to join subqueries to `rows`, and returns the joined plan with the result of `add`. If that plan reads
-    /// nondeterministic `rows` twice, `add` is called again with rows that are computed once and shared.
+    /// Calls `add` to join subqueries to the outer query's `rows`, and returns the joined plan and the result of `add`.
+    ///
+    /// The joined plan may read `rows` twice, which is wrong if `rows` is nondeterministic. In that case `rows` is
+    /// materialized, and `add` is called again.
     pub(super) fn extend<T>(
         names: &'a Names,
         rows: LogicalPlan,

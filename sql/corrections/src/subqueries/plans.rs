@@ -68,7 +68,7 @@ pub(super) fn filter(plan: LogicalPlan, conditions: impl IntoIterator<Item = Exp
 
 pub(super) fn join(left: LogicalPlan, kind: JoinType, right: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan> {
     let (on, nulls) = (JoinConstraint::On, NullEquality::NullEqualsNothing);
-    // Only an inner join may be without a condition.
+    // All joins except inner joins require a condition, so use `true` if there is none.
     let condition = conjunction(conditions).or_else(|| (kind != JoinType::Inner).then(|| lit(true)));
     Join::try_new(Arc::new(left), Arc::new(right), Vec::new(), condition, kind, on, nulls, false).map(LogicalPlan::Join)
 }

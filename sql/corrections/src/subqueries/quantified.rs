@@ -1,8 +1,8 @@
 //! Turns `EXISTS`, `IN`, `ANY` and `ALL` subqueries into joins.
 //!
-//! Each is `x op ANY (rows)`, or its negation. That is true if the comparison is true for some row, otherwise NULL if it is NULL
-//! for some row, and otherwise false. One join finds true comparisons. Where NULL must be told from false, further joins find
-//! NULL comparisons, only among the rows that have a NULL.
+//! Each predicate is normalized to `x op ANY (rows)` or its negation. The result is true if the comparison is true for some
+//! row. Otherwise it is NULL if the comparison is NULL for some row, and false if not. One join finds the true comparisons. If
+//! NULL must be distinguished from false, further joins find the NULL comparisons, using only the rows that contain a NULL.
 
 use std::sync::Arc;
 
@@ -46,7 +46,8 @@ impl Test {
             },
             _ => return Ok(None),
         };
-        // The planner takes one column, so the dialect has packed each side of `(a, b) IN (subquery)` into a struct.
+        // The planner supports only single-column subqueries, so an earlier rewrite has packed both sides of
+        // `(a, b) IN (subquery)` into structs. Unpack them here.
         if let (Expr::ScalarFunction(row), LogicalPlan::Projection(packed)) = (&**left, &**rows)
             && packed.schema.field(0).name() == ROW_COLUMN
         {
@@ -172,7 +173,8 @@ impl Outer<'_> {
         }
         let with_null = Lifted::new(filter(rows.plan.clone(), [has_null(&right)])?, rows.conditions.clone());
         let by_right = self.exists(test, &with_null, may_drop, |_, right| Ok(test.compare(right).map(Expr::is_null)))?;
-        // A constant true column makes "the outer value is NULL" a join key, so outer rows without a NULL are never compared.
+        // Add a constant `true` column, so that the condition "the outer value is NULL" can be an equijoin key. Outer rows
+        // without a NULL are then never compared with the subquery's rows.
         let (plan, _) = self.names.append(rows.plan.clone(), [lit(true)])?;
         let by_left = self.exists(test, &Lifted::new(plan, rows.conditions.clone()), may_drop, |inner, right| {
             let flag = columns(inner.schema()).pop().map(|flag| has_null(&test.left).eq(flag));

@@ -1,4 +1,5 @@
-//! Plans that are read twice, by the unnesting or as `MATERIALIZED` expressions, must have the same rows both times.
+//! Ensures that a subplan returns the same rows each time that it is read. Both subquery decorrelation and `MATERIALIZED`
+//! common table expressions can read a subplan more than once.
 
 use std::collections::HashMap;
 

@@ -23,7 +23,8 @@ use super::operands::{KnownOperand, wider};
 use super::parameter::{Parameter, item_type};
 use crate::walk::{ExprWalks as _, PlanWalks as _};
 
-/// The stack grows by a segment when fewer than this many bytes are left. The recursion is as deep as the statement's nesting.
+/// The recursion allocates a new stack segment when fewer than this many bytes of stack remain. Its depth equals the
+/// statement's nesting depth.
 const STACK_MARGIN_BYTES: usize = 256 << 10;
 const STACK_SEGMENT_BYTES: usize = 4 << 20;
 
@@ -50,9 +51,10 @@ struct Inference {
     columns: HashMap<Column, Parameter>,
     /// The names of the parameters visited so far, in order, except for operands of `IS [NOT] NULL`.
     used: Vec<String>,
-    /// Parameters under `IS [NOT] NULL` that are not yet paired in `twins`, each with the length of `used` when it was visited.
+    /// Parameters in `IS [NOT] NULL` tests that have not yet been paired with another parameter to take their type from. Each
+    /// entry also has the length of `used` at the time of the visit.
     tested: Vec<(String, usize)>,
-    /// Pairs of a parameter that is tested for NULL and the nearest other parameter, whose type it takes. In
+    /// Pairs each parameter in an `IS NULL` test with the nearest other parameter, which supplies its type. In
     /// `? IS NULL OR a = ?`, clients bind the same value to both.
     twins: Vec<(String, String)>,
     is_in_having: bool,

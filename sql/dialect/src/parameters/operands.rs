@@ -47,8 +47,10 @@ impl KnownOperand<'_> {
     }
 }
 
-/// Chooses between the type of a neighbouring operand and the type that the context expects. Returns `neighbour`, unless it is an
-/// integer where a float or decimal is `wanted`, as in `fare > coalesce(?, 0)`, or a string where a temporal type is.
+/// Chooses a parameter's type from the type of a neighbouring operand and the type that the context expects (`wanted`).
+///
+/// `neighbour` wins, except in two cases: it is an integer and `wanted` is a float or decimal, as in `fare > coalesce(?, 0)`;
+/// or it is a string and `wanted` is temporal.
 pub(super) fn wider<'a>(neighbour: &'a DataType, wanted: Option<&'a DataType>) -> &'a DataType {
     match wanted {
         Some(wanted) if neighbour.is_integer() && (wanted.is_floating() || wanted.is_decimal()) => wanted,

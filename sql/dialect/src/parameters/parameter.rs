@@ -16,14 +16,14 @@ use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL128_MAX_SCALE, DataType,
 use datafusion::common::metadata::ScalarAndMetadata;
 use datafusion::common::{Result, ScalarValue, plan_datafusion_err, plan_err};
 
-/// The field metadata key that marks an integer or decimal parameter that is announced as a double. A driver that converts values
-/// to the announced schema sends the key back. Only then is the double converted back to an integer or a decimal.
+/// The field metadata key that marks an integer or decimal parameter whose type is reported to clients as a double. If a bound
+/// value carries this key, the driver has converted it to the reported type, and the server converts it back.
 pub const CONVERTED: &str = "flightcache.converted";
 
 /// Number of decimal digits that always survive a round trip through a double.
 const DOUBLE_DIGITS: u8 = 15;
-/// Maximum scale at which a high-precision decimal parameter may be announced as a double. A larger scale would leave the double
-/// too few digits before the decimal point.
+/// Maximum scale of a high-precision decimal parameter whose type is reported to clients as a double. With a larger scale, a
+/// double would have too few significant digits left for the integer part.
 const MAX_LOOSE_SCALE: i8 = 6;
 
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
@@ -33,8 +33,8 @@ pub(super) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Millisecond
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Parameter {
     pub(super) data_type: DataType,
-    /// Whether users may bind any number, whatever the other operand's type. Examples are a multiplier, and a threshold for a sum
-    /// in `HAVING`.
+    /// Whether the parameter should accept any number, regardless of the other operand's type. Examples are `quantity * ?` and
+    /// `HAVING sum(quantity) > ?`.
     pub(super) takes_any_number: bool,
 }
 
@@ -60,11 +60,12 @@ impl Parameter {
         Field::new(name, bindable(&self.data_type), true)
     }
 
-    /// Returns a typed NULL for this parameter. It has the type that a bound value of the announced type would end up with.
+    /// Returns a NULL to substitute for this parameter while it is unbound. The NULL has the type that a bound value would have
+    /// after conversion.
     pub(super) fn null(&self) -> Result<ScalarValue> {
         ScalarValue::try_new_null(&match &self.data_type {
             DataType::Interval(_) | DataType::Duration(_) => INTERVAL,
-            // A map is announced as text, but a text NULL would not be valid where a map is expected.
+            // Clients are told that a map parameter is text, but the substituted NULL must be a map for the plan to be valid.
             map @ DataType::Map(..) => map.clone(),
             other => bindable(other),
         })
@@ -99,7 +100,8 @@ impl Parameter {
         if !number.is_finite() {
             return Ok(double);
         }
-        // A low-precision decimal needs no check: such a large value is outside its range, so rounding changes no comparison.
+        // A large double may have been rounded. That matters only for high-precision decimals: such a value is outside the
+        // range of a low-precision decimal, so rounding cannot change a comparison.
         if precision > DOUBLE_DIGITS && number.abs() >= 10_f64.powi(i32::from(DOUBLE_DIGITS) - i32::from(scale)) {
             let exact = if self.data_type.is_integer() { "BIGINT".to_owned() } else { format!("DECIMAL(38, {scale})") };
             return plan_err!("parameter {name} was sent as a double, which may have rounded it: write CAST(? AS {exact})");

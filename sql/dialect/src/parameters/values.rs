@@ -1,5 +1,5 @@
-//! Parameters in `VALUES`. The planner casts them to the type of the other rows before their values are known, and so would cut 2.5 to 2 in
-//! `VALUES (?), (1)`.
+//! Checks parameters in `VALUES`. The planner casts a parameter to the type of the other rows before its value is known, so
+//! `VALUES (?), (1)` would truncate 2.5 to 2.
 
 use std::collections::HashMap;
 
@@ -18,7 +18,8 @@ pub(super) fn check(plan: &LogicalPlan, constants: &HashMap<String, ScalarAndMet
         let LogicalPlan::Values(values) = node else { return Ok(TreeNodeRecursion::Continue) };
         for at in 0..values.schema.fields().len() {
             let casts: Vec<_> = values.values.iter().filter_map(|row| cast_parameter(row.get(at)?)).collect();
-            // If every row casts a parameter, no other row has determined the type, so the user wrote these casts.
+            // If every row is a cast of a parameter, the planner had no other row to infer a type from. The casts must then be
+            // explicit, and need no check.
             if casts.len() == values.values.len() {
                 continue;
             }

@@ -24,8 +24,9 @@ use super::{DeferredPlanner, Planning};
 use crate::nodes::{for_own_expressions, function_name, is_draw, normalized, quoted};
 use crate::refuse;
 
-/// Maximum number of expression nodes in one inlined alias, plus the depth at which it is inlined. `MAX_COPIED_TERMS` limits the
-/// total for a statement. Without limits, aliases that refer to each other could grow exponentially.
+/// Limit on the size of an alias's expression when it is inlined, measured as its node count plus the nesting depth of the
+/// reference. `MAX_COPIED_TERMS` limits the total for a statement. Without limits, aliases that refer to each other could grow
+/// exponentially.
 const MAX_COPY_TERMS: usize = 2_048;
 const MAX_COPIED_TERMS: usize = 200_000;
 /// Keywords that evaluate to the current user's name, unless a column has the same name.
@@ -80,7 +81,7 @@ struct Alias {
     expr: Expr,
     /// The name by which the planner resolves the alias. `None` if the alias only repeats its column's name, as in `a AS a`.
     planned_name: Option<String>,
-    /// An enclosing query has a column of this name.
+    /// Whether an enclosing query has a column with the same name as this alias.
     is_outer_column: bool,
 }
 
@@ -184,7 +185,8 @@ impl Binder<'_> {
         if let Some(column) = self.columns.only(name)
             && (clause != Clause::AliasFirst || is_in_call)
             && (reads_rows || place.in_key || !self.grouping.is_grouped)
-            // `DISTINCT` can sort by the merged column of a full join only under its name in the select list.
+            // If the alias and the column are the same expression, keep the alias. `SELECT DISTINCT` can sort by a `USING`
+            // column of a full join only through its name in the select list.
             && (column.expr != alias.expr || is_in_call)
         {
             return Ok(Some(column.expr.clone()));

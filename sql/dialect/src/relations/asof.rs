@@ -77,7 +77,8 @@ pub(super) fn asof(join: LogicalPlan) -> Result<LogicalPlan> {
         });
     }
     for (at, value) in columns_of(&join.right).into_iter().enumerate() {
-        // The window collects its result from single values, which would overflow the keys of a dictionary.
+        // Decode dictionary columns first. The window operator builds its result from individual scalars, which could overflow
+        // the dictionary's key type.
         let value = match value.get_type(&join.schema)? {
             DataType::Dictionary(_, values) => cast(value, *values),
             _ => value,
@@ -138,7 +139,8 @@ impl Comparison {
         let comparable = |expr: &Expr, data_type: &DataType| match data_type {
             // A sort distinguishes -0.0 from 0.0. Adding zero turns both into 0.0.
             _ if common.is_floating() => cast(expr.clone(), common.clone()) + lit(0.0_f32),
-            // The union widens all other types as a comparison does, but would turn a number into text.
+            // Cast text explicitly. A union of both join inputs coerces other types as a comparison does, but would convert a
+            // number to text instead of text to a number.
             text if text.is_string() && !common.is_string() => cast(expr.clone(), common.clone()),
             _ => expr.clone(),
         };

@@ -1,8 +1,9 @@
-//! `FROM`, planned join by join, for `UNNEST`, `ASOF` and `USING`.
+//! Plans a `FROM` clause one join at a time, to support `UNNEST`, `ASOF` and `USING`.
 //!
-//! `USING (k)` merges two columns into one: the left one, the right one in a right join, and the first that is not NULL in a full join.
-//! `DataFusion` takes the left one for `k`, and for `*` that of the table whose name comes first in the alphabet. So here `USING` becomes `ON`,
-//! and each mention of the merged column is replaced.
+//! `USING (k)` merges two columns. The merged value normally comes from the left input. It comes from the right input in a
+//! right join, and is the first non-NULL value in a full join. `DataFusion` gets this wrong: `k` always means the left column,
+//! and `*` picks the table whose name sorts first. This module therefore rewrites `USING` to `ON`, and replaces each reference
+//! to the merged column.
 
 use datafusion::common::{DFSchema, Result, plan_err};
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
@@ -91,7 +92,8 @@ impl Planning<'_> {
         let Some(first) = items.next() else { return Ok(Joined::new(LogicalPlanBuilder::empty(true).build()?)) };
         let mut left = self.item(first)?;
         for item in items {
-            // A lateral table sees the items before the comma, so it has to be joined to them.
+            // A lateral table can refer to the preceding comma-separated items of `FROM`, so it must be joined directly to
+            // them.
             if is_lateral(&item.relation) || item.joins.iter().any(|join| is_lateral(&join.relation)) {
                 use JoinOperator::{FullOuter, Right, RightAnti, RightOuter, RightSemi};
                 if item.joins.iter().any(|join| {
@@ -162,7 +164,8 @@ impl Planning<'_> {
                 self.seeing(merged, |this| if is_unnest { this.join_unnest(plan, join) } else { this.plan_join(plan, join) })?;
             let mut right: Vec<_> = plan.schema().columns().into_iter().skip(known).map(VisibleColumn::new).collect();
             if let (Some(using), LogicalPlan::Join(join), false) = (using, &mut plan, right.is_empty()) {
-                // Otherwise each `*` above the join would leave out one of the two columns.
+                // Switch from `USING` to `ON`. Otherwise `DataFusion` would omit one of the two key columns whenever it expands
+                // `*` above this join.
                 join.join_constraint = datafusion::common::JoinConstraint::On;
                 let pairs = merged_pairs(&using, &visible, &right)?;
                 self.merge(&mut visible, &mut right, &pairs, false, None);
@@ -284,7 +287,7 @@ impl Planning<'_> {
                 let field = schema.field_with_unqualified_name(&right[other].name).ok();
                 let uuid = field.and_then(|field| field.extension_type_name()).filter(|name| *name == UUID);
                 match &mut column.expr {
-                    // `coalesce` drops the extension type.
+                    // `coalesce` drops the UUID extension type, so restore it with `with_metadata`.
                     first if let Some(uuid) = uuid.filter(|_| self.is_postgres()) => {
                         let text = |text: &str| Expr::value(Value::SingleQuotedString(text.to_owned()));
                         let merged = call("coalesce", [first.clone(), next]);

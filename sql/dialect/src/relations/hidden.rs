@@ -15,12 +15,14 @@ use super::Planning;
 #[derive(Debug)]
 pub struct HiddenColumn {
     pub name: &'static str,
-    /// Pairs of a table, whose schema lacks the hidden column, and a scan of the same rows that includes the column.
+    /// For each affected table, its provider, whose schema lacks the hidden column, and an equivalent scan that includes the
+    /// column.
     pub scans: Vec<(Arc<dyn TableProvider>, LogicalPlan)>,
 }
 
 impl Planning<'_> {
-    /// Gives a planned table its hidden column, if it has one.
+    /// Adds a hidden column to a table's plan, if one is registered for the table. A hidden column can be selected by name, but
+    /// is omitted from `*`.
     pub(super) fn with_hidden_column(&mut self, table: LogicalPlan, has_alias: bool) -> Result<LogicalPlan> {
         let Some(HiddenColumn { name, scans }) = self.planner.hidden.as_deref() else { return Ok(table) };
         let (alias, input) = match &table {

@@ -1,9 +1,11 @@
-//! Operations that need the columns of their inputs, and so are planned from within `DataFusion`'s planner.
+//! Plans SQL operations that depend on the columns of their inputs. These columns are known only during planning, so the
+//! operations run as an extension of `DataFusion`'s planner.
 //!
-//! 1. `syntax/` notes an [`Operation`], and puts `(TABLE(its number) CROSS JOIN operand …)` in its place. The operands stay in the tree, so their
-//!    tables are opened like all others.
+//! 1. `syntax/` records an [`Operation`], and replaces it with `(TABLE(n) CROSS JOIN operand …)`, where `n` is its index. The
+//!    operands stay in the syntax tree, so their tables are opened like all others.
 //! 2. `DataFusion` offers each item of `FROM` to [`DeferredPlanner`], which plans the operands, and then the operation.
-//! 3. To hand a finished plan back to `DataFusion` as part of a larger query, it is written `TABLE((its number))`. So nothing is planned twice.
+//! 3. A finished plan that is part of a larger query is passed back to `DataFusion` as the placeholder `TABLE((n))`, so that
+//!    nothing is planned twice.
 
 mod aliases;
 mod asof;
@@ -229,7 +231,8 @@ impl Planning<'_> {
         merged
     }
 
-    /// Calls `plan` with the `merged` columns in scope as outer columns for its subqueries, and then restores the previous scope.
+    /// Calls `plan` with `merged`, the columns of `USING` joins, visible to correlated subqueries. Restores the previous scope
+    /// afterwards.
     fn seeing<T>(&mut self, merged: Vec<VisibleColumn>, plan: impl FnOnce(&mut Self) -> T) -> T {
         let before = std::mem::replace(&mut *self.planner.enclosing(), merged);
         let planned = plan(self);

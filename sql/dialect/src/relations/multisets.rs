@@ -1,7 +1,8 @@
-//! `INTERSECT ALL` and `EXCEPT ALL`. `DataFusion` plans them as a semi join and an anti join, which ignore how often a row is on the right.
+//! `INTERSECT ALL` and `EXCEPT ALL`. `DataFusion` plans them as a semi join and an anti join, which ignore how many times a row
+//! occurs in the right input.
 //!
-//! So the equal rows of each side are numbered, and the numbers are joined too. `{a, a, a} EXCEPT ALL {a}` becomes
-//! `{(a, 1), (a, 2), (a, 3)}` without `{(a, 1)}`.
+//! This module numbers the duplicates of each row in both inputs, and includes the number in the join. For example,
+//! `{a, a, a} EXCEPT ALL {a}` becomes `{(a, 1), (a, 2), (a, 3)}` minus `{(a, 1)}`.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::functions_window::expr_fn::row_number;

@@ -99,7 +99,8 @@ impl VisitorMut for Walk<'_> {
         place.depth += 1;
         if !place.in_subquery {
             let keys = &self.grouping.keys;
-            // Comparing each link of a long chain of conditions would take quadratic time.
+            // Do not look up `AND` and `OR` nodes among the grouping keys. Formatting every node of a long chain of conditions
+            // would take quadratic time.
             let is_chain = matches!(expr, Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. });
             place.in_key |= !keys.is_empty() && !is_chain && keys.contains(&plain_text(expr, true));
             place.in_aggregate |= self.grouping.is_aggregate(expr);

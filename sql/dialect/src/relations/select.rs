@@ -282,7 +282,8 @@ fn resolve_order(key: &mut Expr, items: &mut [Item], by_name: &HashMap<String, V
     let Some(positions) = by_name.get(&normalized(name)) else { return Ok(()) };
     let has_alias = positions.iter().any(|&at| items[at].is_aliased);
     let positions: Vec<usize> = positions.iter().copied().filter(|&at| items[at].is_aliased == has_alias).collect();
-    // `a` and `t.a` are the same column: if two tables had one of that name, `a` would be refused.
+    // Ignore items that equal the key when checking for ambiguity. `a` and `t.a` must be the same column, because the planner
+    // would reject `a` if two tables had that column.
     let exprs: HashSet<Expr> = positions.iter().filter_map(|&at| items[at].expr().cloned()).filter(|expr| expr != key).collect();
     match positions.first() {
         Some(first) if exprs.len() <= 1 => *key = number(first + 1),

@@ -1,4 +1,5 @@
-//! The clauses of function calls. The planner reads only those that fit the kind of function, and drops the others.
+//! Validates and rewrites the clauses of function calls. `DataFusion`'s planner silently ignores clauses that do not apply to
+//! the kind of function.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::execution::SessionState;
@@ -50,7 +51,7 @@ pub(super) fn check(call: &Function, state: &SessionState, scope: Option<&Select
             | FunctionArgumentClause::JsonReturningClause(_) => {}
         }
     }
-    // The planner would sort by the table's column at that position.
+    // Reject a number in an aggregate's `ORDER BY`, because the planner would treat it as the position of a table column.
     if within_group.is_empty() && order.iter().any(|key| as_number(&key.expr).is_some()) {
         return refuse(format_args!("a position in the ORDER BY of {name}(…)"));
     }

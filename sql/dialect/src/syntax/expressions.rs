@@ -1,4 +1,4 @@
-//! Operators and special forms of expressions.
+//! Validates and rewrites operators and special expression syntax.
 
 use datafusion::common::Result;
 use datafusion::sql::sqlparser::ast::{
@@ -91,7 +91,8 @@ pub(super) fn check(expr: &Expr) -> Result<()> {
 
 /// Makes `now() AT TIME ZONE 'Asia/Tokyo'` the same instant as `now()`.
 ///
-/// To the planner, `now()` and `TIMESTAMPTZ` are times in UTC without a zone. It would take them for local times in Tokyo.
+/// The planner represents `now()` and `TIMESTAMPTZ` values as UTC times without a zone, so it would misinterpret them as local
+/// times in Tokyo.
 pub(super) fn keep_instant(expr: &mut Expr) {
     if let Expr::AtTimeZone { timestamp, .. } = expr
         && is_instant(timestamp)

@@ -1,7 +1,7 @@
 //! `GROUP BY` with `ROLLUP`, `CUBE`, `GROUPING SETS` or parentheses, written out as one `GROUPING SETS`.
 //!
-//! The planner takes `(a, b)` for a struct, refuses it within `ROLLUP` and `CUBE`, and fails on a key that these repeat.
-//! `ROLLUP (a), (b, c)` becomes `GROUPING SETS ((a, b, c), (b, c))`.
+//! The planner mistakes `(a, b)` for a struct, rejects it inside `ROLLUP` and `CUBE`, and fails if they repeat a key. The
+//! expansion avoids these problems: for example, `ROLLUP (a), (b, c)` becomes `GROUPING SETS ((a, b, c), (b, c))`.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, FunctionArguments};
@@ -14,7 +14,8 @@ type Sets = Vec<Vec<Expr>>;
 pub(super) fn write_out(keys: &mut Vec<Expr>) -> Result<()> {
     let has_sets = keys.iter().any(|key| matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_)));
     let is_too_large = matches!(&keys[..], [Expr::Cube(units)] if units.len() > MAX_SETS.ilog2() as usize);
-    // The planner accepts a `CUBE` beyond the limit if it is the only key, so such a `CUBE` is left unchanged.
+    // Do not expand a lone `CUBE` with more than `MAX_SETS` grouping sets, because the planner accepts it only in its original
+    // form.
     if is_too_large || !(has_sets || keys.iter().any(|key| matches!(key, Expr::Tuple(_)))) {
         return Ok(());
     }

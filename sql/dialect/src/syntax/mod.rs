@@ -1,7 +1,8 @@
-//! One walk over a statement's syntax tree. Each clause that the planner would drop is rewritten, deferred to `relations/`, or refused.
+//! Rewrites a statement's syntax tree in a single traversal. Each clause that `DataFusion`'s planner would silently ignore is
+//! rewritten, deferred to `relations/`, or rejected.
 //!
-//! Every node is destructured without `..`, so a field that a new parser adds is a compile error here. Nodes are rewritten after their children,
-//! so the walk never meets its own output.
+//! Every node is destructured without `..`, so a field added by a new parser version causes a compile error. Nodes are
+//! rewritten after their children, so the traversal never revisits its own output.
 //!
 //! Tests: `sql/dialect/src/tests.rs`, `ci/tests/test_dialect.py`.
 
@@ -42,7 +43,7 @@ use crate::{ColumnNames, refuse, refuse_any};
 #[derive(Default)]
 pub(crate) struct Rewritten {
     pub(crate) operations: Operations,
-    /// A subquery has `ORDER BY`, which the planner would remove by default.
+    /// Whether a subquery has an `ORDER BY`, which the planner would remove by default.
     pub(crate) has_inner_order: bool,
 }
 
@@ -67,7 +68,7 @@ struct Rewriter<'a> {
     parameters: Vec<String>,
     /// Number of queries that enclose the current node.
     depth: usize,
-    /// Number of enclosing `SELECT`s that may have merged `USING` columns to which the current subquery can refer.
+    /// Number of enclosing `SELECT`s that may have `USING` joins whose columns the current subquery can refer to.
     merging_selects: usize,
     /// Number of expression nodes that expanding row comparisons has generated so far.
     written_out: usize,

@@ -1,4 +1,4 @@
-//! The clauses of a query, and set operations.
+//! Validates and rewrites set operations and query-level clauses, such as `WITH`, `ORDER BY` and `LIMIT`.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -60,8 +60,8 @@ impl Rewriter<'_> {
     }
 
     fn rewrite_clauses(&mut self, query: &mut Query) -> Result<()> {
-        // Mark common table expressions only where needed. A mark has a new name in each plan, which prevents statements from
-        // sharing a plan.
+        // Mark common table expressions for materialization only if one may be read twice. Each marker is a unique alias, so a
+        // marked plan cannot be shared between statements.
         let may_share = query.with.is_some() && is_postgres(self.state.config_options()) && may_read_twice(query);
         let Query { with, body, order_by, limit_clause, fetch, locks, for_clause, settings, format_clause, pipe_operators } =
             query;
@@ -86,7 +86,8 @@ impl Rewriter<'_> {
                     mark_materialized(table, *recursive, if is_marked { "" } else { IF_VOLATILE });
                 }
             }
-            // `tokens/` has replaced the word `MATERIALIZED`.
+            // The `materialized` field is ignored, because the rewrite in `tokens/` has already replaced that keyword with a
+            // marker.
             for Cte { alias, query: _, from, materialized: _, closing_paren_token: _ } in cte_tables {
                 refuse_any([(from.is_some(), "FROM after a common table expression")])?;
                 tables::check_alias(alias)?;

@@ -59,7 +59,7 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
     for_calls(&mut |call| {
         let exact = plain_text(call, true);
         let position = variants.get(&plain_text(call, false)).and_then(|known| known.iter().position(|known| *known == exact));
-        // The operand of `ANY` has to stay a subquery.
+        // The subquery of `ANY` or `ALL` must not be wrapped in `coalesce`, so check whether the call contains these operators.
         let mut has_any = false;
         for_own_expressions(call, |expr| has_any |= matches!(expr, Expr::AnyOp { .. } | Expr::AllOp { .. }));
         for_own_expressions(call, |expr| {

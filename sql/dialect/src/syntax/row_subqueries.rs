@@ -1,6 +1,7 @@
 //! Rewrites comparisons of a row with a subquery: `(a, b) IN (SELECT x, y …)`, and the same with `ANY` and `ALL`.
 //!
-//! The planner takes only subqueries of one column, so both sides are packed into structs. The unnesting of subqueries unpacks them.
+//! The planner supports only single-column subqueries, so both sides are packed into structs. Subquery decorrelation later
+//! unpacks them.
 
 use datafusion::sql::sqlparser::ast::{Expr, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, Values};
 

@@ -1,6 +1,7 @@
 //! Comparisons of rows, written out field by field: `(a, b) < (1, 2)` is `a < 1 OR (a = 1 AND b < 2)`.
 //!
-//! The planner would compare structs, in which NULL is a value like any other. In SQL it is unknown.
+//! The planner would compare the rows as structs, which treat NULL as an ordinary value. SQL requires a comparison with NULL to
+//! be unknown.
 
 use std::ops::ControlFlow;
 

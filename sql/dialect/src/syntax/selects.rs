@@ -1,4 +1,4 @@
-//! The clauses of one `SELECT`.
+//! Validates and rewrites the clauses of a `SELECT`.
 
 use std::collections::HashSet;
 
@@ -73,7 +73,8 @@ pub(super) fn rewrite(select: &mut Select) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a `SELECT` has something that only [`crate::relations`] can plan, as it needs the columns of `FROM`.
+/// Returns whether a `SELECT` uses a feature that depends on the columns of its `FROM` clause, and so must be planned by
+/// [`crate::relations`].
 pub(super) fn needs_columns(select: &mut Select) -> bool {
     select.projection.iter().any(has_dropped_options)
         || sample_of_from(&select.from).is_some()
@@ -81,7 +82,8 @@ pub(super) fn needs_columns(select: &mut Select) -> bool {
         || tables::factors(&mut select.from).into_iter().enumerate().any(|(at, table)| is_unnest_of_columns(table, at == 0))
 }
 
-/// Returns whether a wildcard has options that the planner drops, or whose names it does not check.
+/// Returns whether a wildcard has options that `DataFusion`'s planner would silently ignore, or options with column names that
+/// it would not validate.
 pub(super) fn has_dropped_options(item: &SelectItem) -> bool {
     wildcard_options(item).is_some_and(|options| {
         let WildcardAdditionalOptions {

@@ -1,4 +1,4 @@
-//! The items of `FROM`, and their joins.
+//! Validates and rewrites the tables and joins of a `FROM` clause.
 
 use datafusion::common::Result;
 use datafusion::execution::SessionState;
@@ -169,7 +169,8 @@ pub(super) fn rewrite_joins(item: &mut TableWithJoins) -> Result<()> {
     let TableWithJoins { relation, joins } = item;
     let mut left = &*relation;
     for join in &mut *joins {
-        // The parser takes the first word of `POSITIONAL JOIN` for an alias, which leaves a cross join.
+        // Detect `POSITIONAL JOIN`. The parser reads `POSITIONAL` as a table alias, so the join would silently become a cross
+        // join.
         if let (
             TableFactor::Table { alias: Some(alias), .. } | TableFactor::Derived { alias: Some(alias), .. },
             JoinOperator::Join(JoinConstraint::None),
@@ -180,7 +181,8 @@ pub(super) fn rewrite_joins(item: &mut TableWithJoins) -> Result<()> {
         rewrite_join(join)?;
         left = &join.relation;
     }
-    // From here on, `global` marks an ASOF join. `relations/from.rs` plans it.
+    // Remove the dummy tables that precede ASOF joins, and flag each such join by setting its `global` field instead.
+    // `relations/from.rs` plans these joins.
     let mut follows_marker = false;
     joins.retain_mut(|join| {
         let is_marker =

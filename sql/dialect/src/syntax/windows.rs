@@ -1,5 +1,5 @@
-//! Named windows. The planner finds them only as `OVER w` in the select list: it drops the `w` of `OVER (w ORDER BY a)`, and takes
-//! `sum(a) OVER w` in `QUALIFY` or `ORDER BY` for an aggregate. So each window is written out where it is used.
+//! Inlines named windows wherever they are used. `DataFusion`'s planner resolves them only as `OVER w` in the select list. It
+//! ignores the `w` in `OVER (w ORDER BY a)`, and mistakes `sum(a) OVER w` in `QUALIFY` or `ORDER BY` for an aggregate.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;

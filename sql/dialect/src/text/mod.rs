@@ -14,7 +14,7 @@ use crate::tokenize;
 /// a copy of them.
 const MAX_KEPT_BYTES: usize = 64 << 10;
 
-/// A statement's text. It is tokenised when its tokens are first asked for, and its clones share them.
+/// The SQL text of a statement. It is tokenised on first use, and clones share the tokens.
 #[derive(Clone, Debug)]
 pub struct Text {
     sql: Arc<str>,

@@ -87,7 +87,8 @@ pub fn json_operators(tokens: &mut Vec<TokenWithSpan>) {
     question_operators(tokens);
 }
 
-/// Turns `meta#` and `>>` into `meta` and `#>>`, and likewise for `#>` and `@>`. Our words may contain `#` and `@`.
+/// Turns the tokens `meta#` and `>>` into `meta` and `#>>`, and likewise for `#>` and `@>`. This is needed because identifiers
+/// in our dialect may contain `#` and `@`.
 fn split_operators_from_words(tokens: &mut [TokenWithSpan]) {
     for at in 0..tokens.len() {
         let [first, next, rest @ ..] = &mut tokens[at..] else { break };
@@ -98,7 +99,7 @@ fn split_operators_from_words(tokens: &mut [TokenWithSpan]) {
             ([_, .., b'@'], Token::Gt) => Token::AtArrow,
             _ => continue,
         };
-        // These operators take no number, so `item#>5` compares the column `item#`.
+        // JSON operators such as `#>` never take a number, so `item#>5` is left as a comparison of the column `item#` with 5.
         if word.quote_style.is_none() && !matches!(ahead(rest).next(), Some(Token::Number(..))) {
             first.token = Token::make_word(&word.value[..word.value.len() - 1], None);
             first.span.end.column = first.span.end.column.saturating_sub(1);
@@ -107,7 +108,8 @@ fn split_operators_from_words(tokens: &mut [TokenWithSpan]) {
     }
 }
 
-/// Turns each `?` after an operand into `jsonb`'s operator `?`, `?|` or `?&`. It may have been numbered as a parameter.
+/// Turns each `?` that follows an operand into the `jsonb` operator `?`, `?|` or `?&`. This also applies if the `?` has already
+/// been numbered as a parameter.
 fn question_operators(tokens: &mut Vec<TokenWithSpan>) {
     use Keyword as K;
     let mut follows_operand = false;
@@ -202,10 +204,12 @@ fn ends_operand(token: &Token) -> bool {
     }
 }
 
-/// Returns whether a token begins a clause that follows the select list and `FROM`, or another operand of a set operation.
+/// Returns whether `token` ends the select list or the `FROM` clause, by starting a later clause such as `WHERE` or a set
+/// operator such as `UNION`.
 pub(crate) fn begins_clause(previous: &Token, token: &Token) -> bool {
     use Keyword as K;
-    // `ALL` ends `GROUP BY ALL`. After `*`, `EXCEPT` belongs to the wildcard.
+    // A clause may also end with `ALL`, as in `GROUP BY ALL`. It does not end at `* EXCEPT`, where `EXCEPT` is an option of the
+    // wildcard.
     let may_end = ends_operand(previous) || keyword(previous) == K::ALL;
     match keyword(token) {
         K::WHERE

@@ -1,7 +1,8 @@
 //! `PIVOT` and `UNPIVOT`, both after a table and as `DuckDB`'s statements.
 //!
-//! The parser knows few of their forms, but the list of its `PIVOT` takes any expressions with aliases. So each form becomes
-//! `table PIVOT (count(*) FOR 1 IN (sections))`, where each section is a marker and its items. `relations/pivot.rs` reads them:
+//! The parser supports few forms of these clauses, but its `PIVOT … IN (…)` list accepts arbitrary aliased expressions. Every
+//! form is therefore encoded as `table PIVOT (count(*) FOR 1 IN (sections))`, where each section is a marker followed by its
+//! items. `relations/pivot.rs` decodes the sections:
 //!
 //! | kind | sections |
 //! |---|---|
@@ -148,7 +149,8 @@ impl Writer {
             let (columns, into) = cut(body, &["into"]);
             let default: Vec<_> = spelled("name name value value", self.span).collect();
             let into = after_word(if is_empty(into) { &default } else { into }, "name")?;
-            // The column of names may itself be called `value`.
+            // Skip the identifier after `INTO NAME` before looking for the keyword `VALUE`, because that identifier may itself
+            // be `value`.
             let after_name = after(into, |_| true)?;
             let values = after_word(after_name, "value").or_else(|| after_word(after_name, "values"))?;
             self.unpivot(&into[..into.len() - after_name.len()], values, columns, false);

@@ -1,7 +1,7 @@
 //! Rewrites queries that do not begin with `SELECT`, and moves clauses to where the parser expects them.
 //!
-//! Tokens are copied one by one. Each open parenthesis has a [`Level`], which notes where the clauses of its query begin in the copy. When a
-//! clause ends, its tokens are moved into place.
+//! Tokens are copied to the output one by one. Each open parenthesis has a [`Level`], which records where the clauses of its
+//! query begin in the output. When a clause ends, its tokens are moved to their standard position.
 
 use std::vec::IntoIter;
 
@@ -32,7 +32,7 @@ enum Position {
 #[derive(Default)]
 struct Level {
     position: Position,
-    /// Whether this level can hold only a table or a query, and not an expression.
+    /// Whether these parentheses can contain only a table or a query, and not an expression.
     holds_table: bool,
     /// The index of `FROM`, if the query begins with it. `late_select` is the index of the `SELECT` that follows in such a query.
     leading_from: Option<usize>,
@@ -43,8 +43,8 @@ struct Level {
     summarize: Option<Span>,
     /// Whether `AS MATERIALIZED` has been read, and the parenthesized query after it has not ended yet.
     is_materialized: bool,
-    /// The index of this level's first token, if it is a parenthesis. The parser would read it as the start of an expression,
-    /// even if it starts a query.
+    /// The index of the first token at this nesting level, if that token is an opening parenthesis. The parser would read it as
+    /// the start of an expression, even if it starts a query.
     leading_parenthesis: Option<usize>,
     /// Whether the current tokens belong to a `FETCH` count that is not a literal.
     is_in_count: bool,

@@ -1,10 +1,10 @@
 //! Traversals of syntax trees and logical plans. Each traversal is compiled only once, whatever its visitor.
 //!
-//! The walks of `sqlparser` and `DataFusion` are generic over their visitor, so each closure compiles a whole walk again. For a syntax
-//! tree that is 0.7 MB of unoptimised code, and for a plan up to 0.2 MB. The functions here call the same walks with a trait object.
-//! They cost one indirect call for each node.
+//! The traversals of `sqlparser` and `DataFusion` are generic over their visitor, so each closure instantiates the whole
+//! traversal again. That adds 0.7 MB of unoptimised code for a syntax tree, and up to 0.2 MB for a plan. The functions here
+//! pass a trait object instead, at the cost of one indirect call per node.
 //!
-//! Physical plans and expressions need none of this: their walks are small.
+//! Physical plans and expressions need no such wrappers, because their traversals compile to little code.
 
 mod logical;
 mod syntax;

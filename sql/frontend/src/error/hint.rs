@@ -46,7 +46,7 @@ pub(crate) fn for_function(error: DataFusionError, state: &SessionState) -> Data
     } else {
         return error;
     };
-    // The PostgreSQL dialect turns a table function into a scalar one.
+    // Suggest table functions too, because the PostgreSQL dialect rewrites an unknown function in `FROM` to a scalar call.
     known.extend(state.table_functions().keys().map(String::as_str).chain(["read_parquet"]));
     // Internal functions, which only the planner calls, are never suggested.
     known.retain(|name| !name.starts_with('_') && !name.starts_with("checked_"));
@@ -101,7 +101,7 @@ pub fn for_syntax(error: CausedError, sql: &str) -> CausedError {
     let url = words.filter(|word| !word.is_empty()).find(|word| {
         let is_path = std::mem::replace(&mut is_table, ["from", "join"].iter().any(|key| word.eq_ignore_ascii_case(key)));
         let is_url = word.contains("://") && !word.starts_with("http");
-        // A URL with `@` or `?` may have a secret, and errors are logged.
+        // Do not quote a URL with `@` or `?` in the hint. It may contain a secret, and errors are logged.
         (is_url || is_path && word.contains('/')) && word.starts_with(char::is_alphabetic) && !word.contains(['@', '?'])
     });
     let quoted = url.filter(|url| url.len() <= MAX_NAME_BYTES).map(|url| format!("'{}'", url.trim_end_matches(',')));

@@ -1,8 +1,8 @@
 //! Classifies the errors of `DataFusion` and Arrow by kind and cause. This is the only place that classifies them by their
 //! messages, which is needed where their types are not specific enough.
 //!
-//! A wording is the library's fixed text at the start and at the end of a message. Users' values and names stand only between the two, so
-//! they cannot match. `tests.rs` provokes each wording, and fails when a library changes it.
+//! A message is recognised by its *wording*, which is its fixed prefix and suffix. User-supplied values and names occur only
+//! between the two, so they cannot cause a false match. `tests.rs` triggers each message, and fails if a library changes it.
 
 use std::borrow::Cow;
 

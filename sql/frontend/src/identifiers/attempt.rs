@@ -105,8 +105,8 @@ fn check_sort_keys(plan: &LogicalPlan) -> Result<()> {
     let checked = plan.apply_with_subqueries_dyn(|node| {
         if let LogicalPlan::Sort(sort) = node {
             for column in sort.expr.iter().flat_map(|key| key.expr.column_refs()) {
-                // If one key is unknown, the planner does not add the valid keys to the sort's input either. Search the whole
-                // subtree, so that the error names the right key.
+                // If one sort key is unknown, the planner does not add the valid keys to the sort's input either. Search the
+                // whole subtree for each column, so that the error does not blame a valid key.
                 if !sort.input.exists_dyn(|below| Ok(below.schema().has_column(column)))? {
                     sort.input.schema().index_of_column(column)?;
                 }

@@ -1,7 +1,7 @@
 //! In `GROUP BY`, a column takes precedence over an alias of the same name, whatever the column's letter case.
 //!
-//! In `SELECT lower(Status) AS Status … GROUP BY Status`, the planner folds both names to `status`. It finds the alias, so no
-//! error tells that the key has to be spelled as the column.
+//! In `SELECT lower(Status) AS Status … GROUP BY Status`, the planner converts both names to `status`, which matches the alias
+//! but not the column. Planning succeeds, so the usual retry with the column's letter case is never triggered.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -17,7 +17,7 @@ use flightcache_dialect::walk::PlanWalks as _;
 
 use super::{is_name, plan_tokens, qualifier, quoted, tokens_of};
 
-/// Returns the names of the columns that an alias in lower case may have hidden from a `GROUP BY`.
+/// Returns the columns that a `GROUP BY` key may have been meant to name, where the key resolved to a lower-case alias instead.
 pub(super) fn hidden_columns(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     let mut aliases = HashSet::new();
     let mut columns = BTreeSet::new();
@@ -49,7 +49,7 @@ pub(super) fn hidden_columns(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
 /// Quotes each unquoted word in `GROUP BY` that matches `column`, in the column's letter case. Returns the new plan if any word
 /// changed.
 ///
-/// A word keeps meaning the alias if the statement cannot be planned with the column.
+/// If planning fails when a word refers to the column, that word keeps referring to the alias.
 pub(super) async fn respell(
     state: &SessionState,
     text: &Text,
@@ -57,8 +57,8 @@ pub(super) async fn respell(
     column: &str,
 ) -> Result<Option<LogicalPlan>> {
     let name = column.to_lowercase();
-    // `PostgreSQL` itself would choose the alias. Keep that meaning, unless the statement already relies on case-insensitive
-    // matching for this name.
+    // In `PostgreSQL`, this `GROUP BY` key would mean the alias rather than the mixed-case column. Keep that meaning, unless
+    // the statement already relies on case-insensitive matching for this name.
     if state.config_options().sql_parser.dialect == Dialect::PostgreSQL {
         let written = tokens_of(state, text)?;
         if !(0..tokens.len()).any(|at| is_name(&written, at, &name) && !is_name(tokens, at, &name)) {

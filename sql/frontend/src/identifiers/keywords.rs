@@ -63,8 +63,9 @@ impl Trials {
     /// Switches to the next spelling for the quoted keywords that `error` reports as unknown columns. Returns whether any
     /// changed.
     ///
-    /// The error has no location. To find the occurrence that failed, each candidate is replaced with a nonexistent name and
-    /// planned. The right one gives an error that lists the same visible columns.
+    /// The error has no source location. To find the failing occurrence, each candidate in turn is replaced with a nonexistent
+    /// name, and the statement is planned again. The failing occurrence is the one whose error lists the same columns in scope
+    /// as `error`.
     pub(super) async fn advance(&mut self, state: &SessionState, tokens: &mut [TokenWithSpan], error: &DataFusionError) -> bool {
         let Some((missing, visible)) = missing_columns(error).next() else { return false };
         let is_suspect = |(at, left): &&mut (usize, Vec<Token>)| !left.is_empty() && tokens[*at].token == quoted(&missing.name);

@@ -1,4 +1,5 @@
-//! Unquoted names find a column of any letter case, if exactly one matches: `VendorID`, `vendorid` and `VENDORID` all find `VendorID`.
+//! Resolves unquoted column names case-insensitively, provided that exactly one column matches. For example, `vendorid` and
+//! `VENDORID` both resolve to `VendorID`.
 //!
 //! `DataFusion` folds unquoted names to lower case, so within one scope a lower-case column takes precedence. A subquery's own
 //! columns take precedence over those of an outer query.
@@ -105,8 +106,8 @@ pub async fn plan_statement(state: &SessionState, statement: Statement, sql: &st
 /// the statement is planned again. The name and the candidates come from the planner's error, so SQL's scoping rules apply. Each
 /// round quotes at least one word, so the loop ends.
 ///
-/// Planning fails if the statement uses a column whose files have no common type. Long numbers
-/// [keep their digits](crate::literals::keep_digits).
+/// Planning fails if the statement uses a column that has incompatible types in different files. Long numeric literals [are not
+/// rounded](crate::literals::keep_digits).
 pub async fn plan_text(state: &SessionState, mut statement: Statement, text: &Text) -> Result<LogicalPlan> {
     if has_doubles(state) && may_have_long_number(text.sql()) {
         keep_digits_of_statement(&mut statement);
@@ -181,7 +182,7 @@ async fn plan_respelled(
         return Err(to_datafusion(conflict));
     }
     let has_keywords = keywords::may_name_column(&state, text.sql(), None);
-    // The original error is the one to report, unless a word gets respelled.
+    // Keep the original error, which is reported if no identifier's letter case can be corrected.
     let mut first = match first {
         Err(error) if !has_keywords && !is_about_a_name(&error) => return Err(error),
         first => first.err().filter(|_| !has_keywords),
@@ -197,7 +198,8 @@ async fn plan_respelled(
         }
         let mut is_changed = false;
         for (column, valid) in missing_columns(&error).collect::<Vec<_>>() {
-            // If the error has no location, a word with this name could also be an alias, a keyword or another table's column.
+            // Without a source location in the error, it is unclear which token to correct. A token with this name could also
+            // be an alias, a keyword or another table's column.
             let is_doubtful = column.spans().first().is_none()
                 && column.relation.is_none()
                 && (has_alias(&tokens, &column.name)
@@ -292,7 +294,7 @@ fn spelling<'a>(names: impl Iterator<Item = &'a String>, folded: &str) -> Result
 /// Quotes the word that refers to the `missing` column, in the letter case of the column that it matches. Returns whether a word
 /// changed.
 fn respell(tokens: &mut [TokenWithSpan], missing: &Column, valid: &[Column], all_columns: &[String]) -> bool {
-    // In `Address.city`, the qualifier may be the column.
+    // Try the qualifier too, because in `Address.city`, `Address` may be a struct column rather than a table.
     let names = std::iter::once(missing.name()).chain(missing.relation.as_ref().map(TableReference::table));
     for (at, name) in names.enumerate() {
         let is_visible = |column: &&Column| {
@@ -322,8 +324,9 @@ fn respell(tokens: &mut [TokenWithSpan], missing: &Column, valid: &[Column], all
     false
 }
 
-/// Fixes an error that arose because a word resolved to an alias instead of a column with another letter case, as in
-/// `sum(fee) AS fee … HAVING max(fee) > 1`. Respells the first word that makes the error go away, and returns whether one did.
+/// Handles an error caused by an identifier that resolved to an alias instead of a mixed-case column. For example, with a
+/// column `Fee`, this happens in `sum(fee) AS fee … HAVING max(fee) > 1`. Tries the column's letter case for each occurrence,
+/// keeps the first change that removes the error, and returns whether it found one.
 async fn respell_beside_alias(
     state: &SessionState,
     tokens: &mut [TokenWithSpan],

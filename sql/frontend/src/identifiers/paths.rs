@@ -1,8 +1,8 @@
 //! Rewrites dotted paths such as `v.user.tags[1].Name` into forms that `DataFusion`'s planner accepts.
 //!
-//! The parser reads `user` as a function, and the planner takes no name after a subscript. It also folds names to lower case,
-//! while the keys of a variant are spelled exactly. Only a plan shows which names are variants, so a statement with variants is
-//! planned twice.
+//! The parser reads `user` as a function, and the planner does not accept a field name after a subscript. The planner also
+//! converts names to lower case, although the keys of a `VARIANT` are case-sensitive. Column types are known only after
+//! planning, so a statement with variants is planned twice.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -114,8 +114,8 @@ fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) -> ControlFlow<()> 
     }
     match (variants, &mut *expr) {
         (Some(variants), Expr::CompoundIdentifier(names)) => variants.quote_keys(names.iter_mut()),
-        // A variant compares differently with the decimal `2.5` than with the double `2.5e0`. The planner reads both as doubles,
-        // so a cast marks the second.
+        // A `VARIANT` compares differently with the decimal `2.5` than with the double `2.5e0`. The planner parses both as
+        // doubles, so wrap a literal with an exponent in a cast to tell them apart.
         (Some(_), Expr::Value(value)) if matches!(&value.value, Value::Number(digits, _) if digits.contains(['e', 'E'])) => {
             let data_type = DataType::Double(ExactNumberInfo::None);
             *expr = Expr::Cast { kind: CastKind::Cast, expr: Box::new(take_expr(expr)), data_type, array: false, format: None };

@@ -1,6 +1,7 @@
 //! Finds the columns that are in scope at a given word of a statement.
 //!
-//! The planner keeps no scopes, but it lists the visible columns when a name is missing. So the word is replaced by a name that no table has.
+//! The planner does not expose its scopes, but its error for an unknown column lists the visible columns. This module triggers
+//! that error by replacing the word with a nonexistent name.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,8 @@ use crate::error::{Because as _, Cause};
 
 pub(super) const NO_COLUMN: &str = "\0";
 
-/// Returns the names that resolved to an outer query's column, although the plan also has that name in another letter case. The
-/// other column may be in a closer scope.
+/// Returns the names that may have been wrongly resolved to an outer query's column. For each, the plan has another column that
+/// differs only in letter case, and that may be in a closer scope.
 pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     let (mut outer, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
     plan.apply_with_subqueries_dyn(|node| {

@@ -84,7 +84,8 @@ impl WideDividends {
             }
             _ => false,
         };
-        // Skip the operand of a `stand_in` call, which is visited right after the call. It is a generated cast, not the user's.
+        // Ignore a cast directly inside the wrapper function `stand_in`, because a rewrite generated it and not the user. The
+        // traversal visits that cast right after the wrapper.
         let mut follows_stand_in = false;
         let found = expr.exists_dyn(|part| Ok(!std::mem::replace(&mut follows_stand_in, is_stand_in(part)) && is_source(part)));
         found.unwrap_or(false)

@@ -86,7 +86,8 @@ impl Rewriter<'_> {
         if others.len() == list.list.len() {
             return Ok(None);
         }
-        // Use two lists. In a single list, the unconverted items would determine the type of all items.
+        // Put the converted and the unconverted items into separate `IN` lists. In a single list, type coercion would cast all
+        // items to the type of the unconverted items.
         let lists = [placed, others].into_iter().filter(|items| !items.is_empty()).map(|items| {
             let mut part = column.clone().in_list(items, list.negated);
             self.unify_operands(&mut part);

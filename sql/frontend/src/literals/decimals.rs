@@ -1,8 +1,9 @@
-//! A number that is compared with a decimal keeps all its digits.
+//! Preserves all digits of a numeric literal that is compared with a decimal.
 //!
-//! `DataFusion` reads `1234567890123456.78` as a double, which is another number. Whether a double is meant depends on the other operand,
-//! whose type is not known while parsing. So such a literal first becomes `TRY_CAST(CAST('…' AS DOUBLE) AS DOUBLE)`: the
-//! same double, with its digits, in a form that nobody writes. Beside a decimal, it then becomes a decimal.
+//! `DataFusion` parses `1234567890123456.78` as a double, which rounds it. Whether the user means a double depends on the other
+//! operand, whose type is unknown during parsing. Such a literal is therefore first rewritten to
+//! `TRY_CAST(CAST('…' AS DOUBLE) AS DOUBLE)`. This form has the same value, retains the digits, and does not occur in users'
+//! SQL. If the other operand turns out to be a decimal, the literal becomes a decimal.
 
 use std::ops::ControlFlow;
 
@@ -121,7 +122,8 @@ impl Rewriter<'_> {
         let Ok(types) = others.iter().map(|other| other.get_type(self.schema)).collect::<Result<Vec<_>, _>>() else {
             return false;
         };
-        // An integer can safely be compared with a short literal as a double, so integers count only beside a long literal.
+        // Integer operands need a decimal comparison only if a literal has too many digits for a double. Such literals were
+        // wrapped in `TRY_CAST` earlier.
         let has_long_number = numbers.iter().any(|number| matches!(number, Expr::TryCast(_)));
         let widths = types.iter().filter_map(|data_type| match data_type {
             DataType::Decimal32(precision, scale)
@@ -137,7 +139,7 @@ impl Rewriter<'_> {
         };
         let of_values = values.iter().map(|&(_, precision, scale)| (i32::from(precision - scale), i32::from(scale)));
         let (whole, fraction) = widths.into_iter().chain(of_values).fold((0, 0), |a, b| (a.0.max(b.0), a.1.max(b.1)));
-        // The common type has to hold all operands.
+        // Use `Decimal128` only if it has enough digits for all operands, and `Decimal256` otherwise.
         let is_narrow = whole + fraction <= DECIMAL128_MAX_PRECISION.into();
         for (number, (value, precision, scale)) in numbers.iter_mut().zip(values) {
             **number = lit(if is_narrow {
@@ -151,9 +153,8 @@ impl Rewriter<'_> {
 
     /// Prepares a comparison of decimals with a computed float constant, such as `CAST('19.989999999999998' AS DOUBLE)`.
     ///
-    /// For decimals of up to 15 digits, comparing with a double is the same as comparing with its shortest decimal form. The
-    /// constant then becomes a literal, and the column needs no cast. Otherwise the decimals are cast to doubles. Returns whether
-    /// they were cast.
+    /// If the decimals have at most 15 digits, the constant is replaced by its shortest decimal form, which gives the same
+    /// result without casting the column. Otherwise the decimals are cast to doubles. Returns whether they were cast.
     fn compare_as_doubles(&self, operands: &mut [&mut Expr]) -> bool {
         let is_computed = |operand: &Expr| {
             !matches!(operand, Expr::Literal(..) | Expr::Column(_))

@@ -10,7 +10,8 @@
 //!
 //! `operands/` and `explain.rs` act earlier, on a plan whose parameters are not bound.
 //!
-//! A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` no longer needs one of them. Upstream:
+//! A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` no longer needs one of these workarounds.
+//! Upstream:
 //!
 //! - `decimals.rs`: <https://github.com/apache/datafusion/issues/14612>.
 //! - `units.rs`: <https://github.com/apache/datafusion/issues/8336>, which was closed by documenting the limit.

@@ -37,8 +37,8 @@ impl AnalyzerRule for ExactLiterals {
     }
 }
 
-/// Returns whether timestamps must keep their units, because the unit can affect a result, as in a cast to a number, or because a
-/// recursive query has fixed the types.
+/// Returns whether changing the unit of the plan's timestamps is unsafe. That is the case if the unit affects a result, as in a
+/// cast to a number, or if a recursive query has already fixed the types.
 fn depends_on_units(plan: &LogicalPlan) -> Result<bool> {
     let stop_if = |is_found| Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
     let end = plan.apply_with_subqueries_dyn(|node| match node {

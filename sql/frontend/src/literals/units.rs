@@ -85,8 +85,9 @@ impl Rewriter<'_> {
         value.cast_to(&DataType::Timestamp(TimeUnit::Microsecond, zone.clone())).ok().map(lit)
     }
 
-    /// Applies [`Self::keep_range`] wherever that changes no result type: to operands whose unit does not affect the result, and
-    /// to constants that would overflow nanoseconds. Returns whether anything changed.
+    /// Keeps dates and timestamps from being cast to nanoseconds, using [`Self::keep_range`], wherever that changes no result
+    /// type. It applies to operands whose unit does not affect the result, and to constants that would overflow in nanoseconds.
+    /// Returns whether anything changed.
     pub(super) fn keep_ranges(&self, expr: &mut Expr) -> bool {
         let times: Vec<&mut Expr> = match expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![left, right],

@@ -159,8 +159,8 @@ impl VisitorMut for TableRenamer {
         ControlFlow::Continue(())
     }
 
-    /// Brings the enclosing query's next common table expression into scope. This relies on those expressions being the first
-    /// subqueries that are visited, in order.
+    /// Brings the parent query's next common table expression into scope. This relies on the visitor reaching a query's common
+    /// table expressions in order, and before any other subquery.
     fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<DataFusionError> {
         self.scopes.pop();
         if let Some(outer) = self.scopes.last_mut() {

@@ -1,7 +1,8 @@
 //! Plans `SELECT *`, and select lists of many columns, in time that is linear in their number.
 //!
-//! `DataFusion`'s planner compares each item of a select list with all before it, and its optimizer searches a schema for each column of a
-//! projection. So the planner never sees such a list, and no projection is made that only passes its input on:
+//! `DataFusion` takes quadratic time here: its planner compares each select item with all earlier items, and its optimizer
+//! searches the schema for each projected column. This module hides long select lists from the planner, and omits projections
+//! that change nothing:
 //!
 //! 1. `narrow.rs` replaces each run of wildcards and plain columns by one constant, its *marker*: `SELECT *, a + 1 FROM t ORDER BY b` becomes
 //!    `SELECT 'marker 0' AS "marker 0", a + 1 FROM t ORDER BY b`.
@@ -33,8 +34,8 @@ use self::widen::Widener;
 
 /// Minimum number of columns in a select list or a table for the fast path. `DataFusion` plans narrower statements directly.
 const MIN_COLUMNS: usize = 64;
-/// The prefix of a marker, which is a constant that replaces consecutive select items. `POSITION` is the prefix of a constant
-/// that replaces a position in `ORDER BY`. A number follows each prefix.
+/// The prefix of the placeholder constants that replace consecutive select items during planning. `POSITION` is the prefix of
+/// the placeholders for positions in `ORDER BY`. Each prefix is followed by a number.
 const MARKER: &str = "flightcache:columns:";
 const POSITION: &str = "flightcache:columns:position:";
 
@@ -58,11 +59,11 @@ pub(crate) fn statement_to_plan(state: &SessionState, mut statement: Statement) 
     .boxed()
 }
 
-/// Returns whether the original statement is certain to fail with the same error as the shortened one. If so, the slow planning
-/// of the original is skipped.
+/// Returns whether `error`, which came from planning with shortened select lists, would certainly also occur with the original
+/// statement. If so, the slow planning of the original is skipped.
 fn is_certain(error: &DataFusionError, widener: &Widener) -> bool {
     match error.find_root() {
-        // A table cannot be opened.
+        // An external error means that a table cannot be opened, which does not depend on the select list.
         DataFusionError::External(_) => true,
         // The name differs from a column only in letter case. The caller corrects that and retries.
         DataFusionError::SchemaError(error, _) => match &**error {

@@ -1,4 +1,5 @@
-//! Replaces the wildcards and plain columns of select lists by markers.
+//! Shortens select lists before planning, by replacing their wildcards and plain columns with placeholder constants
+//! (*markers*).
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -107,8 +108,8 @@ fn plain_select(query: &mut Query) -> Option<(&mut Select, &mut [OrderByExpr])> 
         Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) => keys,
         Some(_) => return None,
     };
-    // Positions cannot be mixed with other keys. The planner adds a column for an unselected key, which an out-of-range position
-    // could then match.
+    // Skip queries whose `ORDER BY` mixes column positions with other keys. The planner appends a column for each unselected
+    // key, and an out-of-range position could then wrongly refer to that column.
     let positions = order.iter().filter(|key| position(&key.expr).is_some()).count();
     let is_plain = (positions == 0 || positions == order.len())
         && query.pipe_operators.is_empty()

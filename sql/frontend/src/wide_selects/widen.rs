@@ -1,5 +1,5 @@
-//! Replaces the markers in a plan with the columns that they represent. Errors here never reach a user: the statement is planned
-//! again without markers.
+//! Expands the placeholder constants (*markers*) of a shortened select list back into columns. Errors here never reach the
+//! user, because the statement is then planned again without markers.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};

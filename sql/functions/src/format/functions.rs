@@ -136,7 +136,8 @@ fn style_of(arguments: &Arguments, text: &str) -> Result<Option<Style>> {
         // Only Athena has the code `%i`, for minutes.
         _ if text.split("%%").any(|part| part.contains("%i")) => Ok(Some(Style::Athena)),
         _ if text.contains('%') => Ok(None),
-        // As a PostgreSQL template, Spark's `HH:mm` would silently mean the hour on a 12-hour clock and the month.
+        // Reject Spark-style patterns. Read as a PostgreSQL template, `HH:mm` would silently print the 12-hour clock's hour and
+        // the month.
         _ if name == "date_format" => not_impl_err!("date_format with a pattern without %: write '%Y-%m-%d', or use to_char"),
         _ => Ok(Some(Style::PostgreSql)),
     }

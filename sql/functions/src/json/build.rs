@@ -26,7 +26,8 @@ const OBJECT: &str = "{|:|,|}";
 /// The implementation of `to_json` for all types except VARIANT.
 pub(crate) const ENCODE: Function = Function::new(&["_to_json"], "value", "A value as JSON.", &[Of(&[Any], Gives::Text)])
     .marked(Mark::Json)
-    // The metadata that marks a call's result as JSON is not sent to other nodes, so use calls that do not depend on it.
+    // If the argument is already JSON, rewrite the call during planning. The kernel could not tell on another node, because the
+    // field metadata that marks a computed value as JSON is not sent there.
     .rewrite(|mut call| match Mark::of(&call.args[0].to_field(call.schema)?.1) {
         Some(_) => becomes(MARK.call(vec![EXTRACT.call(vec![call.take(0), lit("$")])])),
         None => call.keep(),

@@ -32,8 +32,8 @@ use super::zone::clock::{add_interval, has_days, is_fixed, zone_of};
 use super::zone::rewrite_expressions;
 use crate::forms::plain;
 
-/// Largest frame offset, in days, that is left to `DataFusion` for nanosecond timestamps. They end in the year 2262, so a larger
-/// offset could overflow for ordinary values.
+/// Largest window frame offset, in days, that `DataFusion` may handle itself for nanosecond timestamps. Their range ends in the
+/// year 2262, so a larger offset could overflow even for ordinary values.
 const MAX_NANOSECOND_DAYS: i64 = 36_500;
 
 /// An optimizer rule that replaces window calls whose `RANGE` frames need calendar arithmetic. The replacement hides the original

@@ -118,7 +118,8 @@ fn part_of_point(call: Call<'_>) -> Result<ExprSimplifyResult> {
 }
 
 fn within_minute(arguments: &Arguments, unit_ns: i64) -> Result<ArrayRef> {
-    // Constant folding calls this kernel before the rewrite. After an error it keeps the call, which is then rewritten.
+    // This kernel supports only intervals and durations, but constant folding may call it with other types before the call is
+    // rewritten. The error is harmless, because constant folding then leaves the call unchanged.
     if !matches!(arguments.array(0).data_type(), DataType::Interval(_) | DataType::Duration(_)) {
         return internal_err!("a part of a time was not rewritten");
     }
@@ -135,7 +136,7 @@ fn part(name: &str, mut call: Call<'_>) -> Expr {
 /// Builds an expression for the century or millennium of a date, where `years` is 100 or 1,000. Counting starts in the year 1.
 fn era(years: i32, call: Call<'_>) -> Expr {
     let year = part("year", call);
-    // The year 0 is 1 BC, which lies in the era -1. There is no era 0.
+    // The year 0 is 1 BC, which lies in century and millennium -1. There is no century or millennium 0.
     let before_christ = (Box::new(year.clone().lt(lit(1))), Box::new(year.clone() / lit(years) - lit(1)));
     Expr::Case(Case::new(None, vec![before_christ], Some(Box::new((year + lit(years - 1)) / lit(years)))))
 }

@@ -58,8 +58,8 @@ impl Rewriter<'_> {
             ("coalesce" | "nvl" | "make_array", values) | ("if", [_, values @ ..]) => {
                 return self.unify(values.iter_mut()).map(|()| None);
             }
-            // The PostgreSQL dialect casts structs through JSON, and mistakes a variant that has lost its metadata for a struct.
-            // Replace that conversion with a cast of the variant.
+            // The PostgreSQL dialect casts structs by converting them to JSON. It also does so for a VARIANT that has lost its
+            // field metadata and looks like a struct. Replace that conversion with a proper VARIANT cast.
             ("_pg_convert", [value, wanted, ..]) if self.is_variant(value) => {
                 let cast = Cast::new_from_field(Box::new(std::mem::take(value)), wanted.to_field(self.schema)?.1);
                 return self.rewrite(Expr::Cast(cast)).map(Some);

@@ -47,7 +47,8 @@ pub(crate) fn is_function(name: &str) -> bool {
     DESCRIPTIONS.iter().any(|[known, ..]| *known == name)
 }
 
-/// Returns whether an expression calls a VARIANT function or produces `jsonb`. Both types must be compared by a sort key.
+/// Returns whether an expression calls a VARIANT function or produces `jsonb`. Values of both types cannot be compared by their
+/// bytes, so comparisons must be rewritten.
 pub(super) fn has_call(expr: &Expr) -> Result<bool> {
     expr.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_function(call.name()) || call.name() == "_jsonb")))
 }
@@ -69,7 +70,8 @@ pub(super) fn as_call(expr: &Expr) -> Option<(&Expr, Extraction)> {
     Some((variant, Extraction::parse(text.as_literal().filter(|_| func.name() == EXTRACT_FUNCTION)?.try_as_str()??)?))
 }
 
-/// Merges the extraction call `inner` and a following extraction `part` into one call. Returns `None` if they cannot be merged.
+/// Combines two successive VARIANT path lookups, the call `inner` followed by `part`, into one call. Returns `None` if they
+/// cannot be combined.
 pub(super) fn merged(inner: &Expr, part: &Extraction) -> Option<Expr> {
     let (variant, first) = as_call(inner)?;
     Some(call(variant.clone(), &first.then(part)?))
@@ -112,8 +114,8 @@ pub(super) fn normalized(name: &str, mut args: Vec<Expr>, in_zone: impl Fn(Targe
         part = extraction(part.steps().to_vec(), in_zone(part.target().clone()))?;
     }
     let result = merged_call(args.swap_remove(0), &part);
-    // Every extraction returns NULL for NULL, so that it can be pushed below an outer join. `variant_typeof` therefore handles
-    // NULL outside the extraction.
+    // A VARIANT extraction must return NULL for a NULL input, so that it can be pushed below an outer join. `variant_typeof`
+    // returns `VARIANT_NULL` in that case, so add a `coalesce` around the extraction.
     Ok(if name == TYPE_OF { coalesce(vec![result, lit("VARIANT_NULL")]) } else { result })
 }
 

@@ -16,8 +16,8 @@ use super::arguments::takes_variants;
 use super::calls::{as_call, call, extraction, subscript};
 use super::expressions::{exact_number, refuse};
 
-/// An internal operator that records that its left operand is being cast to JSON. That cast is planned as a cast to text, which
-/// alone would give a different result for a variant.
+/// An internal operator that marks its left operand as being cast to JSON. Casts to JSON are planned as casts to text, so
+/// without this marker a VARIANT would be formatted as plain text instead of JSON.
 pub(crate) const AS_JSON: &str = "<json>";
 
 /// Maximum number of steps in a VARIANT path. No readable variant is nested more deeply, and planning time is cubic in the number

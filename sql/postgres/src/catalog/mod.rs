@@ -74,8 +74,8 @@ pub(crate) fn oid_of_function(text: &str) -> u32 {
     name.parse().unwrap_or_else(|_| if name == "-" { 0 } else { oid_of(name) })
 }
 
-/// Returns whether `sql` may refer to a catalog table that a user's table can shadow. If so, the caller should add a [`Listing`]
-/// to the session's configuration as an extension. Without it, the name is resolved only among the user's tables.
+/// Returns whether `sql` may name a system catalog table that a user's table of the same name would shadow. If so, the caller
+/// should add a [`Listing`] as a session extension. Without the listing, such a name resolves only to user tables.
 pub fn may_be_hidden_in(sql: &str) -> bool {
     let words = sql.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
     words

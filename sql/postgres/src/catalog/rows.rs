@@ -16,8 +16,8 @@ macro_rules! row {
 }
 
 impl Table {
-    /// Returns the columns that identify a relation, if this catalog table describes columns, as `pg_attribute` does. The result
-    /// is empty for other tables.
+    /// For a catalog table with one row per column, such as `pg_attribute`, returns the names of the fields that identify the
+    /// column's table. Returns an empty slice for other catalog tables.
     pub fn relation_keys(&self) -> &'static [&'static str] {
         match self.name {
             "pg_attribute" => &["attrelid"],
@@ -27,8 +27,8 @@ impl Table {
         }
     }
 
-    /// Returns the rows of this catalog table. A table with [`Self::relation_keys`] instead gets one row for each relation, in
-    /// which only those key columns are filled in.
+    /// Returns the rows of this catalog table. For a table that describes columns, such as `pg_attribute`, it returns one stub
+    /// row per relation, with only the [`Self::relation_keys`] filled in.
     pub fn rows(&self, listing: &Listing) -> Result<RecordBatch> {
         let user = listing.settings.get("session_authorization").map_or("", String::as_str);
         let relations = listing.relations.iter();

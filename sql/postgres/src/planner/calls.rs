@@ -41,7 +41,8 @@ impl Place<'_> {
             Expr::ScalarFunction(call) => return self.scalar_call(call.clone()),
             // The planner wraps a call in an alias if the function was called by an alternative name.
             Expr::Alias(alias) => return self.call(std::mem::take(&mut alias.expr)),
-            // A list of quantiles has become one call for each fraction.
+            // A quantile with a list of fractions was expanded earlier into a `CASE` with one aggregate call per fraction.
+            // Adapt each of these calls.
             Expr::Case(_) => {
                 let each = |part| {
                     if let Expr::AggregateFunction(_) = part {
@@ -69,7 +70,7 @@ impl Place<'_> {
             "avg" if matches!(first, DataType::Interval(_)) => {
                 SCALE.call(vec![with_function(&call, true), lit(1.0), nullif(with_function(&call, false), lit(0_i64))])
             }
-            // The engine would cut the default down to the type of the value.
+            // Give the value and the default a common type, because DataFusion would truncate the default to the value's type.
             "lag" | "lead" => {
                 if let [value, _, default] = &mut arguments[..] {
                     self.meet(&mut [value, default])?;
@@ -110,7 +111,8 @@ impl Place<'_> {
                 func.call(args)
             }
             ("_pg_overlaps", _) => func.call(self.periods(args)?),
-            // Report every catalog row as new, so that tools that check the age of its transaction read it again.
+            // This is `age(xmin)`, which tools use to detect changed catalog rows. Report every row as new, so that they read
+            // it again.
             ("age", [_, transaction]) if transaction.is_integer() => cast(args.swap_remove(1) * lit(0), DataType::Int32),
             ("timezone", [_, time]) => {
                 if *time == DataType::Date32 || text(&args[1]).is_some() {

@@ -104,8 +104,8 @@ impl Place<'_> {
             && self.field(expr).is_some_and(|field| field.metadata().contains_key(REGPROC))
     }
 
-    /// Casts `operand` to the type of `other` if it is a string literal, and to an OID if it is a `regproc` and `other` is an
-    /// integer.
+    /// Applies an implicit cast to `operand` based on `other`. A string literal gets the type of `other`. A `regproc` becomes
+    /// an OID if `other` is an integer.
     pub(super) fn read_as(&self, operand: &mut Expr, other: &Expr) -> Result<()> {
         if self.is_regproc(operand) && self.data_type(other).is_integer() {
             *operand = self.cast(std::mem::take(operand), Scalar::Oid.into())?;
@@ -158,8 +158,8 @@ impl Place<'_> {
         }
     }
 
-    /// Coerces the possible results of an expression such as `CASE` to a common type. If one is an interval, each difference of
-    /// timestamps becomes an interval with its whole days in the day field.
+    /// Coerces the possible results of an expression such as `CASE` to a common type. If any result is an interval, timestamp
+    /// differences are converted to intervals too, with each 24 hours counted as a day.
     fn meet_in_result(&self, operands: &mut [&mut Expr]) -> Result<()> {
         self.meet_as_reals(operands);
         self.meet(operands)?;

@@ -48,7 +48,8 @@ impl Place<'_> {
         }
         let value = match (self.row(expr), Scalar::Json.into()) {
             (variant, json) if self.is_of_variant(&variant, json) => return self.cast(variant, json),
-            // Do not pass JSON to `_pg_to_json`. On another node, a call's result has no metadata, and would be quoted as text.
+            // Do not pass a value that is already JSON to `_pg_to_json`. On another node, the field metadata that marks it as
+            // JSON may be missing, and the value would be quoted as a string.
             (json, _) if self.mark(&json).is_some() => return marked(json, Mark::Json),
             (value, _) => value,
         };
@@ -111,8 +112,8 @@ impl Place<'_> {
         if is_jsonb { marked(part, Mark::Jsonb) } else { Ok(part) }
     }
 
-    /// Plans an operator of `jsonb`, or returns `None` to leave it to the caller. `PostgreSQL` lacks these operators for `json`.
-    /// Here, `json` uses them too, rather than the operators of text.
+    /// Plans a `jsonb` operator, or returns `None` if the operator is not handled here. Unlike in `PostgreSQL`, these operators
+    /// also apply to `json`, which would otherwise be treated as text.
     pub(super) fn json_operator(&self, op: &Op, left: &mut Expr, right: &mut Expr) -> Result<Option<Expr>> {
         let jsonb = |operand: &mut Expr| self.cast_to_jsonb(std::mem::take(operand));
         let marks = || [&*left, &*right].map(|operand| self.mark(operand));

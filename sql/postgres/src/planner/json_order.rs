@@ -20,7 +20,8 @@ use flightcache_functions::json::{Mark, call};
 use super::Place;
 use crate::values::IntervalStyle;
 
-/// Separates a sort key from its JSON. Valid JSON never contains this character.
+/// The separator between a JSON value's sort key and its text, when both are combined in one string. Valid JSON never contains
+/// this character.
 const SEPARATOR: &str = "\u{1}";
 
 /// Casts each `json` value that the plan sorts or compares to `jsonb`. `json.rs` has already done so for operators such as `=`
@@ -64,7 +65,7 @@ pub(super) fn with_sort_key(json: Expr) -> Result<Expr> {
     Ok(binary_expr(key, Operator::StringConcat, json))
 }
 
-/// Undoes [`with_sort_key`].
+/// Removes the sort key prefix that [`with_sort_key`] added, leaving the JSON text.
 pub(super) fn without_sort_key(text: Expr) -> Expr {
     split_part(text, lit(SEPARATOR), lit(-1_i64))
 }

@@ -134,7 +134,7 @@ impl Place<'_> {
                 (0..items.len()).map(|row| ScalarValue::try_from_array(&items, row).map(lit)).collect::<Result<Vec<_>>>()?
             }
             Expr::ScalarFunction(list) if list.name() == "make_array" => list.args,
-            // This cast only marks the items as JSON or as UUIDs.
+            // Look through a cast that only tags the array's items as JSON or UUIDs, since it changes no value.
             Expr::Cast(list) if item == Scalar::Json || is_of_uuids && is_constructor(&list.expr) => {
                 return self.among(value, *list.expr);
             }

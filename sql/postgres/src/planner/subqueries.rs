@@ -1,6 +1,7 @@
 //! Keeps the type `uuid`, `json` or `jsonb` of a scalar subquery in a select list.
 //!
-//! Those types are metadata of a field. The analyser replaces such a subquery by aggregates and `CASE`, whose fields have none.
+//! These types exist only as field metadata. The analyser rewrites scalar subqueries to aggregates and `CASE` expressions,
+//! which drop that metadata.
 //!
 //! Tests: `sql/pipeline/cases/postgres/uuids.slt`.
 

@@ -1,4 +1,5 @@
-//! A `uuid` is 16 bytes whose field has an extension type. Without that mark, the same bytes are a `bytea`.
+//! Handles the type `uuid`, which is a 16-byte binary value with an Arrow extension type. Without the extension type, the same
+//! value is a `bytea`.
 //!
 //! Tests: `sql/pipeline/cases/postgres/uuids.slt`.
 

@@ -105,7 +105,8 @@ fn own_name(expr: &Expr) -> Option<String> {
 fn kind(expr: &Expr) -> Option<String> {
     match expr {
         Expr::Nested(inner) => kind(inner),
-        // The server substitutes a parameter as a cast of a value in double parentheses. That cast must not name the column.
+        // Bound parameters are inserted into the SQL as casts of values in double parentheses. The user did not write such a
+        // cast, so it must not determine the column's name.
         Expr::Cast { expr, .. } if matches!(&**expr, Expr::Nested(inner) if matches!(**inner, Expr::Nested(_))) => None,
         Expr::Cast { data_type, .. } | Expr::TypedString(TypedString { data_type, .. }) => Some(
             Type::of_sql(data_type).map_or_else(|| data_type.to_string().to_lowercase(), |known| known.entry().name.to_owned()),

@@ -42,7 +42,7 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     // The server has no locks, so there is nothing to release or wait for.
     ("pg_advisory_unlock_all", 0, "''"),
     ("pg_blocking_pids", 1, "'{}'::int[]"),
-    // The catalog shows what the caller may read, and nothing has a comment, a default or a known size.
+    // The catalog lists only objects that the caller may read. No object has a comment, a default value or a known size.
     ("has_table_privilege has_any_column_privilege", 2, "$1::regclass IS NOT NULL AND $2 ~* 'select'"),
     ("has_table_privilege has_any_column_privilege", 3, "$2::regclass IS NOT NULL AND $3 ~* 'select'"),
     ("has_column_privilege has_schema_privilege has_database_privilege", ANY, "$last ~* 'select|usage|connect'"),
@@ -108,7 +108,8 @@ const FUNCTIONS: &[(&str, usize, &str)] = &[
     ("localtimestamp", 0, "now()::timestamp"),
     ("localtime", 0, "now()::time"),
     ("transaction_timestamp", 0, "now()"),
-    // The argument `now()` keeps the optimizer from treating these calls as constants that depend only on the statement's text.
+    // The dummy argument `now()` marks these calls as dependent on the current time, so that the optimizer does not treat them
+    // as fixed by the statement's text.
     ("statement_timestamp", 0, "_pg_time(now(), 'statement')::timestamptz"),
     ("clock_timestamp", 0, "_pg_time(now(), 'clock')::timestamptz"),
     ("date_trunc", 3, "date_trunc($1, $2::timestamptz AT TIME ZONE $3) AT TIME ZONE $3"),

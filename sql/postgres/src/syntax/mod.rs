@@ -26,7 +26,8 @@ use datafusion::sql::sqlparser::ast::{
 use flightcache_dialect::nodes::normalized;
 use flightcache_dialect::walk::visit_mut;
 
-/// The separator between schema names, when a whole search path is used as the schema of an unqualified table.
+/// The separator that joins the schemas of a search path into one string. That string is used as the schema name of an
+/// unqualified table.
 pub const SCHEMA_SEPARATOR: &str = ", ";
 
 /// The database and the search path in which a connection resolves table names.
@@ -34,7 +35,8 @@ pub const SCHEMA_SEPARATOR: &str = ", ";
 pub struct Scope {
     pub database: String,
     pub search_path: Vec<String>,
-    /// Whether the planner's default catalog and schema resolve to the same tables, so that bare names need not be qualified.
+    /// Whether this database and search path are equivalent to the planner's default catalog and schema. If so, table names
+    /// need not be qualified.
     pub is_default: bool,
 }
 

@@ -143,8 +143,8 @@ impl Rewriter<'_> {
                 let array_exprs = match function.as_str() {
                     "pg_get_keywords" | "pg_show_all_settings" | "pg_available_extension_versions" | "pg_options_to_table"
                     | "aclexplode"
-                        // Option and privilege columns in the catalog are always NULL, and so yield no rows. A constant argument
-                        // could yield some.
+                        // These functions expand the catalog's option and privilege columns, which are always NULL, so they
+                        // return no rows. That holds only for column arguments, because a constant might not be NULL.
                         if values.iter_mut().all(|value| has_column(value)) =>
                     {
                         alias.get_or_insert_with(|| alias_of(quoted(&function)));
@@ -152,7 +152,8 @@ impl Rewriter<'_> {
                         *args = None;
                         return;
                     }
-                    // Remove the planner hook around the array, because the URLs are read directly from the syntax tree.
+                    // Unwrap the array of URLs from the internal operator that an earlier rewrite added, because `read_parquet`
+                    // reads its URLs directly from the syntax tree.
                     "read_parquet" | "parquet_scan" => {
                         if let Some(urls) = values.first_mut()
                             && let Expr::Nested(hooked) = urls

@@ -1,4 +1,5 @@
-//! The fast path for an extraction that equals an Arrow cast of one shredded column, so that no individual values are decoded.
+//! A fast path for extracting a value from a VARIANT. If the path is stored in its own typed (shredded) column, one Arrow cast
+//! of that column replaces decoding each value.
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray};
 use arrow::buffer::NullBuffer;
@@ -21,7 +22,8 @@ enum Likeness {
     /// The Arrow cast gives the same results, and preserves order, for values that fit the result type. It fails for other
     /// values, as the extraction does.
     SameIfFits,
-    /// The Arrow cast gives the same results as the extraction, but they sort differently than its input.
+    /// Casting the shredded column with Arrow gives the same values as extracting them row by row, but the cast does not
+    /// preserve order.
     Unordered,
 }
 

@@ -16,8 +16,8 @@ use crate::order::{RANKED_NUMBER, ranked_numbers, ranked_texts, sort_keys};
 use crate::read::{Value, with_values};
 use crate::text::{Json, texts, write_json, write_type, write_unquoted};
 
-/// A sentinel for a variant null that `->` has found, which becomes the JSON text `null` rather than SQL NULL. No real integer
-/// has a bit width of 0.
+/// A sentinel that means that `->` found a null inside a variant. It becomes the JSON text `null` rather than SQL NULL. It
+/// cannot collide with a real integer, because its bit width is 0.
 const FOUND_NULL: Value<'static> = Value::Int(0, 0);
 
 /// A path within a variant, and the type to convert its value to. The text form, such as `.user.id::BIGINT`, is appended to the
@@ -57,10 +57,10 @@ pub enum Target {
     Present,
     /// A binary key whose equality and byte order match those of the variant values.
     SortKey,
-    /// A decimal that gives the same result as the variant value when it is compared with a numeric constant. See
-    /// [`crate::ranked_constant`].
+    /// Converts the value to a decimal that can replace it in comparisons with numeric constants, without changing their
+    /// results. See [`crate::ranked_constant`].
     RankedNumber,
-    /// A string that gives the same result as the variant value when it is compared with a string constant.
+    /// Converts the value to a string that can replace it in comparisons with string constants, without changing their results.
     RankedText,
 }
 
@@ -99,7 +99,8 @@ impl Extraction {
     /// Combines this extraction and a following `next` into a single extraction, if an equivalent one exists.
     pub fn then(&self, next: &Self) -> Option<Self> {
         let is_arrow = matches!(next.target, Target::JsonValue | Target::JsonText);
-        // The first extraction turns a variant null into SQL NULL, but a combined `->` would return the text `null`.
+        // Do not merge the extractions in this case. Run separately, the first turns a variant null into SQL NULL. Merged, they
+        // would return the JSON text `null`.
         let would_find_null = next.target == Target::JsonValue && next.steps.is_empty() && !self.steps.is_empty();
         let is_same_value = match &self.target {
             Target::JsonValue => is_arrow,

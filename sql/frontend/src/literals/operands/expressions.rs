@@ -16,8 +16,8 @@ use crate::stand_in::stand_in;
 
 const RANKS: [&str; 4] = ["row_number", "rank", "dense_rank", "ntile"];
 
-/// Functions that receive an exact decimal argument as it is. For other functions, a decimal that the planner had typed as a
-/// double is cast back to a double.
+/// Functions that are known to accept decimals. An argument such as `amount * 0.15`, which this module converts from a double
+/// to an exact decimal, is cast back to a double for all other functions.
 const TAKE_DECIMALS: &str = "round trunc floor ceil ceiling sign typeof arrow_typeof to_char concat concat_ws \
     sum avg min max count first_value last_value nth_value any_value arg_max arg_min array_agg lag lead";
 
@@ -106,8 +106,8 @@ impl Pass<'_> {
         data_type.map_or(Operand { kind: Kind::Other, ..Operand::of_type(&DataType::Null) }, |known| Operand::of_type(&known))
     }
 
-    /// Describes the result of `call` like [`Self::typed`], but uses the argument types in `children` where the planner's types
-    /// are wrong.
+    /// Returns the type information for the result of `call`, like [`Self::typed`]. Where the planner's argument types are
+    /// wrong, the types in `children` are used instead.
     fn typed_by(&self, call: &Expr, children: &[Operand]) -> Operand {
         let is_mistaken = |child: &Expr, operand: &Operand| operand.is_mistaken_for(&self.typed(child).data_type);
         let mut operands = children.iter();
@@ -125,7 +125,8 @@ impl Pass<'_> {
             _ => Ok(Transformed::no(child)),
         });
         let typed = self.typed(corrected.as_ref().map_or(call, |corrected| &corrected.data));
-        // A decimal that results from coercing integers still counts as an integer, so that it turns no literal into a decimal.
+        // If the result is a decimal only because integers were coerced, keep classifying it as an integer. Otherwise, float
+        // literals that are combined with it would be converted to decimals.
         if (planned.kind, typed.kind) == (Kind::Integer, Kind::Decimal) {
             Operand { kind: Kind::Integer, ..typed }
         } else {
@@ -155,8 +156,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Converts a [`Kind::Written`] literal or column from a double to a decimal. A column is rounded to the scale of the
-    /// literals that it derives from.
+    /// Converts a double that derives from literals such as `0.15` ([`Kind::Written`]) to a decimal. If `expr` is a column, it
+    /// is rounded to the scale of those literals.
     fn read_as_decimal(&mut self, expr: &mut Expr, mut operand: Operand) -> Operand {
         operand.data_type = operand.decimal_type(operand.whole + operand.places > NARROW_DIGITS);
         let digits =
@@ -336,7 +337,8 @@ impl Pass<'_> {
         }
         let mut own = operands.iter_mut().take(arguments);
         let restored = std::mem::take(expr).map_children(|mut child| {
-            // An average of `Decimal256` values has few decimal places, and few clients can read a list of them.
+            // For `avg` and `array_agg`, cast `Decimal256` arguments back to doubles. Their average would have few decimal
+            // places, and few clients can read a list of `Decimal256`.
             let is_restored =
                 |operand: &&mut Operand| !takes_decimals || matches!(&*name, "avg" | "array_agg") && operand.is_wide();
             if let Some(operand) = own.next().filter(is_restored) {

@@ -9,12 +9,13 @@
 //! | text and a decimal that are compared, in `PostgreSQL`'s dialect | numbers that keep the text's digits. `DataFusion` rounds it to the decimal's places |
 //! | a date or a time, and a number | an error. `DataFusion` takes the number for days since 1970 |
 //!
-//! A value that the planner had typed as a double never overflows after it becomes a decimal. Beyond 38 digits it is computed in
-//! 256 bits, and is returned as a double. It also becomes a double again for any function that is not known to accept decimals.
+//! Converting a double expression to a decimal never introduces an overflow. If the value needs more than 38 digits, it is
+//! computed in 256 bits and returned as a double. It is also cast back to a double for any function that is not known to accept
+//! decimals.
 //!
-//! A double is rounded only to a scale that follows from the literals and integers it is computed from. So this pass tracks the
-//! type that each operand will have at run time. The planner's type may differ: it types a `CASE` or a union by the first branch,
-//! and gives `row_number() / 8` no decimal places.
+//! A double is converted to a decimal only if its scale can be derived from the literals and integers that it is computed from.
+//! This pass therefore tracks each operand's type at run time, which may differ from the planner's type. For example, the
+//! planner takes the type of a `CASE` or a union from the first branch, and gives `row_number() / 8` no decimal places.
 //!
 //! `expressions.rs` rewrites one expression, `lists.rs` the items of lists, and `plans.rs` follows columns through a plan.
 
@@ -149,7 +150,8 @@ struct Operand {
     /// product often allows many more.
     whole: i16,
     places: i16,
-    /// Whether the value is a list of [`Kind::Written`] items. If so, `whole` and `places` describe the items.
+    /// Whether the value is a list of doubles that derive from literals such as `0.15` ([`Kind::Written`]). If so, the digit
+    /// counts `whole` and `places` describe the items.
     has_written_items: bool,
 }
 
@@ -179,8 +181,8 @@ impl Operand {
         (Kind::Rank..=Kind::Exact).contains(&self.kind) || self.kind == Kind::Open || self.has_written_items
     }
 
-    /// Returns whether the planner's type `planned` implies the wrong decimal scale for this operand, for its items, or for a
-    /// quotient of it.
+    /// Returns whether `planned`, the type that the planner assumes for this operand, would lead to a wrong decimal scale. That
+    /// may affect the operand itself, its list items, or the result of dividing it.
     fn is_mistaken_for(&self, planned: &DataType) -> bool {
         let shape = |of: &Self| (of.kind, of.places, of.data_type == DataType::UInt64);
         let planned = Self::of_type(planned);

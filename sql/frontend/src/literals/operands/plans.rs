@@ -51,7 +51,7 @@ impl Pass<'_> {
                     input = self.retype(input, at, field.data_type())?;
                 }
             }
-            // The right side of a lateral join refers to the left one.
+            // Bring this input's columns into scope, because the right input of a lateral join can refer to the left input.
             if is_join {
                 self.scopes.push((Arc::clone(input.schema()), columns.clone()));
             }
@@ -96,7 +96,7 @@ impl Pass<'_> {
         if let P::Join(join) = &mut plan {
             for (left, right) in &mut join.on {
                 self.choose_among_compared(vec![left, right])?;
-                // The keys of `USING` have to be columns.
+                // `USING` supports only plain columns as join keys, so switch to `ON` if a key has become an expression.
                 if left.try_as_col().is_none() || right.try_as_col().is_none() {
                     join.join_constraint = JoinConstraint::On;
                 }
@@ -156,7 +156,8 @@ impl Pass<'_> {
             for cell in cells.iter_mut().filter(|cell| !cell.as_literal().is_some_and(ScalarValue::is_null)) {
                 let mut operand = self.operand(cell, false)?;
                 match &mut **cell {
-                    // These are the casts that the planner adds where a double meets integers or decimals.
+                    // Recognise the casts that the planner inserts when a column of `VALUES` mixes doubles with integers or
+                    // decimals.
                     Expr::Cast(Cast { expr, .. }) if matches!(field.data_type(), DataType::Decimal128(30.., 15..)) => {
                         operand = self.typed(expr);
                     }
@@ -194,8 +195,8 @@ impl Pass<'_> {
         for at in 0..union.schema.fields().len() {
             let operands: Vec<_> = schemas.iter().zip(inputs).map(|(schema, known)| column_at(schema, known, at)).collect();
             let (mut common, is_converted) = Operand::common(&operands)?;
-            // A union of a 128-bit decimal and literals keeps 128 bits, as it would with a double, unless that would round the
-            // values.
+            // When a union combines a `Decimal128` with literals such as `0.15`, keep the result at 128 bits unless that would
+            // round the values. A union with a double has 128 bits too.
             let decimals = || operands.iter().filter(|operand| operand.kind == Kind::Decimal);
             if common.is_wide()
                 && !decimals().any(Operand::is_wide)
@@ -205,7 +206,8 @@ impl Pass<'_> {
                 common.whole = NARROW_DIGITS - common.places;
                 common.data_type = common.decimal_type(false);
             }
-            // The union's type is also out of date if subtracting ranks has made an input's column signed.
+            // The union's column must also be retyped if an input subtracts ranks, as in `rank() - rank()`, which was rewritten
+            // from unsigned to signed.
             if is_converted || common.kind == Kind::Rank && common.data_type != *union.schema.field(at).data_type() {
                 for input in &mut union.inputs {
                     *input = Arc::new(self.retype(LogicalPlan::clone(input), at, &common.data_type)?);
@@ -220,7 +222,8 @@ impl Pass<'_> {
         Ok((LogicalPlan::Union(union), columns))
     }
 
-    /// Rewrites a subquery, and describes its first column. `compared` is the value that is looked up in that column.
+    /// Rewrites the operand types in a subquery, and returns the type information of its first column. `compared` is the value
+    /// that is compared with that column, as in `compared IN (subquery)`.
     pub(super) fn subquery(&mut self, subquery: &mut Subquery, compared: Option<&mut Expr>) -> Result<Operand> {
         let (mut plan, columns) = self.plan(Arc::unwrap_or_clone(std::mem::take(&mut subquery.subquery)))?;
         let first = column_at(plan.schema(), &columns, 0);

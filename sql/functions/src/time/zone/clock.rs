@@ -103,7 +103,7 @@ fn at_zone(mut call: Call<'_>) -> Result<ExprSimplifyResult> {
 
 fn offset_part(arguments: &Arguments) -> Result<ArrayRef> {
     if arguments.count() > 1 {
-        // After this error, constant folding keeps the call, which `at_zone` then rewrites.
+        // Constant folding ignores this error and leaves the call unchanged, so that `at_zone` can still rewrite it.
         return plan_err!("a time zone must be a constant, such as 'UTC'");
     }
     let times = Moments::new(arguments.array(0))?;

@@ -34,8 +34,9 @@ pub use self::rule::TimeZones;
 pub(crate) use self::rule::rewrite_expressions;
 use crate::arrows::call;
 
-/// A special spelling of UTC as the session time zone, under which `to_timestamp` keeps its return type. Planning in this zone
-/// reveals which columns come from `now()` and `TIMESTAMPTZ`. [`zone_name`] never returns this spelling.
+/// A sentinel session time zone that means UTC. Planning a statement in this zone reveals which columns come from `now()` and
+/// `TIMESTAMPTZ`, because `to_timestamp` keeps its usual return type. Users cannot select it, since [`zone_name`] never returns
+/// this spelling.
 pub const DECLARED_INSTANTS: &str = "+00:00";
 
 /// Returns the canonical name of a time zone. `text` is an IANA name in any letter case, or an offset east of UTC such as

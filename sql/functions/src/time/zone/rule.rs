@@ -66,8 +66,8 @@ impl AnalyzerRule for TimeZones {
     }
 }
 
-/// Applies the zones in the timestamps' types when the session has no zone. It rewrites the casts that coercion has added, and
-/// the casts whose meaning depends on whether a column comes from `AT TIME ZONE`.
+/// Makes casts use the time zone in each timestamp's Arrow type, for a session that has no time zone. This covers the casts
+/// added by type coercion, and casts of columns that may come from `AT TIME ZONE`.
 fn follow_labels(plan: LogicalPlan, is_coerced: bool) -> Result<LogicalPlan> {
     let has_label = |of: &DataType| matches!(plain(of), DataType::Timestamp(_, Some(label)) if &**label != "UTC");
     let plan = plan.transform_up_with_subqueries_dyn(|node| {
@@ -91,7 +91,8 @@ pub(crate) fn rewrite_expressions(
 ) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     node.map_expressions_dyn(|expr| {
-        // Save the name, because that of an aggregate includes its `FILTER` and `ORDER BY`, which may be rewritten.
+        // Save the column name first. An aggregate's name includes its `FILTER` and `ORDER BY` clauses, so rewriting them would
+        // change it.
         let name = (!matches!(expr, Expr::GroupingSet(_))).then(|| names.save(&expr));
         let rewritten = expr.transform_up_dyn(rewrite)?;
         Ok(match name {
@@ -101,8 +102,8 @@ pub(crate) fn rewrite_expressions(
     })
 }
 
-/// Casts a column of a union to a timestamp with a zone in all inputs, if any input has such a type. The rule's second run
-/// applies the session's zone to these casts.
+/// If a union's column is a timestamp with a time zone in any input, casts it to such a type in all inputs. The session's zone
+/// is applied to these casts later, after type coercion.
 fn unify_inputs(mut union: Union, zone: &Arc<str>) -> Result<Transformed<LogicalPlan>> {
     let with_type = |schema: &DFSchema, column: usize, to: &DataType| {
         let mut fields: Vec<_> = schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field))).collect();
@@ -291,8 +292,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Casts all operands to timestamps with a zone if any operand has such a type, and returns whether one has. The zone of a
-    /// column is preferred, so that the column needs no cast.
+    /// If any operand is a timestamp with a time zone, casts all operands to such a type and returns true. A column's zone is
+    /// preferred, so that the column needs no cast.
     fn unify(&self, operands: Vec<&mut Expr>, reads_text: bool) -> bool {
         let types: Vec<_> = operands.iter().map(|operand| self.type_of(operand)).collect();
         let labels = operands.iter().zip(&types).filter_map(|(operand, data_type)| match data_type {
