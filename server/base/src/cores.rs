@@ -26,7 +26,8 @@ pub fn count() -> usize {
 }
 
 /// Runs long, blocking `work` where the caller cannot await. On a multi-threaded runtime, the worker's other tasks move to
-/// another thread, unless the current thread belongs to a job.
+/// another thread meanwhile. On a thread that is dedicated to a supervised job, such as an SQL statement, `work` is simply
+/// called.
 pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_workers && Guard::current().is_none() { tokio::task::block_in_place(work) } else { work() }

@@ -19,7 +19,7 @@ const SPARE_SHARE: usize = 8;
 #[derive(Debug)]
 pub struct FairQueue {
     permits: usize,
-    /// A user who holds fewer than this many permits may take a spare permit.
+    /// The queue reserves spare permits for light users. A user may take one while holding fewer than this many permits.
     spare_for_each: usize,
     queue: Mutex<Queue>,
 }

@@ -25,7 +25,7 @@ const FLOOR: f64 = (32 << 20) as f64;
 const STANDS_OUT: f64 = 1.4;
 /// A node is no longer overloaded once its load per unit of weight is at most the cluster's mean times this factor.
 const CALM: f64 = 1.2;
-/// Fraction of its node's load that a slot must exceed to get an extra owner.
+/// A slot gets an extra owner only if it accounts for more than this fraction of its node's load.
 const PART: f64 = 0.05;
 /// A slot's extra owners are removed if they serve less than this fraction of the mean load.
 const NOTHING: f64 = 0.01;
@@ -67,7 +67,7 @@ impl Heat {
     }
 }
 
-/// A node's load, and the weight relative to which the load is compared with other nodes.
+/// A node's load and its capacity weight. Nodes are compared by their load per unit of weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeLoad {
     /// Bytes requested from the node per second.
@@ -143,8 +143,8 @@ impl HotSlotTracker {
         }
     }
 
-    /// Removes the extra owners of slots that no longer need them, coolest slot first, as long as the load that returns
-    /// to this node does not overload it.
+    /// Removes the extra owners of slots that are no longer hot, starting with the least loaded slot. Each removal moves load
+    /// back to this node, so owners are removed only as long as this node does not become overloaded.
     fn cool_down(&mut self, rates: &[f64], whole: f64, weight: u64, mean: f64, owners: &impl Fn(u16) -> Option<usize>) {
         let calm = (CALM * mean * weight as f64).max(FLOOR / 2.0);
         // Assume that the owners of a slot serve roughly equal shares of its load.

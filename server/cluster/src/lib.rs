@@ -235,7 +235,7 @@ impl Cluster {
         self.status.own_profile.send_modify(|own| *own = own.as_ref().map(|own| Arc::new(own.reloaded(settings, roles))));
     }
 
-    /// Publishes whether a source's store has responded since this node started.
+    /// Announces by gossip whether this node has reached the object store of the source at `root` since it started.
     #[doc(hidden)]
     pub fn set_reached(&self, root: &str, is_reached: bool) {
         self.status.own_profile.send_modify(|own| {
@@ -245,29 +245,31 @@ impl Cluster {
         });
     }
 
-    /// Publishes a digest of the erasures that this node has applied.
+    /// Announces by gossip which erasures (requests to wipe a table's cached data) this node has applied, as a digest.
     #[doc(hidden)]
     pub fn set_erasures(&self, digest: u64) {
         self.status.own_profile.send_modify(|own| own.iter_mut().for_each(|own| Arc::make_mut(own).erasures = digest));
     }
 
-    /// Returns the digest of applied erasures that a node has published, or 0 if it has published none.
+    /// Returns the digest of the erasures (requests to wipe a table's cached data) that `node` has applied, or 0 if it has
+    /// published none.
     #[doc(hidden)]
     pub fn erasures_of(&self, node: &str) -> u64 {
         self.profile(node).map_or(0, |profile| profile.erasures)
     }
 
-    /// Returns whether a source's store has responded to another node, which may therefore have the source's tables
-    /// cached.
+    /// Returns whether another node has reached the object store of the source at `root`. If so, that node may have the source's
+    /// tables cached.
     #[doc(hidden)]
     pub fn is_reached_elsewhere(&self, root: &str) -> bool {
         !self.nodes_that_reached(root).is_empty()
     }
 
-    /// Returns the other nodes to which a source's store has responded, excluding nodes that lag on that source.
+    /// Returns the other nodes that have reached the object store of the source at `root`. Omits nodes that have since reported
+    /// that the store responds only to their peers.
     #[doc(hidden)]
     pub fn nodes_that_reached(&self, root: &str) -> Vec<Node> {
-        // A joining node may not have published its unreached sources yet.
+        // Skip joining nodes, because they may not have announced yet which object stores they cannot reach.
         let has_joined = |node: &&Node| node.id != self.id && node.state != NodeState::Joining;
         let has_reached = |node: &&Node| self.profile(&node.id).is_some_and(|other| other.has_reached(root));
         self.all_zones_map().nodes().iter().filter(has_joined).filter(has_reached).cloned().collect()
@@ -299,7 +301,7 @@ impl Cluster {
         profiles.get(&self.id).zip(profiles.get(node)).is_none_or(|(own, other)| other.has_sources_of(own))
     }
 
-    /// Returns whether the profiles of exactly `nodes` nodes are known.
+    /// Returns whether this node has received the metadata (version and settings) of exactly `nodes` nodes.
     pub fn has_profiles(&self, nodes: usize) -> bool {
         self.status.profiles.borrow().len() == nodes
     }

@@ -31,7 +31,7 @@ impl Epoch {
         Self { value: kept.min(MAX_EPOCH - 1), ..Self::default() }
     }
 
-    /// Returns the epoch for the view with this fingerprint.
+    /// Returns the slot map epoch for the membership view that has this fingerprint.
     ///
     /// If another node has published a higher epoch for the same view, that epoch is adopted, so nodes with the same
     /// view converge on one epoch. Otherwise a new view gets an epoch above every epoch seen and above `now_ms`, which
@@ -132,8 +132,8 @@ impl<'a> NodeIndex<'a> {
         self.node(uuid).is_some_and(|node| node.state != NodeState::Joining)
     }
 
-    /// Returns whether the node `uuid` started after the node `when`, or less than `REMEMBERED` before it, according to
-    /// their clocks.
+    /// Returns whether the node `uuid` is new from the perspective of the node `when`: it started either later than `when`, or
+    /// less than `REMEMBERED` earlier. Start times come from each node's own clock.
     fn is_newcomer(&self, uuid: Uuid, when: Uuid) -> bool {
         let started = |uuid| self.node(uuid).map_or(0, |node| node.incarnation);
         started(uuid).saturating_add(REMEMBERED.as_millis() as u64) > started(when)

@@ -31,8 +31,7 @@ const RATE: &str = "rate";
 const HOT: &str = "hot";
 /// Gossip key of the node's `Profile`, as JSON.
 const PROFILE: &str = "profile";
-/// Gossip key of the incarnation with which the process started. Published only once the process has taken a later
-/// incarnation.
+/// Gossip key of the process's initial incarnation number. It is published only after the process has raised its incarnation.
 const STARTED: &str = "started";
 
 const MAX_URI_BYTES: usize = 1 << 10;
@@ -48,8 +47,8 @@ const DEAD_FOR: Duration = Duration::from_hours(1);
 const PHI: f64 = 8.0;
 /// Number of gossip rounds that a node's last heartbeat needs to reach all other nodes.
 const SPREAD_ROUNDS: u32 = 5;
-/// Number of heartbeat intervals that the failure detector averages. The detector adds as many assumed samples, each of
-/// the maximum interval.
+/// Number of measured heartbeat intervals that the failure detector averages. The average also includes the same number of fixed
+/// samples, each equal to the maximum interval.
 const SAMPLES: usize = 5;
 
 #[derive(Clone, Copy, Debug)]
@@ -138,7 +137,8 @@ impl Membership {
         let me = self.handle.chitchat_id();
         let may_serve = |id: &ChitchatId, state: &chitchat::NodeState| match state.get(STATE).and_then(NodeState::from_name) {
             Some(state) => !matches!(state, NodeState::Draining | NodeState::Left),
-            // If two processes probe at the same time, only the one that started later exits.
+            // The other process has published no state, so it is still checking for a duplicate UUID too. Only the process that
+            // started later must exit.
             None => id.generation_id < me.generation_id,
         };
         let heartbeats = |chitchat: &mut chitchat::Chitchat| {
@@ -150,8 +150,8 @@ impl Membership {
         self.handle.with_chitchat(heartbeats).await
     }
 
-    /// Returns a live member that has this node's UUID and a higher incarnation, and the incarnation with which its
-    /// process started.
+    /// Looks for another live process that has this node's UUID and a higher incarnation number. Returns its gossip id and its
+    /// initial incarnation number.
     pub(super) fn higher_twin(&self) -> Option<(ChitchatId, u64)> {
         let me = self.handle.chitchat_id();
         let live = self.live.borrow();

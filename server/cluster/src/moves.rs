@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::{Cluster, ROUNDS_TO_HEAR};
 
-/// Maximum number of nodes that are queried on a miss, in addition to the slot's previous owners.
+/// Maximum number of nodes that are asked for data on a cache miss, in addition to the previous owners of the data's slot.
 const MAX_HOLDERS: usize = 4;
 
 impl Cluster {
@@ -46,7 +46,8 @@ impl Cluster {
         let map = self.slot_map();
         let is_new = |node: &&Node| left.contains_key(&node.id) && node.id != self.id && !holders.contains(node);
         let mut others: Vec<&Node> = map.nodes().iter().filter(is_new).collect();
-        // Sort by rank for the slot, because a former owner outranks all nodes except those that joined after it.
+        // Sort by rendezvous hash score for the slot. A former owner comes early, because only nodes that joined after it can
+        // score higher.
         let score = |node: &Node| Uuid::try_parse(&node.id).map_or(0.0, |uuid| slot.score(uuid.into_bytes(), node.weight));
         others.sort_by(|a, b| score(b).total_cmp(&score(a)));
         holders.extend(others.into_iter().take(MAX_HOLDERS).cloned());

@@ -23,7 +23,8 @@ use super::socket::{GossipSocket, OpenTransport, SealedSocket};
 use super::view::{Member, PublishedEpoch, View};
 use super::{ClusterConfig, Environment, twins};
 
-/// Number of gossip rounds after which a joining node that agrees with no other node assumes that it is the first.
+/// Number of gossip rounds that a joining node waits for another node to report the same membership. After that, it assumes that
+/// it is the cluster's first node.
 const ROUNDS_ALONE: u32 = 10;
 /// Number of gossip rounds between attempts to contact seeds that are not live members. Such a seed may be across a
 /// network partition, or may start later.
@@ -99,7 +100,7 @@ pub(super) struct ThisNode {
     serving_since: Option<Instant>,
     /// Whether any other node is alive.
     has_met: bool,
-    /// Whether another node has published the same view as this node's.
+    /// Whether another node has announced that it sees the same cluster members as this node.
     agrees: bool,
     /// Gossip addresses of the other live nodes.
     peers: Vec<SocketAddr>,
@@ -256,8 +257,8 @@ impl ThisNode {
             TargetState::Serving => {
                 let since = *self.serving_since.get_or_insert_with(Instant::now);
                 let is_first = self.config.seeds.is_empty() || since.elapsed() >= self.config.timing.interval * ROUNDS_ALONE;
-                // Wait until this node's view agrees with another node's, because only then does it know its slots'
-                // previous owners.
+                // Become active only once another node sees the same members. Before that, this node cannot tell which nodes
+                // previously owned its slots.
                 if self.agrees || is_first { NodeState::Active } else { NodeState::Joining }
             }
         }
@@ -373,9 +374,9 @@ impl ThisNode {
         Ok(())
     }
 
-    /// Resolves a conflict with another process that has this node's UUID. The process that started earlier stays,
-    /// unless it is draining. It takes a higher incarnation, which makes the other process exit, whatever release that
-    /// runs. Returns whether gossip was restarted for that.
+    /// Resolves a conflict with another process that has this node's UUID. The older process survives, unless it is draining.
+    /// The survivor restarts gossip with a higher incarnation number, which makes the other process exit in every release.
+    /// Returns whether this process survived and restarted its gossip.
     async fn settle_twin(&mut self) -> bool {
         let Some((twin, started)) = self.membership.higher_twin() else { return false };
         let address = twin.gossip_advertise_addr;

@@ -8,16 +8,17 @@ use subtle::ConstantTimeEq as _;
 use uuid::Uuid;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// The default version of a profile, for a node that has not set the version of its plan encoding.
+/// The version that a node publishes until it has set the version of its SQL plan encoding.
 const NO_PLANS: &str = concat!(env!("CARGO_PKG_VERSION"), "+plans.none");
 /// Maximum bytes of settings that are published individually, because a gossiped value must fit in a datagram. The
 /// remaining settings are published as a digest.
 const MAX_SETTINGS_BYTES: usize = 8 << 10;
-/// Maximum number of unreached sources that a profile lists, so that the profile fits in a datagram.
+/// Maximum number of unreachable data sources that a node lists in its gossiped metadata, which must fit in a datagram.
 const MAX_UNREACHED: usize = 256;
 /// Prefix of the settings that declare sources. The source's root follows the prefix, without its trailing `/`.
 pub(crate) const SOURCE_PREFIX: &str = "source ";
-/// Name of the setting that holds a digest of the names of the sources that are not published individually.
+/// Name of the gossiped setting that summarizes the sources which do not fit in a datagram. Its value is a digest of their
+/// names.
 const OTHER_SOURCES: &str = "other sources";
 /// Name of the setting that holds a digest of all settings that are not published individually.
 const OTHER_SETTINGS: &str = "other settings";
@@ -35,16 +36,17 @@ pub struct Profile {
     /// A random key that a peer must present to run part of a statement on this node. Only nodes that receive the
     /// gossip know the key.
     key: String,
-    /// A digest of the roles and their tokens. It is kept out of `settings`, so that releases without it report no
-    /// difference. Gossip is always encrypted if there are roles, and logs omit the digest.
+    /// A digest of the configured roles and their tokens. It is separate from `settings`, because older releases do not publish
+    /// it and would report a mismatch. The digest stays secret: gossip is always encrypted if there are roles, and logs omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     roles: Option<String>,
-    /// The sources whose store has not responded since the node started, or responds only to other nodes, by [`source_id`].
+    /// The [`source_id`] of each source that the node cannot reach. Either the source's object store has not responded since the
+    /// node started, or it responds only to other nodes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     unreached: BTreeSet<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) zone: Option<String>,
-    /// A digest of the erasures that the node has applied, or 0 if there are none.
+    /// A digest of the erasures (requests to wipe a table's cached data) that the node has applied, or 0 if there are none.
     #[serde(default)]
     pub(super) erasures: u64,
     /// Bytes of cached data that the node still has to move to other owners. `None` if its release does not move data.
@@ -106,8 +108,8 @@ impl Profile {
         !self.version.contains('+')
     }
 
-    /// Returns the profile with the settings and roles after a reload. The key stays the same, because running
-    /// statements use it.
+    /// Returns this profile with the settings and roles of a reloaded configuration. The key with which peers authenticate stays
+    /// the same, because running statements use it.
     pub(super) fn reloaded(&self, settings: Vec<(String, String)>, roles: Option<String>) -> Self {
         Self { settings: Self::new(settings).settings, roles, ..self.clone() }
     }
@@ -135,15 +137,17 @@ impl Profile {
         self.key().as_bytes().ct_eq(shown).into()
     }
 
-    /// Returns whether `url` may be inside one of the node's sources: either inside a source that is published by name,
-    /// or the node has a digest of further sources that differs from the digest of `other`.
+    /// Returns whether `url` may be inside one of the node's sources.
+    ///
+    /// A node with many sources publishes only some of them by name, and the rest as a digest. If that digest differs from the
+    /// digest of `other`, any URL may be inside those sources.
     pub fn covers(&self, url: &str, other: &Self) -> bool {
         let mut roots = self.settings.keys().filter_map(|name| name.strip_prefix(SOURCE_PREFIX));
         roots.any(|root| url.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))) || !other.has_unnamed_sources_of(self)
     }
 
-    /// Returns whether the node has the source with this root, or has further sources that are published only as a
-    /// digest.
+    /// Returns whether the node may have the source at `root`. A node with too many sources to publish them all by name may have
+    /// any source.
     pub fn may_have_source(&self, root: &str) -> bool {
         self.settings.contains_key(&source_setting(root)) || self.settings.contains_key(OTHER_SOURCES)
     }
@@ -157,7 +161,8 @@ impl Profile {
             && self.unreached.is_subset(&other.unreached)
     }
 
-    /// Returns whether the node has the sources that `other` publishes only as a digest, if there are any.
+    /// Returns whether the node has the unnamed sources of `other`, if there are any. Sources are unnamed if they do not fit in
+    /// a gossip message, and are published only as a digest.
     fn has_unnamed_sources_of(&self, other: &Self) -> bool {
         let unnamed = other.settings.get(OTHER_SOURCES);
         unnamed.is_none() || unnamed == self.settings.get(OTHER_SOURCES)

@@ -29,8 +29,8 @@ const LOOKS: usize = 4;
 /// A sample of a node's counters. They are cumulative since the node started, unless a field says otherwise.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeCounts {
-    /// Bytes of chunks that were found in memory, in their cached encoding, plus the Parquet bytes that reused results
-    /// avoided reading.
+    /// Bytes served from the cache: the cached size of the chunks that were found in memory, plus the Parquet bytes that did not
+    /// have to be read because a query result was reused.
     pub hit_bytes: u64,
     /// Bytes of chunks that were loaded from the store, measured by their size in memory.
     pub miss_bytes: u64,
@@ -220,7 +220,7 @@ mod tests {
         for _ in 0..39 {
             assert_eq!(scaling.recommend(busy(4), 3), 4);
         }
-        // The recommendations whose one-minute average still included busy samples expire last.
+        // Load is averaged over a minute, so the high recommendation lasts for one more minute of samples.
         let after = (0..LOOKS).map(|_| scaling.recommend(busy(4), 3)).last();
         assert_eq!(after, Some(1), "once the window has passed");
     }

@@ -239,7 +239,7 @@ impl<'a> SealedDatagram<'a> {
     }
 }
 
-/// The receiver's state for one run of another server.
+/// The state that this node keeps for each server process from which it receives gossip.
 #[derive(Default)]
 struct Sender {
     /// The sender's derived key. `None` after the secrets have changed, until the sender's next datagram arrives.

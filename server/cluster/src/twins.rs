@@ -20,10 +20,11 @@ use uuid::Uuid;
 
 use super::membership::Membership;
 
-/// Number of consecutive gossip rounds without a new heartbeat after which the other runs of this UUID count as dead.
+/// Number of consecutive gossip rounds without a new heartbeat after which other processes with this node's UUID are considered
+/// dead.
 const QUIET_ROUNDS: u32 = 3;
-/// Number of gossip rounds with a new heartbeat after which another run counts as alive. The last heartbeats of a dead
-/// run finish spreading in fewer rounds.
+/// Number of gossip rounds with a new heartbeat after which another process with this node's UUID is considered alive. Fewer
+/// rounds prove nothing, because the last heartbeats of a dead process may still be spreading.
 const LIVE_ROUNDS: u32 = 8;
 /// Maximum number of gossip rounds to wait for a seed to respond.
 const SEED_ROUNDS: u32 = 5;

@@ -30,7 +30,7 @@ pub struct Member {
     pub state: NodeState,
     /// Number of owners per slot that the node requests.
     pub replicas: u32,
-    /// The epoch of the node's slot map, and the fingerprint of the view from which the map was built.
+    /// The epoch of the node's slot map, and the fingerprint of the membership view from which the map was built.
     pub published: Option<PublishedEpoch>,
     /// The node's load, in bytes requested per second.
     pub rate: u64,
@@ -40,7 +40,7 @@ pub struct Member {
     pub(super) profile: Option<Arc<Profile>>,
 }
 
-/// A slot map's epoch, and the view that the epoch belongs to.
+/// A slot map's epoch, and the fingerprint of the cluster membership from which the map was built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PublishedEpoch {
     pub epoch: u64,

@@ -32,10 +32,11 @@ const MAX_PART_BYTES: u64 = 1 << 46;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) name: DatasetName,
-    /// The lowest id that a current part may have. Parts with lower ids were replaced or deleted.
+    /// The lowest id that a live part of the dataset may have. Each put writes one part, and parts with lower ids were replaced
+    /// or deleted.
     pub(crate) floor: Id,
-    /// Unix time in milliseconds until which a tombstone is kept. By then, every part below `floor` has expired on every
-    /// node.
+    /// Unix time in milliseconds until which the tombstone of a deleted dataset is kept. By then, the deleted data has expired
+    /// on every node.
     pub(crate) keep_until_ms: u64,
     /// The parts of the dataset, one for each put, sorted by id.
     pub(crate) parts: Vec<Part>,
@@ -121,10 +122,10 @@ impl Manifest {
         self.parts.iter().rfind(|part| part.content == content)
     }
 
-    /// Returns the parts that readers see.
+    /// Returns the parts of the dataset that readers see. Each put adds one part.
     ///
-    /// An append that was retried across a network partition can add two parts with the same token. Only the first is
-    /// visible.
+    /// An append that was retried across a network partition can add two parts with the same idempotency token. Only the first
+    /// is visible.
     pub(crate) fn visible_parts(&self) -> impl Iterator<Item = &Part> {
         let mut tokens = HashSet::new();
         self.parts.iter().filter(move |part| part.token.as_deref().is_none_or(|token| tokens.insert(token)))
@@ -147,11 +148,11 @@ impl Manifest {
         }
     }
 
-    /// Removes expired parts: all parts if the dataset has expired by `now_ms`, and otherwise the parts that had expired
-    /// before a later append created the dataset again.
+    /// Removes the expired parts of the dataset. If the dataset has expired by `now_ms`, all parts are removed. If it expired
+    /// earlier and an append has since recreated it, only the parts from before that expiry are removed.
     ///
-    /// The floor is not raised, because a node that missed an append with a longer TTL must not delete the dataset on other
-    /// nodes.
+    /// Expiry does not raise `floor`, which would replicate as a delete. This node may have missed an append that extended the
+    /// TTL, and must not delete the dataset on other nodes.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         let mut deadline_ms = 0;
         let mut expired = 0;

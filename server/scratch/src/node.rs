@@ -1,6 +1,7 @@
-//! One node's part of the store: its state, and its background work. Each child module adds one job to [`Scratch`].
+//! One node of the scratch store: its state and its background work. Each child module implements one responsibility of
+//! [`Scratch`].
 //!
-//! Operators filter logs by target, so a child's `LOG_TARGET` leaves this module's name out.
+//! Administrators filter logs by target, so the `LOG_TARGET` of each child module is fixed, and omits this module's name.
 
 mod change;
 mod commit;
@@ -130,7 +131,8 @@ pub struct Scratch {
     counters: Counters,
     /// The ids of the shards that this node is currently uploading or committing.
     uploads: Mutex<HashSet<Id>>,
-    /// Datasets that may have a missing or damaged shard on this node which their manifest does not yet mark as lost.
+    /// Datasets for which a shard on this node may be missing or damaged. The loss has yet to be recorded in the dataset's
+    /// manifest.
     unreported_losses: Mutex<BTreeSet<DatasetName>>,
     random: Mutex<StdRng>,
 }
@@ -244,7 +246,8 @@ impl Scratch {
         calls: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let Some(error) = self.sickness_of(node, is_sick) else { return self.unless_sick(node, is_sick, calls).await };
-        // A node stays marked for seconds after it recovers. Probe it, as a node that responds promptly must not miss a commit.
+        // A node stays marked as unhealthy for seconds after it has recovered. Probe it before giving up, so that a recovered
+        // node does not miss a commit.
         tokio::time::timeout(PROBE_GRACE, self.call::<u64>(node, Request::FreeBytes)).await.map(drop).map_err(|_| error)?;
         calls.await
     }
@@ -253,7 +256,8 @@ impl Scratch {
         self.host.until_sick(node, is_sick).now_or_never().filter(|_| node != self.config.node)
     }
 
-    /// Returns the members that are not marked as silent. A commit treats a silent member as if it were down.
+    /// Returns the cluster members that are not marked as unresponsive. A commit treats an unresponsive member as if it were
+    /// down.
     fn responsive_members(&self) -> Members {
         let mut members = self.members();
         members.nodes.retain(|node| self.sickness_of(&node.id, is_silent).is_none());

@@ -27,10 +27,9 @@ impl Peers {
         lock(&self.ids).is_empty()
     }
 
-    /// Remembers the members of `others` that are not draining. Blocks on file I/O.
+    /// Remembers the nodes in `others` as peers, except for draining nodes. Blocks on file I/O.
     ///
-    /// If there are no such members, keeps the remembered peers that have disappeared, and drops the peers that are
-    /// draining.
+    /// If that leaves no node, the previously remembered peers are kept instead, again except for draining nodes.
     pub(crate) fn note(&self, others: &[Node]) -> Result<()> {
         let active = others.iter().filter(|node| node.state != NodeState::Draining);
         let mut ids: BTreeSet<String> = active.map(|node| node.id.clone()).collect();

@@ -49,7 +49,8 @@ pub(crate) struct StoredShard {
     is_sealed: AtomicBool,
     is_damaged: AtomicBool,
     is_retired: AtomicBool,
-    /// Whether a manifest has ever listed this shard's part. If so, the shard is garbage once no manifest lists the part.
+    /// Whether the write that produced this shard was ever listed in a manifest. If so, the shard can be removed once no
+    /// manifest lists that write.
     pub(crate) was_committed: AtomicBool,
     /// Unix time in milliseconds at which the writer last sent data or confirmed that it is still uploading.
     pub(crate) heard_ms: AtomicU64,
@@ -61,7 +62,8 @@ struct Content {
     bytes: u64,
     /// The shard's data if it is kept in memory, and empty if the shard has a file.
     ///
-    /// Each frame is split into two buffers, because allocators would round a full block plus its checksum up by a quarter.
+    /// Each full block and its checksum are separate buffers, because allocators would round their combined size up by a
+    /// quarter.
     frames: Vec<Bytes>,
     is_removed: bool,
 }
@@ -169,7 +171,8 @@ impl ShardStore {
         let shard = lock(&self.index).get_or_insert(header, record.len() as u64, now_ms);
         shard.heard_ms.store(now_ms, Ordering::Relaxed);
         let mut content = lock(&shard.content);
-        // Only the last frame may be short.
+        // Appends must arrive in order. Only a shard's last block may be shorter than a full block, so no data may follow a
+        // short block.
         let is_next = stripe == content.bytes.div_ceil(FRAME_BYTES as u64)
             && (frames.is_empty() || content.bytes.is_multiple_of(FRAME_BYTES as u64));
         if content.is_removed || shard.is_sealed() || !is_next {
@@ -194,7 +197,7 @@ impl ShardStore {
         if let Some(path) = self.path(&shard.header) {
             append_to_file(&path, (stripe == 0).then_some(&record), frames, seal).map_err(|e| files::failed(&path, &e))?;
         } else {
-            // Copied, as the frames may be a slice of a larger buffer.
+            // Copy the data, because it may be a slice that would keep a larger buffer alive.
             let pieces = frames.chunks(FRAME_BYTES).flat_map(|frame| frame.chunks(crate::stripe::BLOCK_BYTES));
             content.frames.extend(pieces.map(Bytes::copy_from_slice));
         }

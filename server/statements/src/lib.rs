@@ -86,7 +86,7 @@ pub struct SqlConfig {
     pub timeout: Duration,
     /// In a cluster, a statement runs on all nodes if it reads a table of more bytes than this. `None` without a cluster.
     pub one_node_bytes: Option<u64>,
-    /// Ignored: each caller says whether it was authenticated.
+    /// Unused. Whether authentication applies is recorded in each request's caller instead.
     pub is_open: bool,
 }
 

@@ -118,7 +118,8 @@ impl Sql {
 impl Sql {
     /// Plans a statement without running it, and charges the planning to `meter`.
     ///
-    /// If `to_run` is set, all parameters must be bound, and the returned handle has the id of a new flight.
+    /// If `to_run` is set, all parameters must be bound, and the returned handle has a new id by which the execution can be
+    /// cancelled.
     pub async fn prepare(
         self: &Arc<Self>,
         handle: Handle,
@@ -163,10 +164,10 @@ impl Sql {
         }
     }
 
-    /// Splits a query that was [prepared](Self::prepare) to run into partitions.
+    /// Splits a [prepared](Self::prepare) query into partitions that a client can fetch in parallel.
     ///
-    /// Each partition comes with a slot, and should be requested from that slot's owners.
-    /// Returns no partitions if the query has to run as a whole, or reads little data.
+    /// Each partition comes with a hash slot, and should be requested from the nodes that own that slot. Returns no partitions
+    /// if the query has to run as a whole, or reads little data.
     pub async fn partitions(self: &Arc<Self>, handle: &Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Vec<(Handle, Slot)> {
         self.runner.partitions(StatementRequest::new(handle.clone(), caller, meter)).await
     }
@@ -252,7 +253,8 @@ impl Sql {
 
     /// Writes `batches` to `target`, and returns the number of rows written.
     ///
-    /// The write is recorded as a change of the caller's connection, and a rollback does not undo it.
+    /// The write cannot be rolled back. It is recorded in the transaction state of the caller's connection, so that a later
+    /// `ROLLBACK` fails.
     pub async fn put(
         &self,
         target: Target,
@@ -282,7 +284,7 @@ impl Sql {
         is_changed
     }
 
-    /// Waits until this node knows the datasets that other nodes have acknowledged.
+    /// Waits until this node has learned of the scratch datasets that were committed through other nodes.
     pub async fn catch_up(&self) {
         self.tables.catch_up().await;
     }
@@ -325,7 +327,8 @@ impl Sql {
         ExternalCatalogs::new(Arc::clone(&self.engine), caller.clone(), self.io.clone())
     }
 
-    /// Responds to `flightcache.dump` with what the caller may see. Makes no request.
+    /// Handles the action `flightcache.dump`: returns an SQL script that recreates the definitions that the caller may see. Does
+    /// no I/O.
     #[doc(hidden)]
     pub fn dump(&self, caller: &Caller) -> Result<Vec<DumpPart>> {
         self.runner.definitions.dump(caller)
@@ -341,7 +344,8 @@ impl Sql {
         self.runner.definitions.replication.run().await;
     }
 
-    /// Stores the records of another node, or returns this node's history.
+    /// Handles a replication request from another node. Stores the table definitions in the request or, if there are none,
+    /// returns this node's records of created and dropped tables.
     pub async fn exchange_tables(&self, request: &TablesRequest, caller: &Caller) -> Result<Vec<Option<History>>> {
         self.runner.definitions.replication.exchange(request, caller).await
     }

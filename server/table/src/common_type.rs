@@ -56,7 +56,8 @@ pub(super) fn common_type(a: &DataType, b: &DataType, is_far: bool) -> Option<Da
         (Timestamp(a, a_zone), Timestamp(b, b_zone)) => {
             let zone = match (a_zone, b_zone) {
                 _ if a_zone == b_zone => a_zone.clone(),
-                // In every time zone, the stored values are instants since 1970 in UTC.
+                // Timestamps in different time zones merge to UTC. No values change, because Arrow stores them relative to UTC
+                // in every zone.
                 (Some(_), Some(_)) => Some("UTC".into()),
                 _ => return None,
             };

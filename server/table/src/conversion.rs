@@ -138,8 +138,8 @@ impl Conversion {
         self.from.is_string() && self.to.is_string() && !matches!(self.step, ConversionKind::Compute(..))
     }
 
-    /// Appends a description that distinguishes this conversion from others between the same two types. `numbers` receives codes
-    /// for the steps, and `constants` receives the values of missing fields that some codes refer to.
+    /// Serializes this conversion's steps, to distinguish it from other conversions between the same two types. A numeric code
+    /// for each step is appended to `numbers`, and the values that fill in missing fields are appended to `constants`.
     pub fn describe_steps<'a>(&'a self, numbers: &mut Vec<u64>, constants: &mut Vec<&'a ScalarValue>) {
         match &self.step {
             ConversionKind::Keep => numbers.push(0),

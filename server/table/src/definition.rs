@@ -63,8 +63,8 @@ pub struct TableDefinition {
     /// Name patterns of the folders that a directory excludes. They replace the source's patterns and the default names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     exclude: Option<Vec<String>>,
-    /// Whether the URL has one output folder for each run of a job, and the table is the only such folder. Discovery sets this
-    /// field.
+    /// Whether the table's data is in a subfolder of the URL that one run of a batch job wrote, such as `trips/<uuid>/`. There
+    /// must be only one such subfolder. Table discovery sets this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_of_runs: bool,
     /// The exact table state that a plan was made for.

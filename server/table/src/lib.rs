@@ -165,7 +165,7 @@ pub struct FileMatches {
 pub struct Wanted<'a> {
     /// Whether the scan lists its columns by name. If so, the column types are taken only from the files that the scan reads.
     pub names_columns: bool,
-    /// The scan's row limit, if any rows of the table can satisfy it.
+    /// The scan's row limit, if it does not matter which of the table's rows are returned.
     pub rows: Option<u64>,
     pub filter: Option<&'a dyn PartitionFilter>,
 }
@@ -298,14 +298,13 @@ impl Tables {
         iceberg::is_metadata_file(url) || self.metadata.has_table_at(&format!("{}/", url.trim_end_matches('/')))
     }
 
-    /// Returns the part of a snapshot that a ticket's share names. The ticket is untrusted, so each key is checked for valid path
-    /// segments, a declared source and the caller's rights.
+    /// Returns a snapshot with only the files in `share`, the part of a scan that one Flight ticket covers. The ticket is
+    /// untrusted, so each file must have a valid path, lie in a configured source, and be readable by the caller.
     pub async fn of_share(&self, share: &Share, caller: &Caller, footers: &dyn FooterReader) -> Result<Snapshot> {
         self.of_filtered_share(share, None, caller, footers).await
     }
 
-    /// Like `of_share`, but uses the filter of the ticket's scan to narrow the search for the share's files in the table's
-    /// metadata.
+    /// Like `of_share`, but uses the scan's filter to skip table metadata while it looks up the ticket's files.
     #[doc(hidden)]
     pub async fn of_filtered_share(
         &self,
@@ -319,7 +318,8 @@ impl Tables {
         }
         let given = share.schema.as_deref().map(schema::read_with_header).transpose();
         let given = given.map_err(|e| Error::invalid(format!("ticket: its schema: {e}")))?;
-        // The logs record only the scan's URL, so that URL must cover every object that is read.
+        // Check that the ticket's files belong to the scan's URL. Only that URL is logged, so a forged ticket could otherwise
+        // read other files without a record.
         if let Some(text) = given.as_ref().and_then(|(header, _)| header.pinned.as_deref()) {
             let definition = TableDefinition::parse(text)?;
             let pinned = definition.pinned().ok_or_else(|| Error::invalid("ticket: it names no state of its table"))?;
@@ -415,9 +415,9 @@ impl Table {
         (if matches!(pinned.at, PinnedAt::Delta { .. }) { "DELTA" } else { "ICEBERG" }, &pinned.location)
     }
 
-    /// Returns a hash of a directory's listings and the time of the oldest, if the listings state the version of every file. No
-    /// file needs revalidation while these listings are fresh. For a large directory, only the listings that the request has used
-    /// so far count.
+    /// Returns a hash of a directory table's listings, and the time of the oldest listing. Returns `None` unless the listings
+    /// include every file's version. While they are fresh, no file needs to be revalidated individually. For a large directory,
+    /// only the listings that the request has used so far are included.
     pub fn versioned_listing(&self) -> Option<(u64, Instant)> {
         self.directory()?.listed()?.versioned_listing()
     }

@@ -152,7 +152,7 @@ impl ColumnMapper {
                 field.name(),
                 field.data_type()
             ))),
-            // The table's schema was inferred from another version of the file.
+            // The file does not fit the table's schema, so it must have been overwritten since the schema was inferred.
             None => Err(Error::new(
                 ErrorKind::Changed,
                 format!("column {:?} is now {in_file}, not {}", field.name(), field.data_type()),

@@ -108,7 +108,7 @@ impl TableRegistry {
         Self { datasets: Datasets(scratch), ..Self::default() }
     }
 
-    /// Waits, for at most a second, until this node knows the datasets that other nodes have acknowledged.
+    /// Waits, for at most a second, until this node has learned of the scratch datasets that were committed through other nodes.
     pub async fn catch_up(&self) {
         self.datasets.catch_up().await;
     }
@@ -212,8 +212,8 @@ impl TableRegistry {
         self.names_where(caller, None, |_, text| ViewDefinition::is_view(text))
     }
 
-    /// Returns the visible names for which `is_wanted(name, text)` holds, in ascending order. If `only` is set, the discovered
-    /// table of that name is the only discovered candidate. Otherwise, all listed discovered tables are candidates.
+    /// Returns the visible names for which `is_wanted(name, text)` holds, in ascending order. Of the automatically discovered
+    /// tables, only the one named `only` is considered or, if `only` is `None`, all that appear in table lists.
     fn names_where(&self, caller: &Caller, only: Option<&str>, is_wanted: impl Fn(&str, &str) -> bool) -> Vec<String> {
         let configured = self.configured();
         let created = self.created();
@@ -316,7 +316,7 @@ impl TableRegistry {
         self.change(Origin::Peer, |records| records.take(tables)).await
     }
 
-    /// Merges the whole history of another node.
+    /// Merges all of another node's records of created and dropped tables into this node's records.
     pub async fn merge(self: &Arc<Self>, history: &History) -> Result<()> {
         self.change(Origin::Peer, |records| records.merge(history)).await
     }

@@ -160,8 +160,8 @@ impl Tables {
             }
         };
         let opened = match (open(false).await, metadata) {
-            // A cached head may be older than the requested version, or refer to metadata that has since expired. Retry with a
-            // fresh head.
+            // The cached pointer to the table's newest metadata may predate the requested version, or refer to metadata that has
+            // since been deleted. Look it up again, and retry.
             (Err(error), Metadata::InDirectory { .. }) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Changed) => {
                 open(true).await
             }
@@ -175,7 +175,8 @@ impl Tables {
         };
         let header = table.state.header();
         let location = &header.pinned.location;
-        // A copy of an Iceberg table still states the original's location.
+        // Cache the format only if the location in the metadata is the directory that was listed. The metadata of a copied
+        // Iceberg table still has the original's location.
         let is_of_directory =
             matches!(metadata, Metadata::InDirectory { location: directory, is_listed: true, .. } if directory == location);
         if self.metadata.note(location, header.pinned.format(), header.identity, is_of_directory) {
@@ -195,7 +196,8 @@ impl Tables {
     ) -> Result<VersionedTable> {
         let name = self.catalogs.parse(definition.url());
         let is_named_so = match &pinned.at {
-            // The directory of a copy is not the location that its metadata states.
+            // Compare with the metadata file's URL, because the metadata of a copied Iceberg table still has the original's
+            // location.
             PinnedAt::Iceberg { metadata_url, .. } => {
                 metadata_url.starts_with(definition.url()) && definition.url().contains("://")
             }

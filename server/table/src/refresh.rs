@@ -105,7 +105,7 @@ impl Tables {
         Ok(Refresh { url, catalog_table: name.map(|name| name.to_string()) })
     }
 
-    /// Returns the URLs under which the log of changes records a refresh.
+    /// Returns the URLs to record in the log of cache invalidations for this refresh.
     #[doc(hidden)]
     pub fn urls_of(&self, refresh: &Refresh) -> Vec<String> {
         let name = refresh.catalog_table.as_ref().and_then(|name| self.catalogs.parse(name));

@@ -72,7 +72,7 @@ impl MappingRules {
         let table = self.table.as_deref().map(|table| format!(" {table}")).unwrap_or_default();
         let message =
             format!("the table{table} requires a value in column {:?}, and this file has rows without one", field.name());
-        // Without declared types, the directory's schema must have been inferred from another version of the file.
+        // If the schema was inferred instead of declared, the file must have been overwritten since then, so report `Changed`.
         Error::new(if self.is_declared { ErrorKind::Corrupt } else { ErrorKind::Changed }, message)
     }
 

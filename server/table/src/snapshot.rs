@@ -32,7 +32,8 @@ pub struct Snapshot {
     pub is_one_object: bool,
     /// For an Iceberg or Delta table, the definition text with which any node can open exactly this state.
     pub pinned: Option<String>,
-    /// For an Iceberg or Delta table, the part of the `info` output that does not depend on the files.
+    /// For an Iceberg or Delta table, the summary that the `info` command shows, without the values that are computed from data
+    /// files.
     pub summary: Option<TableSummary>,
     /// The files whose footers the schema is merged from. Empty if the schema is declared, or stated by the table's metadata.
     pub(crate) merged_from: Arc<[OpenedFile]>,
@@ -59,9 +60,10 @@ pub struct DataFile {
 /// How a file was found to belong to its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileOrigin {
-    /// By its key in the object store. The file may be overwritten.
+    /// The file was found by its key in the object store, and may be overwritten.
     Key,
-    /// By the table's metadata. Such a file is never overwritten. If `is_current` is set, a retry would find no newer metadata.
+    /// The file is listed in Iceberg or Delta metadata, and so is never overwritten. `is_current` says whether that metadata is
+    /// known to be the newest, so that a retry would find nothing newer.
     Metadata { is_current: bool, table: TableIdentity },
 }
 

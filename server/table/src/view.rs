@@ -100,8 +100,8 @@ impl ViewDefinition {
         Ok(view)
     }
 
-    /// Reduces a view's text to its query and columns, for use in tickets. The other fields could reveal the tables of granted
-    /// views.
+    /// Reduces a view's serialized definition to its query and columns, for use in tickets that clients receive. The other
+    /// fields could reveal tables that a nested view hides from the client.
     pub fn query_only(text: &str) -> Result<String> {
         Self { urls: BTreeSet::new(), names: BTreeMap::new(), grants: None, ..Self::parse(text)? }.to_text()
     }

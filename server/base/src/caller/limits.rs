@@ -52,7 +52,8 @@ impl Caller {
         }
     }
 
-    /// Returns the scheduler share for a new request of this caller, with the highest weight of the caller's roles.
+    /// Creates the scheduling state (user, weight and memory limit) for a new request of this caller. The weight is the highest
+    /// that any of the caller's roles sets.
     pub fn share(&self) -> Share {
         let weight = self.rights.roles.iter().filter_map(|role| Some(role.weight?.0)).reduce(f64::max);
         Share::new(self.user(), weight.unwrap_or(1.0), self.limits().memory_bytes)

@@ -19,7 +19,8 @@ pub trait LoginClaims: Send + Sync {
 pub(super) struct Login {
     /// All roles that the server had when the request arrived.
     all_roles: Arc<[Arc<Role>]>,
-    /// The rights that the caller's own credentials granted, which stay the same inside a view.
+    /// The rights that the caller's own credentials granted. They are not replaced while the caller reads a view with the rights
+    /// of the view's owner.
     rights: Arc<CallerRights>,
     claims: Option<Box<dyn LoginClaims>>,
 }
@@ -50,8 +51,8 @@ impl Caller {
         self.rights.roles.iter().map(|role| role.name.as_str()).filter(|name| !name.is_empty())
     }
 
-    /// Returns the roles that the caller's credentials match, even inside a view. Returns `None` if callers are not
-    /// authenticated.
+    /// Returns the roles that the caller logged in with, even while it reads a view with the rights of the view's owner. Returns
+    /// `None` if authentication is disabled.
     pub fn login_roles(&self) -> Option<Vec<&str>> {
         let rights = self.login.as_ref().map_or(&self.rights, |login| &login.rights);
         let names = rights.roles.iter().map(|role| role.name.as_str()).filter(|name| !name.is_empty());

@@ -47,7 +47,8 @@ pub struct Caller {
     /// The table snapshots that the request's transaction has pinned. Only the SQL layer knows their concrete type.
     snapshots: Option<Arc<dyn Any + Send + Sync>>,
     login: Option<Arc<Login>>,
-    /// The role whose rights apply within a granted view.
+    /// The role that owns the view being read, if the caller reads that view through a `GRANT`. This role's rights then apply
+    /// instead of the caller's.
     owner: Option<Arc<str>>,
     /// The request's audit trail. The lock protects nothing else.
     trail: Option<Arc<Mutex<Trail>>>,
@@ -163,7 +164,7 @@ impl Caller {
         Self { owner: self.owner.clone(), trail: self.trail.clone(), ..reader }
     }
 
-    /// Returns the entries of `tables` in all of the caller's roles.
+    /// Returns the names and patterns of the catalog tables that the caller's roles may read, such as `prod.sales.*`.
     pub fn granted_tables(&self) -> impl Iterator<Item = &String> {
         self.rights.roles.iter().flat_map(|role| &role.tables)
     }
@@ -181,7 +182,8 @@ impl Caller {
         self.rights.kind
     }
 
-    /// Returns the proof that was passed to [`Caller::new`], if it has the type `T`.
+    /// Returns the result of verifying the caller's credentials, as passed to [`Caller::new`]. Returns `None` unless it has the
+    /// type `T`.
     pub fn proof<T: Any>(&self) -> Option<&T> {
         self.rights.proof.downcast_ref()
     }

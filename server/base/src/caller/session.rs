@@ -77,7 +77,7 @@ impl Session {
     }
 
     pub fn set_time_zone(&self, zone: Option<&str>) {
-        // The zone's name outlives the statement's job, so it is allocated outside the job's guard.
+        // The zone's name outlives the statement, so its allocation is not charged to the statement's memory limit.
         flightcache_guard::exempt(|| *self.lock() = SessionState::Open(zone.map(Arc::from)));
     }
 
@@ -98,7 +98,7 @@ impl Session {
 
     pub(super) fn time_zone(&self) -> Result<Option<Arc<str>>> {
         match self.state() {
-            // `PostgreSQL`'s dialect always has a zone.
+            // A session in `PostgreSQL`'s dialect always has a time zone, which defaults to UTC.
             SessionState::Open(zone) => Ok(zone.or_else(|| self.1.as_ref().map(|_| "UTC".into()))),
             SessionState::Lost(reason) => Err(Error::new(
                 ErrorKind::NotFound,

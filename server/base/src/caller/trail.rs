@@ -1,4 +1,4 @@
-//! A trail records a request's text, the rights that it has used, and its audit lines so far.
+//! The audit trail of a request: its text, the access rights that it has used, and the audit lines written so far.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,9 +8,10 @@ use flightcache_proto::ErrorKind;
 use super::prefix::covers;
 use super::{Caller, CallerKind, literal_part};
 
-/// Number of recorded needs after which a request depends on whole prefixes of its roles instead of single URLs.
+/// Number of resources that a request records individually for rechecking its access rights. Beyond this number, the request
+/// records the whole URL prefix that its role may read, instead of each URL.
 const MAX_NEEDS: usize = 256;
-/// Maximum number of unknown names that a request records.
+/// Maximum number of table names that a request's audit trail records as not found.
 const MAX_UNKNOWN: usize = 16;
 
 /// A resource that a request reads. The caller must remain allowed to read it for as long as the request runs.
@@ -19,7 +20,8 @@ pub enum Need {
     Url(String),
     View {
         name: String,
-        /// The view's query when a grant let the caller read it. A later grant of a different query does not satisfy this need.
+        /// The view's query at the time of the access check, if the caller reads the view through a `GRANT`. If the query is
+        /// later replaced, a grant on the new query does not authorize this request.
         granted_query: Option<String>,
     },
     /// A catalog's table, which is allowed by its name or by its location.
@@ -37,11 +39,12 @@ pub struct Trail {
     /// The statement, scan or action.
     pub what: String,
     pub urls: String,
-    /// The resources that the request reads, each with the role of the view's owner if it is read inside a granted view.
+    /// The resources that the request reads. A resource that is read with the rights of a view's owner is paired with the
+    /// owner's role.
     pub needs: Vec<(Option<Arc<str>>, Need)>,
     /// The names that were reported as not found. The caller is not told whether such a name exists but is hidden.
     pub unknown: Vec<String>,
-    /// The reason in the last audit line of a denial.
+    /// The reason for the request's most recent access denial, as written to the audit log.
     pub refusal: Option<String>,
     /// Whether a failure of this request has already been written to the audit log.
     pub has_failure_line: bool,
@@ -51,14 +54,14 @@ pub struct Trail {
 
 #[doc(hidden)]
 impl Caller {
-    /// Returns this caller with an empty trail. Only clients get a trail, because other callers are not audited and have no
-    /// rights to lose.
+    /// Returns this caller with an empty audit trail. Only clients get a trail, because other callers are not audited and have
+    /// no rights to lose.
     #[must_use]
     pub fn with_new_trail(self) -> Self {
         Self { trail: (self.kind() == CallerKind::Client).then(Arc::<Mutex<Trail>>::default), ..self }
     }
 
-    /// Returns this caller sharing the trail of `other`, so that it acts as part of that caller's request.
+    /// Returns this caller with the audit trail of `other`, so that its actions are recorded as part of the request of `other`.
     #[must_use]
     pub fn with_trail_of(self, other: &Self) -> Self {
         Self { trail: other.trail.clone(), ..self }
@@ -98,7 +101,8 @@ impl Caller {
         });
     }
 
-    /// Records `url` as a need of the request, unless an earlier need already covers it, as a table's URL covers its files.
+    /// Records that the request depends on the right to read `url`. Does nothing if a recorded URL already covers `url`, as a
+    /// table's URL covers the table's files.
     pub(super) fn needs_url(&self, url: &str) {
         let Some(url) = literal_part(url).filter(|_| self.kind() == CallerKind::Client) else { return };
         self.trail(|trail| {

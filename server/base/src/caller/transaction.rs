@@ -21,7 +21,7 @@ struct TransactionState {
     has_begun: bool,
     /// The value of the setting `default_transaction_read_only`.
     is_read_only: bool,
-    /// The last change since `BEGIN`, `COMMIT` or `ROLLBACK`.
+    /// A description of the last statement that changed data or definitions since `BEGIN`, `COMMIT` or `ROLLBACK`.
     last_change: Option<String>,
 }
 
@@ -86,7 +86,8 @@ impl Transaction<'_> {
 
     fn update<T>(self, update: impl FnOnce(&mut TransactionState) -> T) -> T {
         let Some(connection) = self.connection else { return update(&mut TransactionState::default()) };
-        // A statement that is stopped midway must not lose the state.
+        // Exempt the update from the statement's resource limits. If the statement were stopped midway, the transaction state
+        // would be lost.
         flightcache_guard::exempt(|| {
             let mut states = connection.0.lock().unwrap_or_else(PoisonError::into_inner);
             let mut state = states.remove(self.user).unwrap_or_default();

@@ -11,7 +11,7 @@ use crate::telemetry::meter::{RawStats, ScanMeter};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_requests::SlowRequests;
 
-/// Operators filter the log by this name, so it does not follow the module's path.
+/// The log target. It is fixed instead of following the module's path, because administrators filter logs by it.
 const LOG_TARGET: &str = "flightcache_server::answer_report";
 
 pub enum Question {
@@ -83,7 +83,8 @@ impl Drop for AnswerReport {
         metrics.requests.with_label_values(&[method, status]).inc();
         match &self.question {
             Question::Scan { url, filter, columns } => {
-                // The node that a user talks to logs the request, so another node logs only the failure of its part.
+                // Log a scan that another node forwarded only if it failed, because the forwarding node already logs the user's
+                // request.
                 if !self.meter.is_forwarded() || self.outcome.is_some_and(|kind| kind != ErrorKind::Cancelled) {
                     tracing::info!(target: LOG_TARGET,
                         url = excerpt(url),

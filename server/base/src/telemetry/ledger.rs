@@ -15,7 +15,8 @@ use super::store_use::{StorePrices, StoreUse};
 use super::table_problems::TableProblems;
 use crate::caller::{Caller, CallerKind, Weight};
 
-/// Maximum number of rows in the ledger. Usage of any further table is recorded in the user's row without a table.
+/// Maximum number of (user, table) rows in the usage ledger. Once it is full, usage of further tables is added to a catch-all
+/// row for the user.
 const MAX_ROWS: usize = 10_000;
 /// Maximum number of users in the ledger. Any further user is recorded as [`OTHER_USERS`].
 const MAX_USERS: usize = 1_000;
@@ -23,18 +24,19 @@ const MAX_HEADER_BYTES: usize = 4 << 10;
 const CONTROLS_AND_SEPARATORS: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 const OTHER_USERS: &str = "(others)";
 
-/// This node's usage totals by user and table. The lock guards only the maps, and is held outside any job's guard.
+/// This node's usage totals by user and table. The lock guards only the maps, and is held only by code that is exempt from a
+/// statement's resource limits.
 #[derive(Debug, Default)]
 pub struct Ledger(Mutex<LedgerState>, TableProblems);
 
-/// The key of a user's row: the table's URL, and whether the requests read a granted view.
+/// The key of one of a user's usage rows: the table's URL, and whether the requests read a view through a `GRANT`.
 type RowKey = (Option<Arc<str>>, bool);
 
 #[derive(Debug, Default)]
 struct LedgerState {
     users: HashMap<Arc<str>, HashMap<RowKey, (Totals, StoreUse)>>,
     rows: usize,
-    /// Number of reads that the requests for local tables would have needed without a cache.
+    /// Number of reads from local tables that requests would have made without a cache. Such reads cost nothing.
     free_needed: u64,
     prices: StorePrices,
 }
@@ -55,13 +57,14 @@ impl Ledger {
         self.lock().prices
     }
 
-    /// Returns the node's table problems. The ledger holds them because every request's meter can reach the ledger.
+    /// Returns the errors and warnings that this node's requests have met on tables. They are stored in the usage ledger because
+    /// every request has access to it.
     #[doc(hidden)]
     pub fn table_problems(&self) -> &TableProblems {
         &self.1
     }
 
-    /// Charges the user `(server)` with the store usage that was not attributed to any meter.
+    /// Charges the object store usage that belongs to no request to the pseudo-user `(server)`.
     #[doc(hidden)]
     pub fn charge_unpaid(&self, metrics: &Metrics) {
         let unpaid = std::mem::take(&mut *metrics.unpaid_store_use.lock().unwrap_or_else(PoisonError::into_inner));
@@ -95,7 +98,7 @@ impl Ledger {
         row.1 += used;
     }
 
-    /// Returns all usage rows, each with a flag that is true if the row counts requests that read a granted view.
+    /// Returns all usage rows, each with a flag that is true if the row counts requests that read a view through a `GRANT`.
     pub fn rows(&self) -> Vec<(UsageRow, bool)> {
         self.rows_with_savings().into_iter().map(|(row, is_concealed)| (row.base, is_concealed)).collect()
     }
@@ -127,15 +130,18 @@ pub(super) struct Bill {
     /// Whether another node sent the request on behalf of its user. That node counts the statement or scan, and the bytes sent
     /// to the user.
     pub(super) is_forwarded: bool,
-    /// The tables that the forwarding node reads. They are needed because its requests name only objects.
+    /// For a request from another node, the tables that the original request reads. Usage is attributed to these tables, because
+    /// the forwarded request itself names only objects.
     tables: Vec<Arc<str>>,
-    /// Whether the forwarding node's request reads a granted view.
+    /// Whether the original request on the forwarding node reads a view through a `GRANT`, so that its usage must be hidden from
+    /// the user.
     pub(super) is_concealed: bool,
 }
 
 impl Bill {
-    /// Creates the bill for a request of `caller`. `forwarded` is the value that [`Bill::header`] returned on another node. It
-    /// is ignored if the caller is an authenticated client rather than a possible node.
+    /// Determines which user is charged for a request of `caller`. If another node forwarded the request, `forwarded` is the
+    /// result of [`Bill::header`] on that node. It is ignored if the caller is an authenticated client, because only nodes may
+    /// charge other users.
     pub(super) fn new(ledger: &Arc<Ledger>, caller: &Caller, forwarded: Option<&str>) -> Self {
         let forwarded =
             forwarded.filter(|text| caller.kind() != CallerKind::Client && text.len() <= MAX_HEADER_BYTES).and_then(parse_header);

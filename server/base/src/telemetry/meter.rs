@@ -29,12 +29,13 @@ use crate::caller::{Caller, Weight, literal_part};
 use crate::telemetry::ledger::{Bill, Ledger};
 use crate::telemetry::spans::RequestTrace;
 
-/// Maximum number of tables that one request's usage is divided between. Usage of further tables is attributed to those tables.
+/// Maximum number of tables that one request's usage is divided between. If the request reads more tables, all its usage is
+/// attributed to the tables that were recorded first.
 const MAX_TABLES: usize = 64;
 /// Maximum length of a table's URL, in bytes. A table with a longer URL is not recorded for the request.
 const MAX_TABLE_BYTES: usize = 1 << 10;
 
-/// Returns the scheduler's payer for the server's background work, which no request waits for.
+/// Returns the account that the CPU scheduler charges for background work, which no request waits for.
 pub fn background() -> Payer {
     static BACKGROUND: LazyLock<Payer> = LazyLock::new(|| Arc::new(Share::new("(background)", Weight::BACKGROUND.0, None)));
     Arc::clone(&BACKGROUND)
@@ -49,16 +50,17 @@ pub fn table_key(url: &str) -> &str {
 #[derive(Debug, Default)]
 struct Charges {
     tables: Vec<Arc<str>>,
-    /// The totals that were added from other meters. Those meters are charged for them, so this meter is not.
+    /// The usage totals that were copied in from other meters. They are left out when this meter is billed, so that they are not
+    /// billed twice.
     added: Totals,
     /// `Some(true)` for a statement and `Some(false)` for a scan, if the request returns rows to a client.
     is_statement: Option<bool>,
     demand: RequestDemand,
-    /// The request's warnings, each with its subject.
+    /// The request's warnings, each paired with what it is about, such as a table's URL.
     warnings: Vec<(String, Warning)>,
 }
 
-/// Returns the chunk counts of `stats` as ledger totals. They are charged by the meter that did the work.
+/// Converts the chunk counts in `stats` to usage totals. The counts are billed to the meter that did the work.
 fn loads(stats: &ScanStats) -> Totals {
     Totals {
         chunks: stats.chunks_hit + stats.chunks_missed,
@@ -124,8 +126,8 @@ macro_rules! meter {
             is_counted_stale: AtomicBool,
             /// The time spent waiting for revalidations. The lock guards only this field.
             waits: Mutex<Waits>,
-            /// The threads on which the request is evaluating expressions of unbounded cost, if any. The lock is held while new
-            /// threads are being leased.
+            /// The dedicated threads on which the request evaluates potentially expensive expressions, if it has any. The lock
+            /// is held while new threads are acquired.
             threads: Mutex<Weak<Threads>>,
             bill: OnceLock<Arc<Bill>>,
             account: Arc<Account>,
@@ -226,8 +228,8 @@ impl ScanMeter {
         part
     }
 
-    /// Creates a meter for a preliminary lookup, which the request later repeats with its own meter. The lookup is never
-    /// counted as a stale response.
+    /// Creates a meter for a preliminary table lookup, which the request repeats later with its real meter. If the preliminary
+    /// lookup uses stale data, it is not counted in the metric of stale responses.
     pub fn preliminary() -> Self {
         let meter = Self::default();
         meter.is_counted_stale.store(true, Ordering::Relaxed);
@@ -264,7 +266,7 @@ impl ScanMeter {
         exempt(|| Some(self.own_or_inherited_bill()?.header(&self.charges().tables, self.is_concealed())))
     }
 
-    /// Returns the payer that the scheduler charges for this request's work.
+    /// Returns the account that the CPU scheduler charges for this request's work.
     pub fn payer(self: &Arc<Self>) -> Payer {
         Arc::clone(self.whole.as_ref().unwrap_or(self)) as Payer
     }
@@ -290,8 +292,8 @@ impl ScanMeter {
         self.charges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the threads that all jobs of the request's scans share, calling `lease` if the request has no usable threads.
-    /// Sharing them limits how many cores the request takes.
+    /// Returns the dedicated threads that all scans of the request share. If the request has no usable threads, calls `lease` to
+    /// acquire some. Sharing the threads limits how many cores one request can occupy.
     pub fn threads(&self, lease: fn() -> Result<Arc<Threads>>) -> Result<Arc<Threads>> {
         if let Some(whole) = &self.whole {
             return whole.threads(lease);
@@ -325,8 +327,8 @@ impl ScanMeter {
         self.snapshot()
     }
 
-    /// Marks the response as stale. Returns whether the request has yet to be counted as stale, which is true at most once per
-    /// request.
+    /// Marks the response as based on stale data. Returns `true` if the caller should increment the metric of stale responses,
+    /// which happens at most once per request.
     pub fn mark_stale(&self) -> bool {
         self.is_stale.store(true, Ordering::Relaxed);
         self.whole.as_deref().map_or_else(|| !self.is_counted_stale.swap(true, Ordering::Relaxed), Self::mark_stale)
@@ -341,8 +343,8 @@ impl ScanMeter {
         (RevalidationWait(self), waited)
     }
 
-    /// Starts the next request of an exchange, whose requests share one meter. This resets the time spent waiting for
-    /// revalidations, and lets the new request be counted as stale again.
+    /// Prepares the meter for the next request on a Flight `DoExchange` stream, where all requests share one meter. This resets
+    /// the time spent waiting for revalidations, and lets the new request be counted as stale again.
     pub fn begin_request(&self) {
         self.is_counted_stale.store(false, Ordering::Relaxed);
         let mut waits = self.waits();
@@ -411,7 +413,8 @@ impl AsRef<Share> for ScanMeter {
     }
 }
 
-/// Settles the request's usage in the ledger. All work for a request holds its meter, so nothing is counted after the drop.
+/// Adds the request's usage to the per-user totals. Every task of the request holds a reference to the meter, so the counts are
+/// final when the meter is dropped.
 impl Drop for ScanMeter {
     fn drop(&mut self) {
         let Some(bill) = self.bill() else { return };

@@ -21,7 +21,7 @@ macro_rules! metrics {
         #[derive(Debug)]
         pub struct Metrics {
             registry: Registry,
-            /// Store usage that was not attributed to any meter, and that the ledger has not yet collected.
+            /// Object store usage that belongs to no request, and has not yet been added to the per-user totals.
             pub(super) unpaid_store_use: Arc<Mutex<StoreUse>>,
             $(#[doc = $counter_help] $(#[$counter_attribute])* pub $counter: IntCounter,)*
             $(#[doc = $labelled_help] $(#[$labelled_attribute])* pub $labelled: IntCounterVec,)*

@@ -38,7 +38,7 @@ pub use self::request::{ColumnLookup, RequestRecord, RowGroupRecord, TracedRowGr
 use self::request::{LineBatch, RequestLines};
 use self::writer::{Output, TraceWriter, WriterCommand};
 
-/// Operators filter the log by this name, so it does not follow the module's path.
+/// The log target. It is fixed instead of following the module's path, because administrators filter logs by it.
 const LOG_TARGET: &str = "flightcache_server::record";
 
 /// How long [`Recorder::close`] waits for the writer.

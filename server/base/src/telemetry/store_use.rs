@@ -43,13 +43,13 @@ pub struct StoreUse {
     sent: [u64; 4],
     /// Number of the sent requests that have no price, indexed by [`Verb`].
     free: [u64; 4],
-    /// Number of the needed reads that are of local tables, and so would have had no price.
+    /// Number of the reads in `needed` that are from local tables, and so would have cost nothing even without a cache.
     pub(super) free_needed: u64,
     /// Bytes that were read.
     pub bytes: u64,
     /// The reads that the requested column chunks would have needed without a cache.
     pub needed: StoreReads,
-    /// The needed bytes that came from the cache.
+    /// Bytes that were served from the cache instead of being read from the object store.
     pub saved_bytes: u64,
     cross_zone_bytes: u64,
 }
@@ -63,7 +63,8 @@ pub struct StorePrices {
 }
 
 impl StoreUse {
-    /// Creates a usage of `needed` reads, of which the cache supplied `saved_bytes`.
+    /// Creates a usage record for data that would have taken the reads `needed` without a cache, and of which the cache supplied
+    /// `saved_bytes`.
     pub fn of_needed(needed: StoreReads, saved_bytes: u64) -> Self {
         Self { needed, saved_bytes, ..Self::default() }
     }
@@ -81,7 +82,7 @@ impl StoreUse {
         self.sent(verb).saturating_sub(self.free[verb as usize]) as f64
     }
 
-    /// Returns the average price of a needed read.
+    /// Returns the average price of the object store reads that requests would have made without a cache.
     #[doc(hidden)]
     pub fn price_per_needed_read(&self, prices: StorePrices) -> f64 {
         prices.per_read * (1.0 - self.free_needed as f64 / self.needed.requests.max(1) as f64).max(0.0)
@@ -133,13 +134,13 @@ impl AddAssign for StoreUse {
     }
 }
 
-/// Counts a node's requests, and charges each to the meter that pays in the current task.
+/// Counts a node's object store requests, and charges each one to the user that the current task works for.
 #[derive(Clone, Debug)]
 pub struct StoreCounter {
     sent: [IntCounter; 4],
     free: [IntCounter; 4],
     bytes: IntCounter,
-    /// Store usage that no meter pays for. The lock guards only this field.
+    /// Object store usage that is not charged to any request. The lock guards only this field.
     unpaid: Arc<Mutex<StoreUse>>,
 }
 
@@ -157,7 +158,7 @@ impl StoreCounter {
         self.charge(used);
     }
 
-    /// Removes the price of a request that has been counted.
+    /// Marks an object store request that was already counted as free of charge.
     #[doc(hidden)]
     pub fn waive_request(&self, verb: Verb) {
         self.free[verb as usize].inc();
@@ -183,7 +184,8 @@ impl Metrics {
     /// Returns this node's total store usage since it started.
     pub fn store_use(&self) -> StoreUse {
         StoreUse {
-            // Read the needed counters first, because a request is counted before the need that it serves.
+            // Load the counts of reads needed without a cache before the counts of requests sent. They are incremented in the
+            // opposite order, so a concurrent read cannot inflate the savings.
             needed: StoreReads { requests: self.needed_requests.get(), bytes: self.needed_bytes.get() },
             saved_bytes: self.saved_bytes.get(),
             sent: VERBS.map(|verb| self.store_verbs.with_label_values(&[verb]).get()),
@@ -194,7 +196,7 @@ impl Metrics {
         }
     }
 
-    /// Counts bytes that came from another zone or went to one. The server pays for them.
+    /// Counts bytes that were sent to or received from another availability zone. They are charged to the server, not to a user.
     pub fn count_cross_zone(&self, bytes: usize) {
         self.cross_zone_bytes.inc_by(bytes as u64);
         self.unpaid_store_use.lock().unwrap_or_else(PoisonError::into_inner).cross_zone_bytes += bytes as u64;

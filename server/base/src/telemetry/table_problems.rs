@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::log::excerpt;
 
-/// The code of a failed read. All other codes are those of warnings.
+/// The problem code for a table that could not be read. All other problems use the code of the corresponding warning.
 pub const UNREADABLE: &str = "unreadable";
 const MAX_TABLES: usize = 200;
 const MAX_PROBLEMS_PER_TABLE: usize = 8;

@@ -133,7 +133,7 @@ fn a_slot_that_is_new_here_came_from_its_owner() {
     for &(slot, from) in &mine {
         assert_eq!(uuid(from.unwrap()).to_string(), seen.map.owner(slot).id);
     }
-    // The result is the same for a node that never saw the other nodes' map.
+    // A node that becomes active without first seeing the other nodes' slot map derives the same previous owners.
     let at_once = follow(&alone, &View::new([member(ME), member(2), member(3)]), now);
     assert_eq!(previous(&at_once, now), mine);
 

@@ -145,7 +145,7 @@ async fn the_longest_messages_arrive() {
     let open = async || SealedSocket::open(LOOPBACK, keys(), Arc::new(now_ms), refused.clone()).await.unwrap();
     let (mut sender, mut receiver) = (open().await, open().await);
     let (from, to) = (sender.local_addr().unwrap(), receiver.local_addr().unwrap());
-    // A greeting has eight bytes in addition to the cluster's name.
+    // chitchat's opening message takes eight bytes plus the length of the cluster's name.
     let longest = 65_507 - 8;
     for length in [0, longest - 51, longest - 50, longest - 49, longest] {
         sender.send(to, greeting(&"x".repeat(length))).await.unwrap();

@@ -44,8 +44,8 @@ struct RetiredVersion {
 }
 
 impl Retired {
-    /// Returns the first replaced but still readable part of `name` that matches `is_wanted`, and postpones the removal of that
-    /// part's version.
+    /// Finds the first part that matches `is_wanted` in the replaced versions of the dataset `name`, which are kept for reads in
+    /// progress. Also postpones the removal of the version that contains the part.
     pub(super) fn read(&self, name: &DatasetName, now_ms: u64, is_wanted: impl Fn(&Part) -> bool) -> Option<Part> {
         lock(&self.0).get_mut(name)?.iter_mut().find_map(|version| {
             let part = version.parts.iter().find(|part| is_wanted(part))?;
@@ -113,8 +113,9 @@ impl Scratch {
         if if_unstored == IfUnstored::Ignore { Ok(()) } else { stored }
     }
 
-    /// Brings the local shards of `name` in line with its manifest: retires or removes the shards of parts that are gone,
-    /// and records missing shards to be reported as lost. The caller must hold the change lock of `name`.
+    /// Updates the local shards of the dataset `name` to match its manifest. Shards that are no longer needed are removed or
+    /// scheduled for removal, and missing shards are queued to be reported as lost. The caller must hold the lock for changes to
+    /// `name`.
     pub(super) fn reconcile_shards(&self, name: &DatasetName) {
         let manifest = self.names.get(name);
         let parts = manifest.as_ref().map_or(&[][..], |(manifest, _)| &manifest.parts);
@@ -160,7 +161,8 @@ impl Scratch {
 
     /// Removes the datasets, tombstones and replaced versions whose deadline has passed. Failures are logged where they happen.
     pub(super) async fn expire(self: &Arc<Self>) {
-        // An outdated manifest may lack an append that extended the TTL.
+        // Synchronize with the other nodes before expiring anything, because this node may have missed an append that extended a
+        // TTL.
         self.catch_up().await;
         let now_ms = self.host.now_ms();
         let expire = |name| async move { _ = self.change(&name, IfUnstored::Apply, |_, _| Ok(())).await };

@@ -100,8 +100,8 @@ impl Scratch {
             let expires_ms = manifest.expires_ms();
             let result = edit(scratch, manifest)?;
             let added = content.and_then(|content| manifest.part_with(content));
-            // The holders of earlier parts need the manifest too if this is a duplicate append, which acknowledges an
-            // earlier part, or if the expiry was extended, which affects all parts.
+            // In two cases, the nodes that store the dataset's earlier parts must also store the new manifest. A retried append
+            // adds nothing and acknowledges an earlier part instead, and an extended expiry affects all parts.
             let earlier = if added.is_none() || manifest.expires_ms() > expires_ms { &manifest.parts[..] } else { &[] };
             let members = scratch.responsive_members();
             let live = earlier.iter().flat_map(|part| &part.layout.shards).filter(|placement| members.can_serve(placement));
@@ -115,7 +115,8 @@ impl Scratch {
         let commit = async move {
             let claim = scratch.id_after(Id::default());
             let arbiter = scratch.claim(&name, claim).await?;
-            // Keep the shards from here on, because the change may complete even if this task is dropped with its runtime.
+            // From here on, dropping the upload must not discard its shards. The manifest change may complete even if a runtime
+            // shutdown drops this task.
             upload.iter_mut().for_each(Upload::keep);
             let edited = scratch.change(&name, if_unstored, edit).await;
             let unused = upload.take_if(|_| !edited.as_ref().is_ok_and(|edited| edited.has_added));

@@ -93,8 +93,8 @@ impl Scratch {
             }
         }
         let nodes = ((fixed_bytes + adaptive_bytes) / (self.config.capacity_bytes.max(1) as f64 * TARGET_FILL)).ceil() as usize;
-        // Adaptive parts have one parity shard however few nodes they are spread over, so one extra node holds all their
-        // parity.
+        // Data with the default redundancy always has one parity shard, however few nodes there are. One extra node is therefore
+        // enough for all of that parity.
         fewest.max(nodes.saturating_add(usize::from(adaptive_bytes > 0.0)))
     }
 }

@@ -52,7 +52,8 @@ impl PutOptions {
         self.token.as_ref().map(|token| format!("{:032x}", xxh3_128(token.as_bytes())))
     }
 
-    /// Returns the part that an earlier attempt of this append added, which is identified by having the same token.
+    /// If this append is a retry, returns the dataset part that an earlier attempt added. That part has the same idempotency
+    /// token.
     fn earlier_attempt<'a>(&self, manifest: &'a Manifest) -> Option<&'a Part> {
         let hash = self.token_hash().filter(|_| self.mode == PutMode::Append)?;
         manifest.parts.iter().find(|part| part.token.as_ref() == Some(&hash))
@@ -69,7 +70,7 @@ pub struct Put {
 }
 
 enum Stage {
-    /// The first bytes are buffered in memory, because the default redundancy depends on whether the part stays tiny.
+    /// The first bytes are buffered in memory, because the default redundancy is different for very small writes.
     Buffering(Vec<u8>),
     Uploading(Upload),
     /// A write failed or was cancelled.
@@ -187,7 +188,8 @@ impl Scratch {
         let after = |ttl: Duration| part.id.time_ms().saturating_add(millis(ttl));
         let stated_ms = options.ttl.map(after).or(manifest.expires_ms());
         part.expires_ms = stated_ms.unwrap_or_else(|| after(self.config.default_ttl.min(self.config.max_ttl)));
-        // Unreachable holders would miss a TTL extension, and would remove their shards at the old expiry time.
+        // The nodes that store the dataset's shards must learn of a TTL extension. An unreachable node would remove its shards
+        // at the old expiry time.
         let members = self.responsive_members();
         let is_unavailable = |earlier: &Part| health(&earlier.layout, &members) == DatasetHealth::Unavailable;
         if Some(part.expires_ms) > manifest.expires_ms() && manifest.parts.iter().any(is_unavailable) {
@@ -272,8 +274,8 @@ impl Put {
         };
         let needed = self.options.redundancy.map_or(2, Redundancy::shards);
         let (mut candidates, failure) = self.scratch.vetted_candidates(needed).await;
-        // The final size is unknown, and the fullest holder limits it. The default redundancy therefore excludes nodes with
-        // less than a quarter of the free space of the second emptiest node.
+        // The size of the put is not known yet, and is limited by the chosen node with the least free space. With the default
+        // redundancy, therefore, skip nodes that have less than a quarter of the free space of the second emptiest node.
         if let Some(second) = candidates.get(1).filter(|_| self.options.redundancy.is_none()) {
             let least_bytes = second.free_bytes / 4;
             candidates.retain(|candidate| candidate.free_bytes >= least_bytes);

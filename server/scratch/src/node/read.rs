@@ -36,8 +36,8 @@ struct WindowRead<'a> {
     blocks: Blocks,
     /// The index of each shard whose read failed, with the error.
     failures: Vec<(usize, Error)>,
-    /// For each shard, whether its read may be abandoned if its holder starts to lag, because other shards can replace it.
-    /// This is false for a holder that already lags, because such a holder is only read as a last resort.
+    /// For each shard, whether to abandon its read and use other shards if its node becomes slow. This is false if the node is
+    /// already known to be slow, because such a node is only read as a last resort.
     may_give_up: Vec<bool>,
 }
 
@@ -48,7 +48,7 @@ fn span(mut stripes: impl Iterator<Item = u64>) -> Option<Range<u64>> {
 }
 
 impl Scratch {
-    /// Returns the current or retired part with this id.
+    /// Returns the dataset part with this id. It may belong to a replaced version that is still readable.
     ///
     /// If the part is unknown, fetches the manifest from the other members first. Another node may have planned a read of a
     /// part whose manifest has not reached this node yet.

@@ -43,8 +43,8 @@ pub(super) struct RepairState {
     absent_since: Mutex<HashMap<String, Instant>>,
     /// State of the rate limiter: the earliest time at which the next read for a repair or scrub may start.
     paced_until: Mutex<Option<Instant>>,
-    /// The number of datasets whose shards this draining node failed to move to other nodes. It is `Some` after a repair
-    /// round in which no dataset had attempts left.
+    /// The number of datasets whose shards this draining node failed to move to other nodes. It is `None` until every dataset
+    /// has either moved or used up its retries.
     handed_over: watch::Sender<Option<usize>>,
 }
 
@@ -72,7 +72,8 @@ impl Scratch {
     }
 
     pub(super) async fn repair_round(self: &Arc<Self>) {
-        // After a partition, the other side may have repaired or deleted what looks damaged here.
+        // Synchronize manifests first. After a network partition, other nodes may already have repaired or deleted a dataset
+        // that looks damaged here.
         self.catch_up().await;
         let state = &self.repair;
         let members = self.members();
@@ -103,8 +104,8 @@ impl Scratch {
         }
     }
 
-    /// Returns the number of datasets that this draining node failed to hand over, or `None` while any dataset has attempts
-    /// left.
+    /// Returns the number of datasets whose shards this draining node failed to move to other nodes, or `None` while some moves
+    /// are still being attempted.
     fn failed_hand_overs(&self, members: &Members) -> Option<usize> {
         let queue = lock(&self.repair.queue).clone();
         let has_work = |part: &Part| matches!(plan::need(part, &self.config.node, members, |_| false), Need::Work(_));
@@ -114,8 +115,8 @@ impl Scratch {
         left.try_fold(0, |failed, (_, inspection)| (inspection.failures >= HAND_OVER_ATTEMPTS).then_some(failed + 1))
     }
 
-    /// Repairs the parts of a dataset that this node is responsible for, and returns whether a part is waiting for an absent
-    /// holder to return. A failure of one part does not stop the repair of the other parts.
+    /// Repairs the parts of a dataset that this node is responsible for. Returns whether a repair was postponed because an
+    /// absent node may still return with its shard. A failure of one part does not stop the repair of the other parts.
     async fn repair_dataset(self: &Arc<Self>, name: &DatasetName) -> Result<bool> {
         let Some(manifest) = self.names.live(name, self.host.now_ms()) else { return Ok(false) };
         let mut members = self.members();

@@ -25,7 +25,8 @@ use crate::manifest::{Part, Placement};
 use crate::shards::{ShardHeader, ShardKey, StoredShard};
 
 const LOG_TARGET: &str = "flightcache_scratch::sweep";
-/// Milliseconds without data from a shard's writer after which the sweep asks the writer whether it is still uploading.
+/// Milliseconds without new data for a shard after which garbage collection asks the uploading node whether the upload is still
+/// running.
 const IDLE_MS: u64 = 1_000;
 const SILENT_WRITER_MS: u64 = 10_000;
 const SHARDS_AT_A_TIME: usize = 8;
@@ -34,7 +35,7 @@ const SHARDS_AT_A_TIME: usize = 8;
 enum Standing {
     Listed,
     Superseded(Box<Part>),
-    /// The shard's part was replaced. `change.rs` removes the shard.
+    /// The shard belongs to a dataset version that was replaced. `change.rs` is responsible for removing it.
     Retired,
     Unpublished,
 }
@@ -71,7 +72,8 @@ impl Scratch {
         };
         let is_superseded = match placement_of(header, part) {
             Some(placement) if placement.shard == header.id && placement.holder == self.config.node => return Standing::Listed,
-            // The two are equal if the manifest lists this very shard under a previous id of this node.
+            // The placement's stamp equals the shard's id if the manifest lists this same shard, but under an id that this node
+            // had earlier.
             Some(placement) => placement.stamp >= header.id,
             None => part.layout.id > header.layout,
         };
@@ -90,8 +92,8 @@ impl Scratch {
                 shard.heard_ms.store(now_ms, Ordering::Relaxed);
                 return false;
             }
-            // A writer publishes the manifest before it ends its upload, so its manifest shows whether the shard was
-            // committed.
+            // The upload has ended. The uploading node commits before it ends an upload, so fetch its manifest to learn whether
+            // the shard was committed.
             Ok(false) => self.fetch_manifest(writer, name).await.is_ok() && !self.names.is_damaged(name),
             Err(_) => false,
         };
@@ -99,10 +101,10 @@ impl Scratch {
         (has_given_up || u128::from(silent_ms) >= patience_ms) && matches!(self.standing(shard), Standing::Unpublished)
     }
 
-    /// Returns whether a shard that a repair has superseded can be removed.
+    /// Returns whether a local shard can be removed now that a repair has replaced it.
     ///
-    /// If the shard is intact, and its replacement is unavailable or shares a node with another shard of the part, this may
-    /// put the shard back into the manifest instead.
+    /// An intact shard may instead be put back into the manifest. That happens if the replacement is unavailable, or is on the
+    /// same node as another shard of the same data.
     async fn yield_or_return(self: &Arc<Self>, shard: &StoredShard, mut part: Part) -> bool {
         let header = &shard.header;
         let me = &self.config.node;
@@ -128,7 +130,8 @@ impl Scratch {
     }
 }
 
-/// Returns the placement in `part` at this shard's index, or `None` if the part now has a different layout than the shard.
+/// Returns where the manifest entry `part` places the shard with the same index as `header`. Returns `None` if the part has been
+/// re-encoded since the shard was written.
 fn placement_of<'a>(header: &ShardHeader, part: &'a Part) -> Option<&'a Placement> {
     part.layout.shards.get(header.index).filter(|_| part.layout.id == header.layout)
 }

@@ -27,10 +27,10 @@ pub(super) struct Candidate {
     pub(super) free_bytes: u64,
 }
 
-/// An upload in progress of some or all shards of one layout.
+/// An upload in progress of some or all shards of one dataset part.
 ///
-/// Dropping the upload discards its shards, unless they were [kept](Upload::keep). If this node dies, the sweep on each
-/// holder removes them.
+/// Dropping the upload discards its shards, unless they were [kept](Upload::keep). If this node dies, the receiving nodes
+/// garbage-collect the shards.
 pub(super) struct Upload {
     scratch: Arc<Scratch>,
     name: DatasetName,
@@ -86,22 +86,23 @@ impl Scratch {
         (candidates, failure)
     }
 
-    /// Creates the placement of a new shard on `holder`, and registers the shard as being uploaded. In a merge, the new
-    /// placement wins over a placement whose stamp is `after`.
+    /// Creates the placement of a new shard on `holder`, and registers the shard as being uploaded. The placement gets a later
+    /// timestamp than `after`, so it replaces the old placement when manifests are merged.
     fn new_placement(&self, holder: &str, after: Id) -> Placement {
         let id = self.id_after(after);
         lock(&self.uploads).insert(id);
         Placement { stamp: id, is_lost: false, holder: holder.to_owned(), shard: id, checksum: 0 }
     }
 
-    /// Requests that each holder remove its shard. A holder that does not respond removes the shard later, in its sweep.
+    /// Asks each node to remove its shard. A node that does not respond garbage-collects the shard later.
     async fn discard(self: Arc<Self>, shards: Vec<(String, ShardKey)>) {
         join_all(shards.iter().map(|(holder, key)| self.call::<()>(holder, Request::Discard { key: key.clone() }))).await;
     }
 }
 
 impl Upload {
-    /// Starts an upload of all shards of a new layout, which wins a merge over the layout whose id is `after`.
+    /// Starts an upload of all shards of a newly encoded dataset part. The new shard layout gets a later id than `after`, so it
+    /// replaces the old layout when manifests are merged.
     ///
     /// The shards go to the first nodes of `candidates`, which must contain at least one node for each shard.
     pub(super) fn of_layout(

@@ -16,7 +16,7 @@ async fn any_two_of_six_may_be_lost_but_no_third() {
         cluster.put(0, "t", replace("4+2"), &bytes).await.unwrap();
         assert_eq!(cluster.node(0).nodes_needed(), 6);
         cluster.kill(first);
-        // Down, but still a member.
+        // Make all requests to the node fail, while the node remains a cluster member.
         cluster.set(second, |node| node.fails = Some(""));
         cluster.assert_has("t", &[&bytes]).await;
         cluster.kill(second);
@@ -208,7 +208,7 @@ async fn a_silent_member_does_not_reduce_the_default_to_one_copy() {
 #[tokio::test(start_paused = true)]
 async fn a_hanging_member_stops_no_call_and_its_late_work_revives_nothing() {
     let (old, new) = (data(0, 300_000), data(1, 300_000));
-    // Try each node, so that the name's arbiter hangs in one of the iterations.
+    // Let each node hang in turn, so that one iteration hits the node that serializes the dataset's commits.
     for hanging in 0..4 {
         let cluster = in_memory(4);
         let at = (hanging + 1) % 4;

@@ -117,7 +117,7 @@ impl Run {
         write.is_acknowledged = result.is_ok() && self.cluster.live().contains(&at);
         self.acknowledged += usize::from(write.is_acknowledged);
         self.writes.push(write);
-        // Across a partition, only the clock orders writes.
+        // Advance the clock, because writes on different sides of a network partition are ordered only by their timestamps.
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 

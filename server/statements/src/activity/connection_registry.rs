@@ -59,7 +59,7 @@ pub struct ConnectionActivity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Signal {
-    /// Fails the message that the connection is handling, if there is one.
+    /// Cancels the request that the connection is currently handling, if any. The connection stays open.
     Cancel,
     Terminate,
 }
@@ -86,7 +86,7 @@ pub struct OpenConnection {
     /// Signals a cancellation. The signal has an effect only while the connection is handling a message.
     pub cancelled: Notify,
     pub terminated: CancellationToken,
-    /// The lock guards the fields only.
+    /// The connection's current state, as listings report it. The lock is held only to read or update the fields.
     activity: Mutex<ConnectionActivity>,
 }
 

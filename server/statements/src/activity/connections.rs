@@ -96,7 +96,7 @@ impl Activity {
 
     /// Returns the SQL function `_pg_signal_backend(process_id, signal)`.
     ///
-    /// The function blocks a thread of its job while it waits for another node, for up to `PATIENCE` per request.
+    /// The function blocks one of the statement's threads while it waits for another node, for up to `PATIENCE` per request.
     pub(crate) fn signal_function(&self) -> ScalarUDF {
         let view = Arc::new(self.clone());
         text_function(SIGNAL_BACKEND, Volatility::Volatile, move |arguments| {

@@ -35,7 +35,8 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
-    /// Creates a node's activity. Nothing is visible until [`Self::for_caller`] sets a caller.
+    /// Creates the tracker of a node's statements, connections and usage. It shows nothing until [`Self::for_caller`] sets the
+    /// caller whose rights apply.
     pub(crate) fn new(engine: Arc<Engine>, io: IoHandle) -> Self {
         Self { engine, running: Arc::default(), connections: Arc::default(), io, caller: Caller::nobody() }
     }

@@ -26,7 +26,7 @@ pub(super) fn listed_text(sql: &str) -> String {
 #[derive(Debug, Default)]
 pub(crate) struct StatementRegistry(Mutex<HashMap<Vec<u8>, RunningStatement>>);
 
-/// A statement in flight. One handle may have several result streams, which `answers` counts.
+/// A running statement. The same statement handle may be executed by several result streams at once, and `answers` counts them.
 #[derive(Debug)]
 struct RunningStatement {
     caller: Caller,
@@ -46,7 +46,8 @@ pub(crate) struct RegisteredStatement {
 }
 
 impl StatementRegistry {
-    /// Registers a result stream under the flight id of its handle, or under a new id if the handle has none.
+    /// Registers a statement's result stream, so that it can be listed and cancelled. The stream is registered under the id in
+    /// the statement's handle, or under a new id if the handle has none.
     pub(crate) fn register(self: &Arc<Self>, request: &StatementRequest, began: Instant) -> RegisteredStatement {
         let StatementRequest { handle, caller, meter, .. } = request;
         let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.flight_id().to_vec() };

@@ -26,7 +26,7 @@ impl Activity {
         if begin.is_empty() {
             return Err(Error::invalid("name the statement to cancel"));
         }
-        // The partitions of a flight are listed by each node that runs one.
+        // Deduplicate the ids, because a partitioned statement is listed by every node that runs one of its partitions.
         let mut meant: BTreeSet<_> = all.into_iter().map(|statement| statement.id).filter(|id| id.starts_with(&begin)).collect();
         if meant.len() > 1 {
             return Err(Error::invalid(format!("the ids of {} statements begin with {begin:?}", meant.len())));
@@ -99,11 +99,12 @@ impl Activity {
         Ok((statements, silent))
     }
 
-    /// Cancels the result streams of a flight's tickets on all nodes, and returns whether there were any.
+    /// Cancels the result streams of the statement `handles` on all nodes, and returns whether there were any.
     ///
-    /// Only a manager may cancel the streams of another caller.
+    /// Only a caller with the `manage` right may cancel the streams of another caller.
     pub(crate) async fn cancel_everywhere(&self, handles: &[Handle]) -> Result<bool> {
-        // A flight's tickets share one id. Any other id is cancelled on this node only, which bounds the calls to other nodes.
+        // The handles from one `FlightInfo` all have the same id, so only the first id is broadcast. Any other ids are cancelled
+        // on this node only, which bounds the number of calls to other nodes.
         let Some(first) = handles.first() else { return Ok(false) };
         let others = handles.iter().filter(|handle| handle.flight_id() != first.flight_id());
         let has_stopped = others.filter(|handle| self.running.cancel(handle.flight_id(), &self.caller)).count() > 0;

@@ -42,7 +42,8 @@ impl Activity {
         self.outside_job(collect).await?
     }
 
-    /// Returns the cluster's sizing curve. A request from another node gets this node's curve.
+    /// Returns the cluster's sizing curve, which estimates how the cache would perform at other capacities. A request from
+    /// another node gets only this node's curve.
     pub(crate) async fn sizing_report(&self, request: UsageRequest) -> Result<Sizing> {
         if request.passed_on {
             self.caller.check_server()?;

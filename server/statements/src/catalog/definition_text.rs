@@ -11,7 +11,8 @@ use crate::resolve::Names;
 
 pub(crate) fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
     let location = literal(table.url());
-    // Only the configuration can pin a table to an earlier version. The equivalent in SQL is a view.
+    // `CREATE EXTERNAL TABLE` cannot pin a table to an earlier version; only the configuration file can. Such a table is shown
+    // as an equivalent view.
     if let Some((keyword, value)) = table.as_of() {
         return Ok(format!("CREATE VIEW {name} AS SELECT * FROM {location} {keyword} AS OF {}", literal(value)));
     }

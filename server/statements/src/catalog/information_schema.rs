@@ -112,7 +112,8 @@ impl InformationSchema {
         Ok(listing)
     }
 
-    /// Returns a view without planning it, so without columns. The view has its definition if the caller may read its tables.
+    /// Returns a placeholder for listing a view. The view is not planned, so the placeholder has no columns. It includes the
+    /// view's SQL only if the caller may read the view's tables.
     fn unplanned_view(&self, [catalog, schema, name]: &[String; 3]) -> Option<Arc<dyn TableProvider>> {
         let names = &self.tables.names;
         let named = if catalog == CATALOG { names.named(&names.registered_name(schema, name)?).ok()?? } else { return None };
@@ -145,12 +146,13 @@ async fn table_over(listing: Listing<ListedCatalog>, name: &str) -> Result<Optio
     InformationSchemaProvider::new(Arc::new(listing)).table(name).await
 }
 
-/// A table of the information schema whose rows depend on a listing, or on the session.
+/// An `information_schema` table that is computed for each scan, from the tables that the caller can see or from the session's
+/// settings.
 #[derive(Debug)]
 struct InformationTable {
     information_schema: InformationSchema,
     name: String,
-    /// `DataFusion`'s table over an empty listing.
+    /// `DataFusion`'s implementation of this `information_schema` table, built over an empty catalog.
     empty: Arc<dyn TableProvider>,
 }
 
@@ -238,7 +240,8 @@ pub(super) fn passing(state: &dyn Session, filters: &[Expr], batch: &RecordBatch
 struct Listing<T>(BTreeMap<String, T>);
 
 type ListedCatalog = Listing<Arc<ListedSchema>>;
-/// A table is `None` if it was not opened, or cannot be read. A view is `None` only if its columns are wanted and cannot be read.
+/// The tables and views of one schema, by name. A table's entry is `None` if the table was not opened or is unreadable. A view's
+/// entry is `None` only if its columns were requested and could not be determined.
 type ListedSchema = Listing<Option<Arc<dyn TableProvider>>>;
 
 impl CatalogProviderList for Listing<ListedCatalog> {

@@ -30,9 +30,10 @@ use crate::resolve::Tables;
 #[derive(Clone)]
 pub(crate) struct StatementCatalog {
     tables: Arc<Tables>,
-    /// The activity as the statement's own caller sees it, even within a granted view.
+    /// The cluster's running statements, connections and usage. They are always filtered by the rights of the statement's
+    /// caller, never by those of a view's owner.
     pub(crate) activity: Activity,
-    /// The listing behind `pg_catalog`, which is built on first use.
+    /// The list of names from which the `pg_catalog` tables are built. It is created on first use.
     listing: Arc<OnceCell<Arc<Listing>>>,
     /// The result of [`Self::has_default_scope`].
     has_default_scope: Arc<OnceLock<bool>>,

@@ -102,9 +102,10 @@ impl StatementCatalog {
         functions
     }
 
-    /// Gives the dialect the caller's table names, if such a table may hide a catalog table that `sql` names.
+    /// Passes the caller's table names to the `PostgreSQL` dialect, if `sql` names a `pg_catalog` table that a user's table
+    /// could shadow.
     ///
-    /// This is not done for a view, so that all callers read the same tables through the view.
+    /// This is not done for a view's query, so that the view reads the same tables for all callers.
     pub(crate) async fn list_for_dialect(&self, config: &mut SessionConfig, sql: &str) {
         if catalog::may_be_hidden_in(sql) {
             config.set_extension(self.listing().await);
@@ -184,7 +185,7 @@ fn setting_functions(session: &Arc<PostgresSession>, is_of_port: bool) -> [Scala
         let [Some(name), Some(value), Some(is_local)] = *arguments else {
             return exec_err!("set_config takes a name, a value and a boolean");
         };
-        // The request outlives the statement's job.
+        // The requested setting change outlives the statement, so its allocation is not charged to the statement's memory limit.
         flightcache_guard::exempt(|| {
             let mut requests = lock(&written.requests);
             if requests.len() == MAX_REQUESTS || name.len() + value.len() > 64 << 10 {

@@ -28,7 +28,8 @@ pub(super) struct ColumnsTable {
     pub(super) listing: Arc<Listing>,
     pub(super) database: String,
     pub(super) relations: Arc<dyn Relations>,
-    /// The table's join columns, each with a plan that returns the keys which the column can match.
+    /// The columns on which this table is joined. Each is paired with a plan that returns the join keys from the other side of
+    /// the join.
     pub(super) joined: Vec<(String, LogicalPlan)>,
 }
 
@@ -92,14 +93,15 @@ impl TableProvider for ColumnsTable {
 }
 
 impl StatementCatalog {
-    /// Attaches their join keys to the scans of a `ColumnsTable` in an optimised plan, so that the scans open fewer tables.
+    /// Passes join keys down to each scan of a `ColumnsTable`, which lists the columns of all tables. The scan then opens only
+    /// the tables that the join can match. `plan` must be optimised.
     pub(crate) fn narrow_column_scans(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
         if !self.listing.initialized() {
             return Ok(plan);
         }
         plan.transform_up_with_subqueries(|node| {
             let LogicalPlan::Join(mut join) = node else { return Ok(Transformed::no(node)) };
-            // A side can be narrowed only if the join discards that side's unmatched rows.
+            // One input of a join can be restricted to the other input's keys only if the join discards its unmatched rows.
             let is_inner = matches!(join.join_type, JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi);
             for (left, right) in &join.on {
                 if is_inner || join.join_type == JoinType::Left {
@@ -116,7 +118,8 @@ impl StatementCatalog {
 }
 
 fn narrowed(side: &Arc<LogicalPlan>, key: &Expr, other: &Arc<LogicalPlan>, other_key: &Expr) -> Result<Arc<LogicalPlan>> {
-    // The other side runs twice, so it has to be cheap, and to return the same rows.
+    // The join input that supplies the keys runs twice, once for the keys and once for the join. It must therefore be cheap and
+    // deterministic.
     let is_unfit = |node: &LogicalPlan| {
         let reads_rows = matches!(node, LogicalPlan::TableScan(scan) if scan.table_name.schema() != Some(flightcache_postgres::catalog::PG_CATALOG));
         Ok(reads_rows

@@ -83,7 +83,8 @@ fn listing(listed: Listed, catalog: Option<&str>, schema: Option<&str>, pattern:
         if given.is_empty() { String::new() } else { format!(" WHERE {}", given.join(" AND ")) }
     };
     let of_tables = filter(&[("table_catalog =", catalog), ("table_schema =", schema), ("table_name LIKE", pattern)]);
-    // `schemata` omits `information_schema`, and with it a catalog that has no other schema.
+    // Also collect schemas from the list of tables. `schemata` omits `information_schema`, so a catalog without any other schema
+    // would be missing.
     let schemas = "(SELECT DISTINCT table_schema AS schema_name, table_catalog AS catalog_name FROM information_schema.tables \
                    UNION SELECT schema_name, catalog_name FROM information_schema.schemata) AS listed";
     match listed {
@@ -134,7 +135,8 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, tables:
         (NameKind::Table, NameKind::Table) => {
             let format = match tables.cache.open(&named.text).await {
                 Ok(open) => open.table().format_and_location().0,
-                // A name whose files are gone still has its definition.
+                // Show the table's definition even if its files no longer exist. The format cannot be detected then, so assume
+                // Parquet.
                 Err(error) if error.kind == ErrorKind::NotFound => "PARQUET",
                 Err(error) => return Err(error),
             };

@@ -52,7 +52,7 @@ impl Replication {
 
     async fn discover_nodes(&self, alone: Duration) {
         let cluster = self.engine.cluster();
-        // A node stops joining when it sees the same owners as another node.
+        // A node leaves the state `Joining` once it agrees with another node on which nodes own slots.
         let has_joined = |map: &SlotMap| {
             map.nodes().len() > 1
                 && map.nodes().iter().any(|node| node.id == cluster.node_id() && node.state != NodeState::Joining)
@@ -94,7 +94,7 @@ impl Replication {
         let body = bodies.first().ok_or_else(|| Error::internal("the node listed no tables"))?;
         let theirs = serde_json::from_slice::<SourcesInfo>(body).map_err(|e| Error::invalid(e.to_string()))?.tables;
         let mut ours = Names::new(Arc::clone(&self.tables), Caller::everybody(), BTreeMap::new()).for_scans();
-        // A node of the first release has no datasets and no views.
+        // Leave datasets and views out of the comparison, because the peer runs the first release, which supports neither.
         let views = self.tables.view_names(&Caller::everybody());
         ours.retain(|name, text| !text.starts_with(SCRATCH_ROOT) && !views.contains(name));
         let profile = self.engine.cluster().profile(&node.id);

@@ -84,7 +84,7 @@ fn define(name: &str, query: &str, known: &BTreeSet<String>, state: &SessionStat
         if let Some((catalog, schema)) = reference.catalog().filter(|catalog| *catalog != CATALOG).zip(reference.schema()) {
             let namespace = schema.split('.').map(str::to_owned).collect();
             let text = CatalogTableName { catalog: catalog.to_owned(), namespace, table: table.to_owned() }.to_string();
-            // Only the catalog knows the location, so the name stands in for it.
+            // Record the table's name in place of its URL, because finding the URL would take a request to the external catalog.
             view.names.insert(format!("{}{text}", ViewDefinition::OF_CATALOG), [text].into());
         } else if table.contains("://") {
             view.urls.insert(TableDefinition::parse(table)?.url().to_owned());
@@ -116,7 +116,7 @@ pub(super) fn take_in_order(pending: &mut BTreeMap<String, ViewDefinition>) -> V
 }
 
 impl Definitions {
-    /// Refuses a change of a declared view or of its grants.
+    /// Fails if `change` would alter a view that the configuration file declares, or the grants of such a view.
     pub(super) fn check_undeclared(&self, change: &NameChange, caller: &Caller) -> Result<()> {
         let named = match change {
             NameChange::Create { if_not_exists: true, .. } | NameChange::WarmRule(_) => None,

@@ -46,7 +46,8 @@ pub fn as_dump(script: &str) -> Result<Option<String>> {
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
     }
-    // The server ends the title with LF. A tool that changed this line end has also changed those within names and strings.
+    // Detect converted line endings from the title line, which the server always ends with LF. A tool that converted it has also
+    // converted the line breaks within names and strings.
     let line_end = ["\r\r\n", "\r\n", "\r"].into_iter().find(|end| below_title.starts_with(end));
     Ok(Some(script.replace(line_end.unwrap_or("\n"), "\n")))
 }
@@ -66,12 +67,14 @@ impl Script {
 }
 
 impl Definitions {
-    /// Responds to `flightcache.dump` with what the caller may see. Makes no request.
+    /// Handles the action `flightcache.dump`: returns an SQL script that recreates the definitions that the caller may see. Does
+    /// no I/O.
     pub(crate) fn dump(&self, caller: &Caller) -> Result<Vec<DumpPart>> {
         let everybody = caller.unrestricted();
         let mut script = Script::default();
         let mut views = BTreeMap::new();
-        // Callers who are not managers always get the warning, so that they learn nothing about hidden names.
+        // Always warn a caller without the `manage` right that the dump may be incomplete. Otherwise the warning would reveal
+        // that hidden names exist.
         let mut is_complete = caller.may_manage();
         for name in self.tables.names(&everybody) {
             let Some(named) = self.tables.get(&name, &everybody).filter(|named| named.is_created) else { continue };
@@ -82,7 +85,7 @@ impl Definitions {
             } else {
                 let table = TableDefinition::parse(&named.text)?;
                 let is_restorable = !table.url().starts_with(SCRATCH_ROOT);
-                // The files decide the format, whatever the statement says.
+                // Always write `STORED AS PARQUET`, because the real format is detected from the table's files anyway.
                 script.add(is_restorable, &create_table(&identifier(&name), &table, "PARQUET")?);
                 script.restored.extend(is_restorable.then_some(name));
             }
@@ -113,18 +116,21 @@ impl Definitions {
     fn dump_view(&self, name: String, view: &ViewDefinition, caller: &Caller, script: &mut Script) {
         let is_restorable = view.urls.iter().all(|url| !url.starts_with(SCRATCH_ROOT))
             && view.names.keys().all(|read| read.starts_with(ViewDefinition::OF_CATALOG) || self.is_restored(read, script));
-        // A discovered schema may be missing when the script runs, so a name in it stays one quoted word.
+        // Write `schema.name` only for schemas that a role defines. An automatically discovered schema may not exist when the
+        // dump is replayed, so a name in it is written as one quoted identifier.
         let spelled = qualified(&name, caller.split_schema(&name));
         let columns = in_parentheses(&view.columns.iter().map(|column| identifier(column)).collect::<Vec<_>>());
         let dialect = if view.is_postgres() { " WITH (dialect = 'postgres')" } else { "" };
-        // By the time of the replay, a writer may have taken over a name that no definition fixes.
+        // Record the URLs of the tables that the view reads and that have no explicit definition. By the time the dump is
+        // replayed, a user with write access may have made their names refer to other data.
         let mut unfixed = view.names.clone();
         unfixed.retain(|read, _| !read.starts_with(ViewDefinition::OF_CATALOG) && !self.tables.is_defined(read));
         let locations = locations_comment(&unfixed);
         script.add(is_restorable, &format!("CREATE VIEW {spelled}{columns}{dialect}{locations} AS {}", view.query));
         script.restored.extend(is_restorable.then_some(name));
         let Some(grants) = view.grants.as_ref().filter(|_| caller.may_manage()) else { return };
-        // A GRANT must not run without its ALTER VIEW. Otherwise a role of the user who replays the dump would become the owner.
+        // Keep each GRANT together with the ALTER VIEW that restores the view's owner. On its own, the GRANT would make a role
+        // of the user who replays the dump the owner.
         let has_owner = is_restorable && caller.as_owner(&grants.owner).is_some();
         script.add(has_owner, &format!("ALTER VIEW {spelled} OWNER TO {}", identifier(&grants.owner)));
         for role in &grants.readers {

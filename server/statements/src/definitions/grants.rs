@@ -1,4 +1,5 @@
-//! `GRANT`, `REVOKE` and `ALTER VIEW … OWNER TO`. They change the view's ledger of grants, in which revocations win.
+//! `GRANT`, `REVOKE` and `ALTER VIEW … OWNER TO`. They update the view's replicated set of grants, in which a revocation wins
+//! over a concurrent grant.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use crate::parse::GrantChange;
 impl Definitions {
     /// Changes the grants or the owner of a view. The caller's right to change definitions must already have been checked.
     pub(super) async fn change_grants(&self, name: &str, change: GrantChange, caller: &Caller) -> Result<()> {
-        // Managing gives no right to read datasets, so it must not let a role of the caller read them through a view.
+        // Require the right to read the view's tables. The `manage` right does not include reading datasets, and the caller
+        // could otherwise gain that access by granting the view to its own role.
         let view = self.tables.find(name, caller)?.filter(|view| self.tables.may_read_tables(&view.text, caller));
         let view = view.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no view {name:?} whose tables you may read")))?;
         if NameKind::of(&view.text) == NameKind::Table {
@@ -37,7 +39,7 @@ impl Definitions {
                     owner = Some(owner.map_or_else(default_owner, Ok)?);
                     readers.extend(roles);
                 }
-                // A role that has left the settings can still lose its grant.
+                // A grant can be revoked even from a role that has been removed from the configuration.
                 GrantChange::Revoke(roles) => roles.iter().filter(|role| !readers.remove(*role)).try_for_each(check_role)?,
             }
             Ok(owner.map(|owner| Grants::new(owner, readers)))

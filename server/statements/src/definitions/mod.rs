@@ -66,7 +66,7 @@ impl Definitions {
         if let Some(url) = self.dataset_to_drop(change, caller) {
             return Ok(self.engine.writer().check(&url, caller)?);
         }
-        // Only a manager learns which schemas were discovered.
+        // Only a caller with the `manage` right may learn which schemas were discovered automatically.
         let has_schema =
             |schema| if caller.may_manage() { self.tables.has_schema(schema, caller) } else { caller.has_schema(schema) };
         match change {
@@ -94,8 +94,8 @@ impl Definitions {
         Ok(())
     }
 
-    /// Checks that the caller may create and drop a view of this name.
-    /// A writer may do so in its own schema, unless the view has an owner.
+    /// Checks that the caller may create and drop a view of this name. Write access to the view's schema is enough, unless the
+    /// view has been assigned an owner role.
     fn check_name(&self, name: &str, caller: &Caller) -> Result<()> {
         if let Some((schema, _)) = name.split_once('/') {
             self.check_schema(schema, caller)?;
@@ -125,8 +125,8 @@ impl Definitions {
 
     /// Checks that the caller may manage the definitions of all sources.
     ///
-    /// The scratch source is left out, because datasets have their own rights, and enabling them must not take this
-    /// right from any role.
+    /// This requires no access to `scratch://`, whose datasets have separate rights. Otherwise, enabling scratch datasets would
+    /// stop existing roles from managing definitions.
     fn check_naming(&self, caller: &Caller) -> Result<()> {
         if !caller.may_manage() {
             let message = "you may not manage this server: grants, views with an owner, and the external tables and views of the \
@@ -148,8 +148,8 @@ impl Definitions {
             flightcache_guard::exempt_future(self.apply(change, summary, caller)).await
         };
         let mut work = Box::pin(work);
-        // Enter the I/O runtime.
-        // Connections to other nodes must not be made on the job's threads, which the next statement reuses.
+        // Enter the I/O runtime, so that it owns any new connections to other nodes. They must not be tied to this statement's
+        // threads, which the next statement reuses.
         std::future::poll_fn(|cx| {
             let _entered = self.io.enter();
             work.as_mut().poll(cx)
@@ -174,7 +174,8 @@ impl Definitions {
         meter: &ScanMeter,
     ) -> Result<Option<NameChange>, CausedError> {
         let NameChange::Create { name, definition, if_not_exists, .. } = &mut change else { return Ok(Some(change)) };
-        // Otherwise the new name could hide a dataset that this node does not know yet.
+        // Synchronize the scratch datasets first, so that the new name cannot shadow a dataset that this node has not heard of
+        // yet.
         if let Some(scratch) = self.engine.scratch() {
             flightcache_guard::exempt_future(scratch.caught_up()).await?;
         }
@@ -206,7 +207,9 @@ impl Definitions {
         Ok(Some(change))
     }
 
-    /// Returns whether a writer's view would hide a discovered table, or a manager's name in another letter case.
+    /// Returns whether a view named `name`, created by a caller who may only write its schema, would shadow another table. That
+    /// is either an automatically discovered table, or one that an administrator defined with the same name in another letter
+    /// case.
     async fn would_hide(&self, name: &str, caller: &Caller) -> bool {
         let sources = self.engine.catalog().sources();
         let everybody = caller.unrestricted();
@@ -236,8 +239,8 @@ impl Definitions {
                 let caller = caller.clone();
                 let meter = ScanMeter::charged_to(self.engine.ledger(), &caller);
                 let request = WarmRulesRequest { follow: Some(rule), unfollow: None };
-                // Planning the rule loads footers, which a statement's threads never do.
-                // A cancelled statement may still create the rule.
+                // Create the cache warming rule on the I/O runtime, because that loads Parquet footers, which a statement's
+                // threads must not do. The rule may therefore be created even if the statement is cancelled.
                 let created = self.io.spawn(async move { warmer.act(request, &caller, &meter).await });
                 created.await.map_err(|e| Error::internal(format!("creating a warm rule: {e}")))??;
             }
@@ -246,7 +249,8 @@ impl Definitions {
                     Definition::Table(text, _) => text,
                     Definition::View(view) => view.to_text()?,
                 };
-                // The view may have got an owner while it was planned.
+                // Check the caller's rights again, because the existing view may have been assigned an owner while the new query
+                // was being planned.
                 self.check_name(&name, caller)?;
                 self.tables.create(&name, &text, if_not_exists, or_replace).await.map_err(|error| {
                     let is_taken = error.kind == ErrorKind::InvalidRequest && !self.tables.spellings(&name, caller).is_empty();
@@ -275,7 +279,8 @@ impl Definitions {
                     }
                     return Ok(());
                 }
-                // The name may have been a dataset's when the statement was checked.
+                // Check the caller's rights again. At the first check, the name may have referred to a scratch dataset, to which
+                // other rights apply.
                 self.check_name(&name, caller)?;
                 self.tables.remove(&name, kind, if_exists, caller).await?;
                 flightcache_base::log!(info, name, "drop {kind}");

@@ -23,7 +23,8 @@ use crate::catalog::default_scope;
 use crate::parse::{Definition, Grammar, GrantChange, NameChange, Statement, own_name};
 use crate::plan::SessionStates;
 
-/// A definition or a view's owner, which one statement restores and other statements may need.
+/// Something that one statement of a dump restores, and that later statements may depend on: either a definition or a view's
+/// owner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Definition(String),
@@ -34,7 +35,8 @@ enum Part {
 #[derive(Debug)]
 pub struct Dependencies {
     restores: Option<Part>,
-    /// The parts that the statement needs. `None` for a view whose query cannot be parsed, and which so may need any part.
+    /// The definitions and view owners that must be restored before this statement runs. `None` if the statement creates a view
+    /// whose query cannot be parsed, so that its dependencies are unknown.
     needs: Option<Vec<Part>>,
     /// Whether the statement creates a table at a URL, and so needs no other statement.
     pub is_at_url: bool,
@@ -78,7 +80,8 @@ impl Dependencies {
     }
 }
 
-/// Returns the table that a definition's text refers to. If the table is given by a URL, no statement restores it.
+/// Returns the dependency on the table that the definition `text` refers to. A table that is given by its URL needs no restoring
+/// by the dump.
 fn table_of(text: &str) -> Option<Part> {
     Some(Part::Definition(TableDefinition::parse(split_name(text).0).ok()?.url().to_owned()))
 }
@@ -114,8 +117,8 @@ impl Restored {
 }
 
 impl Part {
-    /// Returns the part with a normalised name.
-    /// Unless a name exists as written, it matches in any letter case, and `a.b` matches `a/b`.
+    /// Returns this dependency with its name normalised for comparison. If no name matches exactly, names are compared without
+    /// regard to letter case, and `a.b` matches `a/b`.
     fn folded(&self) -> Self {
         let fold = |name: &str| name.to_lowercase().replace('.', "/");
         match self {

@@ -30,14 +30,14 @@ const MESSAGE_BYTES: usize = 512 << 10;
 const RECORD_BYTES: usize = 128;
 const SERVERS_AT_A_TIME: usize = 16;
 
-/// One run of a node: its id and incarnation.
+/// Identifies one server process, by its node id and its incarnation number, which changes on restart.
 pub(super) type NodeRun = (String, u64);
 
 pub(super) fn node_run(node: &Node) -> NodeRun {
     (node.id.clone(), node.incarnation)
 }
 
-/// A node's side of the replication.
+/// Replicates table and view definitions between this node and the other nodes.
 pub(crate) struct Replication {
     pub(super) engine: Arc<Engine>,
     pub(super) tables: Arc<TableRegistry>,
@@ -100,7 +100,8 @@ impl Replication {
         Ok(())
     }
 
-    /// Fetches and merges a node's history. Returns false for a node of the first release, which has none to fetch.
+    /// Fetches the records of created and dropped tables from `node`, and merges them into the local records. Returns `false` if
+    /// the node runs the first release, which does not support this request.
     pub(super) async fn merge_history_of(&self, node: &Node, map: &SlotMap) -> Result<bool> {
         let mut history = History::default();
         let mut has_history = false;
@@ -115,14 +116,15 @@ impl Replication {
         }
         match self.tables.merge(&history).await {
             Err(error) if is_refusal(&error) => Err(error),
-            // A history that could not be stored is still applied in memory, and the failure is logged.
+            // Records that could not be written to disk are still applied in memory, and the failure is logged.
             _ => Ok(has_history),
         }
     }
 
     /// Handles a replication request from another node.
     ///
-    /// If the request has records, stores them and returns a single `None`. Otherwise returns this node's history, in parts.
+    /// If the request has records of created or dropped tables, stores them and returns a single `None`. Otherwise returns all
+    /// of this node's records, split into several messages.
     pub(crate) async fn exchange(&self, request: &TablesRequest, caller: &Caller) -> Result<Vec<Option<History>>> {
         caller.check_server()?;
         if !request.tables.is_empty() {

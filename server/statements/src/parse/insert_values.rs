@@ -16,7 +16,8 @@ use flightcache_dialect::token_bytes;
 use super::EXECUTABLE_COMMENT;
 use super::words::Words;
 
-/// Maximum number of expressions in a list that is parsed cell by cell. A list with more runs as an ordinary query.
+/// Maximum number of expressions in an `INSERT … VALUES` list whose values are converted individually. A list with more
+/// expressions runs as an ordinary query.
 const MAX_EXPRESSIONS: usize = 2_000;
 
 pub(crate) enum Cell {
@@ -44,7 +45,8 @@ pub(crate) struct ValueRows {
 impl ValueRows {
     /// Parses `query`, which is a part of `sql`. Returns `None` unless the query consists only of `VALUES` and its rows.
     pub(super) fn parse(mut query: Words<'_>, sql: &str) -> Option<Self> {
-        // The tokens within an executable comment have wrong locations.
+        // Give up if the text has an executable comment in the style of MySQL, because the tokenizer reports wrong source
+        // locations for the tokens inside it.
         if query.text(sql)?.contains(EXECUTABLE_COMMENT) || !query.take("VALUES") {
             return None;
         }
@@ -104,7 +106,8 @@ impl ValueRows {
         Some(end)
     }
 
-    /// Returns the cell that `token` forms if it stands alone. Also records parameters and counts the bytes of strings.
+    /// Returns the `VALUES` cell for `token`, assuming that the cell has no other tokens. Also records parameters and counts the
+    /// bytes of strings.
     fn cell_of(&mut self, token: &Token, is_first: bool) -> Option<Cell> {
         match token {
             Token::Placeholder(name) => {
@@ -129,7 +132,8 @@ impl ValueRows {
         (!columns.is_empty()).then(|| format!("SELECT {}", columns.join(", ")))
     }
 
-    /// Returns the digits of an expression that is a plain number. The query might round such a number to a double.
+    /// Returns the original text of the expression at this index, if it is a numeric literal. The text is exact, whereas
+    /// evaluating the literal might round it to a double.
     pub(crate) fn number(&self, expression: usize) -> Option<&str> {
         let text = self.expressions[expression].trim_end();
         text.strip_prefix('-').unwrap_or(text).bytes().all(|byte| byte.is_ascii_digit() || byte == b'.').then_some(text)

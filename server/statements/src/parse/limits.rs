@@ -25,7 +25,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 
 /// Maximum bytes of a statement's text. A text of this size fits into a request of 16 MiB.
 pub const MAX_SQL_BYTES: usize = 15 << 20;
-/// Maximum bytes of a text that is not checked, because it is too short to produce a tree that is too deep.
+/// Statements of up to this many bytes skip the check of nesting depth, because they are too short to nest too deeply.
 const SHORT_BYTES: usize = 2_000;
 const MAX_TOKENS: usize = 2_000_000;
 /// Maximum number of operators and keywords with no comma between them. Each may add a level to the tree, except within a `CASE`.
@@ -37,7 +37,8 @@ const MAX_SELECTS: usize = 3_000;
 
 /// Maximum number of tables and subqueries in all `FROM` clauses. Each may add a level to the plan.
 const MAX_TABLES: usize = 3_000;
-/// Maximum number of common table expressions to which one common table expression may expand.
+/// Maximum number of common table expressions (CTEs) in the full expansion of one CTE, where each reference to another CTE is
+/// inlined.
 const MAX_MENTIONS: u64 = 1_000;
 
 /// Refuses a text that is not safe to parse.
@@ -68,7 +69,8 @@ pub(super) fn check_statement(statement: &Parsed) -> Result<()> {
         Parsed::Explain(explain) => return check_statement(&explain.statement),
         Parsed::Statement(sql) => visit(&**sql, &mut shape),
         Parsed::CreateExternalTable(create) => create.columns.iter().try_for_each(|column| visit(column, &mut shape)),
-        // Other statements are refused later. At most they are printed, and printing grows the stack as needed.
+        // Other kinds of statements need no depth check, because they are rejected before planning. They may be printed, but
+        // printing grows the stack as needed.
         _ => ControlFlow::Continue(()),
     };
     checked.break_value().map_or(Ok(()), Err)
@@ -91,8 +93,8 @@ struct Group {
     inner_depth: usize,
     /// Number of open constructs that the parser reads by recursion, such as `ARRAY<`, `STRUCT<` and `EXPLAIN`.
     recursions: usize,
-    /// Number of consecutive pairs of square brackets, as in `INT[][]`.
-    /// These nest a type, and the later depth check covers only expressions.
+    /// Number of consecutive pairs of square brackets, as in `INT[][]`. Each pair nests the type one level deeper. They are
+    /// counted here because the depth check after parsing covers expressions, but not types.
     suffixes: usize,
 }
 
@@ -109,7 +111,7 @@ struct TextComplexity {
     selects: usize,
     set_operators: usize,
     group: Group,
-    /// The groups around `group`.
+    /// The counts for the enclosing pairs of brackets, within which `group` is nested.
     outer: Vec<Group>,
     /// The keyword of the last token that is not whitespace.
     keyword: Option<Keyword>,
@@ -180,7 +182,8 @@ impl TextComplexity {
 #[derive(Default)]
 struct TreeComplexity {
     tables: usize,
-    /// For each common table expression, by name, the number of common table expressions to which it expands, including itself.
+    /// The expanded size of each common table expression (CTE), by name. The size counts the CTE itself, and every CTE that is
+    /// inlined into it.
     mentions: HashMap<String, u64>,
 }
 

@@ -23,7 +23,8 @@ pub(crate) const VALUES_FUNCTION: &str = "flightcache_values";
 const QUOTE: &str = "$rows$";
 /// Minimum bytes of a `VALUES` list that is planned piece by piece. Shorter lists are left to the planner.
 const MIN_BYTES: usize = 64 << 10;
-/// Target size of a piece in bytes. A piece ends with the row that reaches this size.
+/// Target size in bytes of the pieces into which a long `VALUES` list is split for planning. A piece ends with the row that
+/// reaches this size.
 const PIECE_BYTES: usize = 32 << 10;
 
 /// Returns the statement with its long `VALUES` lists rewritten so that they are planned piece by piece. Lists with parameters
@@ -34,13 +35,13 @@ pub(crate) fn fold_long_values(sql: String) -> String {
     }
     let mut folded = String::new();
     let mut copied = 0;
-    // Whether a `VALUES` would stand in place of a table here, without parentheses.
+    // Whether the next token is in the position of a table, as in `FROM VALUES …` without parentheses.
     let mut is_table = false;
     let mut tokens = TokenStream::new(&sql);
     while let Some((token, bytes)) = tokens.advance() {
         let keyword = match token {
             Token::Whitespace(_) => continue,
-            // The text of a view is kept as it was written.
+            // Leave `CREATE` statements unchanged, because a view's query must be stored as the user wrote it.
             Token::Word(word) if word.keyword == Keyword::CREATE => break,
             Token::Word(word) => word.keyword,
             _ => Keyword::NoKeyword,
@@ -71,7 +72,8 @@ pub(crate) fn fold_long_values(sql: String) -> String {
     if copied == 0 { sql } else { folded + &sql[copied..] }
 }
 
-/// Splits the argument of the table function into pieces of whole rows. Returns `None` if the text is anything but rows.
+/// Splits the rows of a long `VALUES` list into pieces that each hold whole rows. Returns `None` if `text` is not a list of
+/// rows.
 pub(crate) fn pieces_of_rows(text: &str) -> Option<Vec<&str>> {
     if text.contains(EXECUTABLE_COMMENT) {
         return None;
@@ -82,7 +84,8 @@ pub(crate) fn pieces_of_rows(text: &str) -> Option<Vec<&str>> {
     is_all.then(|| pieces.into_iter().map(|piece| &text[piece]).collect())
 }
 
-/// Consumes the tokens of `(…), (…), …`. Returns the byte range of each piece, or `None` unless the tokens end with a whole row.
+/// Consumes a list of rows, `(…), (…), …`, and groups them into pieces of limited size. Returns the byte range of each piece, or
+/// `None` if the list does not end with a complete row.
 fn take_rows(tokens: &mut TokenStream<'_>) -> Option<Vec<Range<usize>>> {
     let mut pieces: Vec<Range<usize>> = Vec::new();
     let mut depth = 0_usize;

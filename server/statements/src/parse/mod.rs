@@ -134,7 +134,7 @@ impl Statement {
     }
 }
 
-/// Refuses surplus values for the `?` parameters of a query.
+/// Fails if more values are bound than the query has `?` placeholders.
 pub(crate) fn check_value_count(text: &Text, handle: &Handle) -> Result<(), CausedError> {
     if text.sql().contains('?')
         && let Some(values) = handle.values()?
@@ -178,7 +178,7 @@ fn shortened(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens
 }
 
-/// Returns the statement, or the statement that it explains, if that is of a read-only kind.
+/// Returns the statement if it is read-only. For an `EXPLAIN`, checks and returns the explained statement instead.
 ///
 /// A write that is nested in a query is detected later, in the plan.
 fn question(statement: &Parsed) -> Option<&Sql> {

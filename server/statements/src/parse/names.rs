@@ -83,7 +83,8 @@ pub(super) fn parse(mut words: Words<'_>, sql: &str, grammar: Grammar) -> Option
     Some(name.and_then(|name| own_name(&name)).map(|name| NameChange::Drop { kind, name, if_exists, must_be_unused }))
 }
 
-/// Returns the SQL comment in which a dump records the URLs of the names in a view's query. Older servers ignore the comment.
+/// Returns an SQL comment that lists the URL of each table that a view's query names. Dumps add this comment to `CREATE VIEW`,
+/// and older servers ignore it.
 pub(crate) fn locations_comment(names: &BTreeMap<String, BTreeSet<String>>) -> String {
     if names.is_empty() {
         return String::new();
@@ -109,7 +110,8 @@ fn create_view(mut words: Words<'_>, or_replace: bool, sql: &str, grammar: Gramm
         if is_postgres && !(option.take_token(&Token::Eq) && option.string().is_some_and(|dialect| dialect == "postgres")) {
             return Err(expected("WITH (dialect = 'postgres')"));
         }
-        // `security_barrier` changes nothing: every view is a barrier for callers who may not read its tables.
+        // Accept and ignore `security_barrier`, because every view already acts as a security barrier for callers who may not
+        // read its tables.
         let is_known = is_postgres
             || option.take("security_barrier") && (!option.take_token(&Token::Eq) || option.take_any(&["true", "on"]));
         (is_known && option.is_empty()).then_some(()).ok_or_else(other_form)?;

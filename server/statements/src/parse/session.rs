@@ -18,7 +18,7 @@ use crate::request::settings::{
 
 /// Maximum bytes of a session statement on the `PostgreSQL` port.
 ///
-/// Session statements are parsed outside any memory guard, and tokens take about 100 times the bytes of their text.
+/// Session statements are parsed without a memory limit, and tokens take about 100 times the bytes of their text.
 const MAX_UNGUARDED_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,7 +187,8 @@ fn end(words: &mut Words<'_>, is_commit: bool) -> Option<SessionStatement> {
 }
 
 impl SessionStatement {
-    /// Refuses a statement that the protocols without transactions cannot run for any caller.
+    /// Fails if the statement is never supported over the protocols without transactions (all but `PostgreSQL`'s), whoever the
+    /// caller is.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self {
             Self::Set(assignments) | Self::Begin(assignments) => assignments.iter().try_for_each(Assignment::check),

@@ -27,7 +27,8 @@ impl Visitor for ConstantArguments {
             TableFactor::Function { name, args, .. } => (name, args),
             _ => return ControlFlow::Continue(()),
         };
-        // The PostgreSQL dialect rewrites every other table function to a subquery or an `UNNEST`.
+        // In the PostgreSQL dialect, only the internal function for long `VALUES` lists stays a table function. The others are
+        // rewritten to a subquery or an `UNNEST`.
         let is_of_engine = name.to_string().to_lowercase().contains(VALUES_FUNCTION);
         if self.0 == Grammar::Postgres && !is_of_engine {
             return ControlFlow::Continue(());

@@ -98,7 +98,7 @@ fn each_limit_is_named() {
 
 #[test]
 fn no_comment_hides_anything_from_the_limits() {
-    // The first text keeps its tokens, and the second is streamed.
+    // Test both code paths: the shorter text is tokenized in memory, and the longer text is tokenized as a stream.
     for brackets in ["(".repeat(3_000), "(".repeat(70_000)] {
         for form in ["SELECT #", "SELECT /*!50100 # */", "SELECT a/*!._b # */", "SELECT /*!a*/._b #", "SELECT # 'a"] {
             assert!(refusal(&form.replace('#', &brackets)).contains("200 levels"), "{form}");
@@ -221,7 +221,7 @@ fn the_query_of_a_write_is_as_it_was_written() {
 
 #[test]
 fn only_long_lists_of_whole_constant_rows_are_folded() {
-    // Two of these rows make a piece.
+    // Long `VALUES` lists are split into pieces. This row is so long that two rows fill a piece.
     let row = format!("(f(1), '{}')", ")".repeat(20_000));
     let rows = [row.as_str(); 4].join(", ");
     let table = format!("SELECT * FROM {VALUES_FUNCTION}($rows${rows}$rows$)");

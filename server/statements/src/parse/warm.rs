@@ -1,4 +1,4 @@
-//! The statement by which a dump replays a warm rule.
+//! Parses `CREATE OR REPLACE WARM RULE`, which dumps use to restore a cache warming rule.
 
 use flightcache_proto::Result;
 use flightcache_proto::action::WarmRule;

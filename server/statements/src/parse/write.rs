@@ -219,7 +219,8 @@ fn fields(words: Words<'_>) -> Result<Vec<Field>> {
 /// Returns the part of `sql` that `words` covers.
 fn text<'a>(words: Words<'_>, sql: &'a str) -> Result<&'a str> {
     let text = words.text(sql).unwrap_or_default();
-    // The tokens within an executable comment have wrong locations.
+    // The tokenizer reports wrong source locations inside an executable comment in the style of MySQL, so verify the extracted
+    // text.
     let is_same =
         |tokens: Vec<TokenWithSpan>| tokens.iter().map(|token| &token.token).eq(words.tokens().iter().map(|token| &token.token));
     if sql.contains(EXECUTABLE_COMMENT) && !tokenize(text).is_ok_and(is_same) {

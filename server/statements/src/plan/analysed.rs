@@ -57,13 +57,14 @@ pub(crate) struct AnalysedStatement {
     ///
     /// The analyser may replace such a call by its value, so the plan no longer shows the call.
     is_private: bool,
-    /// The statement's part of the result cache key. `None` if the result is never cached.
+    /// The part of the result cache key that comes from the statement itself, as opposed to its tables. `None` if the result is
+    /// never cached.
     key: Option<StatementKey>,
     caller_calls: CallerCalls,
     /// The outer columns that subqueries refer to.
     /// The analyser turns subqueries into joins, so the plan no longer shows these names.
     outer_names: BTreeSet<String>,
-    /// The aliases in the select lists of the statement and of its plain views.
+    /// The column aliases in the select lists of the statement, and of the views that are inlined into it.
     pub(super) aliases: BTreeSet<String>,
     pub(super) type_uses: Arc<files::TypeUses>,
 }
@@ -99,7 +100,8 @@ impl AnalysedStatement {
             // The optimizer analyses an `EXPLAIN` itself, so that it can show each step.
             explain @ LogicalPlan::Explain(_) => explain,
             plan if is_bound => analyse(plan).map_err(failed)?,
-            // A function may reject the NULL that stands in for an unbound parameter.
+            // Fall back to the unanalysed plan on an error. Unbound parameters are represented by NULL, which some functions
+            // reject.
             plan => analyse(plan.clone()).unwrap_or(plan),
         };
         let fields = headings.apply(sql_schema(&answer_schema(&plan)).fields());
@@ -121,17 +123,19 @@ impl AnalysedStatement {
 
     /// Replaces the request's open tables in the plan by their schemas, so that other requests can share the plan.
     ///
-    /// This applies only to a plain query over cached tables and granted views.
+    /// This applies only to an ordinary query that reads nothing but cached tables and views to which the caller has a `GRANT`.
     pub(super) fn shareable(
         self,
         request: &StatementRequest,
         text: &Text,
         scope: &StatementScope,
     ) -> Result<Self, DataFusionError> {
-        // `PostgreSQL`'s clients ask for the types of parameters before each run.
+        // For `PostgreSQL` clients, cache even plans with unbound parameters, because these clients request the parameter types
+        // before each execution.
         let is_postgres = scope.caller().postgres().is_some();
         let Some(has_table) = reads_tables(&self.plan, scope) else { return Ok(self) };
-        // In `PostgreSQL`'s dialect, statements without a table mostly query their session.
+        // In `PostgreSQL`'s dialect, do not cache the plan of a statement that reads no table, because such statements mostly
+        // query session state.
         if !(if is_postgres { has_table } else { self.is_bound }) || self.is_private {
             return Ok(self);
         }
@@ -162,7 +166,8 @@ impl AnalysedStatement {
         Ok(true)
     }
 
-    /// Returns the plan bound to the tables and the caller of a request that the analysis [holds for](Self::holds_for).
+    /// Returns a copy of the cached plan that uses the current request's open tables and caller. The plan must be [valid for
+    /// that request](Self::holds_for).
     ///
     /// This is the only place where a shared plan receives anything that depends on a snapshot or a caller.
     pub(crate) fn bind(&self, scope: &StatementScope) -> Result<LogicalPlan, DataFusionError> {
@@ -193,13 +198,15 @@ impl AnalysedStatement {
         })
     }
 
-    /// Returns the columns of outer queries that the statement's subqueries refer to, also within granted views.
+    /// Returns the columns of outer queries that the statement's subqueries refer to, including the subqueries of views that are
+    /// read through a `GRANT`.
     pub(super) fn outer_names(&self, scope: &StatementScope) -> BTreeSet<String> {
         let within = scope.granted().into_iter().flat_map(|view| view.analysed.outer_names(&view.scope));
         within.chain(self.outer_names.iter().cloned()).collect()
     }
 
-    /// Fails if a parameter is unbound, a caller function cannot be evaluated, or the plan would reveal a granted view's tables.
+    /// Fails if a parameter is unbound, if a function such as `claim()` cannot be evaluated for the caller, or if the plan would
+    /// reveal the tables behind a view that the caller may read only through a `GRANT`.
     pub(crate) fn check_runnable(&self, scope: &StatementScope) -> Result<()> {
         self.check_bound()?;
         self.caller_calls.values(scope.caller()).map_err(|error| from_datafusion(&error))?;
@@ -258,7 +265,8 @@ pub(crate) async fn logical_plan(
     let failed = |error: DataFusionError| from_datafusion(&error);
     let plan = folder_time::plan(state, parsed, text, &scope.tables).await;
     let plan = plan.map_err(|error| {
-        // The error's cause does not show whether the missing name is in this query, or in a view that has already added hints.
+        // Track whether this query itself names an unknown table. The same kind of error can come from a nested view, and then
+        // already includes its hints.
         let mut misses_name = false;
         let failure = failed(hint::for_table(error, |schema, table| {
             misses_name = true;

@@ -31,7 +31,7 @@ pub(crate) struct CachedStatement {
     /// Whether unqualified names were resolved in `public` alone, rather than along a search path.
     pub(super) has_default_scope: bool,
     pub(super) files: FileChoice,
-    /// The hashes of the inputs from which the needs in `files` were derived.
+    /// Hashes of the inputs that determined the file selection in `files`. If they change, the files must be selected again.
     pub(super) needs_key: Option<NeedsKey>,
 }
 
@@ -42,7 +42,8 @@ impl CachedStatement {
     }
 }
 
-/// An LRU cache of at most [`MAX_BYTES`]. The lock guards map operations only, and is taken within `exempt`.
+/// An LRU cache of at most [`MAX_BYTES`]. The lock guards map operations only, and is taken within `exempt`, so that a statement
+/// cannot be stopped while holding it.
 pub(super) struct PlanCache<K, V>(Opaque<Mutex<Entries<K, V>>>);
 
 struct Entries<K, V> {
@@ -93,7 +94,8 @@ impl StatementCache {
 
     pub(super) fn keep(&self, request: &StatementRequest, context: &str, statement: CachedStatement) {
         let Some(key) = key(request, context) else { return };
-        // The statement's result key holds the text and the parameters too, in a less compact form.
+        // Count the text and the parameters several times, because the entry's result cache key holds another, less compact copy
+        // of them.
         let value_bytes: usize = key.1.iter().flatten().map(Vec::len).sum();
         let bytes = statement.weight_bytes() + 8 * request.handle.encoded_len() + 2 * value_bytes;
         self.0.put(key, statement, bytes);

@@ -37,7 +37,7 @@ pub(super) fn register(state: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
-/// The calls of caller functions in one plan.
+/// A plan's calls to functions that depend on the current user, such as `current_user` and `has_role`.
 pub(super) struct CallerCalls(Vec<Expr>);
 
 impl CallerCalls {

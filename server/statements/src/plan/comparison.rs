@@ -37,9 +37,10 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Returns whether a cast only widens a column.
+/// Returns whether a cast from `from` to `to` only widens a column's type.
 ///
-/// This includes the cast of a timestamp to the unit of `now()`, because the optimizer casts the constant instead.
+/// Casting a timestamp column to the time unit of `now()` counts too, because the optimizer moves that cast to the constant that
+/// the column is compared with.
 fn widens(from: &DataType, to: &DataType) -> bool {
     cast_never_fails(from, to) || matches!((from, to), (DataType::Timestamp(..), DataType::Timestamp(..)))
 }

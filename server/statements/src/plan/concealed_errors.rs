@@ -1,4 +1,4 @@
-//! Conceals the errors of statements that read a granted view.
+//! Conceals the errors of statements that read a view through a `GRANT`, without access to the view's tables.
 //!
 //! The original errors may quote hidden values, files and tables, so they go only to the log.
 
@@ -35,7 +35,8 @@ fn of_expression(cause: Cause) -> Option<&'static str> {
     })
 }
 
-/// Logs the error of a granted view that cannot be planned, and returns an error without the details.
+/// Logs why a view could not be planned, and returns an error without the details. This is for callers who may read the view but
+/// not its tables.
 pub(super) fn concealed_view_error(name: &str, error: &Error, has_displaced_name: bool) -> Error {
     let cause = if has_displaced_name { ": a name in its query has come to mean other data" } else { "" };
     logged(error, &format!("view {name:?} cannot be read{cause}. It is a granted view, so only the server's log has the details"))

@@ -83,8 +83,8 @@ impl EarlySubqueries {
                     has_value = true;
                     return Ok(Transformed::yes(values[at].clone()));
                 }
-                // Fold constants now. The rules that correct comparisons must see a literal before the optimizer drops a cast on
-                // the other side of the comparison.
+                // Fold constants now, before the optimizer runs. The rules that fix up comparisons only recognise literals, and
+                // must apply before the optimizer removes a cast from the other operand.
                 let folded = (has_value && has_only_literals(&expr)?).then(|| simplifier.simplify(expr.clone())).transpose()?;
                 Ok(folded.filter(|folded| folded.as_literal().is_some()).map_or(Transformed::no(expr), Transformed::yes))
             })
@@ -92,7 +92,8 @@ impl EarlySubqueries {
         let replaced = plan.transform_up_with_subqueries_dyn(|node| {
             let names = NamePreserver::new(&node);
             node.map_expressions_dyn(|expr| {
-                // The keys of a grouping set have no aliases that could keep their names.
+                // Leave grouping sets unchanged. Rewriting a key would change its column name, and a key cannot be given an
+                // alias to preserve the name.
                 if matches!(expr, Expr::GroupingSet(_)) {
                     return Ok(Transformed::no(expr));
                 }
@@ -104,7 +105,8 @@ impl EarlySubqueries {
     }
 }
 
-/// Returns the subqueries that a filter node compares with the rows of a scan, and that can run on their own.
+/// If `node` filters the rows of a table scan, returns the uncorrelated subqueries in its condition that can be evaluated in
+/// advance.
 fn pruning_subqueries(node: &LogicalPlan) -> Vec<Subquery> {
     let mut found = Vec::new();
     let LogicalPlan::Filter(filter) = node else { return found };
@@ -126,7 +128,7 @@ fn pruning_subqueries(node: &LogicalPlan) -> Vec<Subquery> {
 
 /// Returns whether a filter above `plan` may be pushed into a scan once its subqueries have become constants.
 ///
-/// Until then, a granted view's barrier stops the filter.
+/// While the filter still contains subqueries, it cannot be pushed through a view's security barrier.
 fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => scanned(plan).is_some_and(|table| table.is::<CachedTable>()),
@@ -139,8 +141,8 @@ fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
     }
 }
 
-/// Returns whether a node's rows come from another part of its statement: from a recursive query's previous iteration, or from a
-/// repeated plan.
+/// Returns whether a plan node cannot run on its own, because it reads rows that another part of the statement produces. These
+/// are the previous iteration of a recursive query, or the output of a shared subplan.
 fn needs_its_statement(node: &LogicalPlan) -> bool {
     scanned(node).is_some_and(|table| table.is::<CteWorkTable>())
         || matches!(node, LogicalPlan::Extension(extension) if extension.node.name() == "Repeated")

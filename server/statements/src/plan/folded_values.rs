@@ -1,4 +1,5 @@
-//! The table function that plans the rows which `parse/long_values.rs` has folded, a piece at a time.
+//! The table function that evaluates a long `VALUES` list a few rows at a time. `parse/long_values.rs` rewrites such lists into
+//! calls of this function.
 
 use std::sync::Arc;
 
@@ -41,7 +42,8 @@ impl TableFunctionImpl for FoldedValues {
             let columns = columns.map(|(column, field)| cast_with_options(column, field.data_type(), &STRICT));
             RecordBatch::try_new(Arc::clone(&schema), columns.collect::<Result<_, _>>()?)
         });
-        // Return one batch, as a short list does. Several batches would be spread over partitions, and lose their order.
+        // Return one batch, as an ordinary `VALUES` list does. Several batches would be spread over partitions, and lose their
+        // order.
         let batch = concat_batches(&schema, &batches.collect::<Result<Vec<_>, _>>()?)?;
         Ok(Arc::new(MemTable::try_new(schema, vec![vec![batch]])?))
     }
@@ -81,7 +83,8 @@ fn evaluate(state: &SessionState, rows: &str) -> Result<RecordBatch> {
 fn constant(value: Expr, state: &SessionState, simplifier: &ExprSimplifier) -> Result<ScalarValue> {
     let computed = match value.unalias() {
         Expr::Literal(value, _) => return Ok(value),
-        // A cast of a literal, such as `DATE '2031-04-05'`. The simplifier would take several times as long.
+        // Evaluate a cast of a literal, such as `DATE '2031-04-05'`, directly. The expression simplifier would take several
+        // times as long.
         Expr::Cast(cast) if matches!(*cast.expr, Expr::Literal(..) | Expr::Cast(_)) => {
             return constant(*cast.expr, state, simplifier)?.cast_to(cast.field.data_type());
         }
@@ -90,7 +93,8 @@ fn constant(value: Expr, state: &SessionState, simplifier: &ExprSimplifier) -> R
     if let Expr::Literal(value, _) = computed {
         return Ok(value);
     }
-    // The expression was not folded, so it is volatile or it fails.
+    // Constant folding did not produce a literal, so the expression is either volatile or fails. Evaluate it on a batch of one
+    // row.
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(1));
     let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)?;
     let value = state.create_physical_expr(computed, &DFSchema::empty())?.evaluate(&row)?;

@@ -36,7 +36,7 @@ use super::scope::StatementScope;
 use super::views::{NameResolver, column_names};
 use super::walk::{has_node, last_call, scanned};
 
-/// A granted view that one request has opened.
+/// An open view that the caller may read through a `GRANT`, without access to the view's tables. It belongs to one request.
 pub(crate) struct GrantedView {
     name: String,
     pub(super) definition: ViewDefinition,
@@ -62,11 +62,13 @@ impl GrantedView {
             let hidden = |error: &Error| concealed_view_error(name, error, scope.tables.names.has_displaced_name());
             let analysed =
                 analyse_view(&definition, NameResolver::below(Arc::clone(&scope), path)).await.map_err(|error| hidden(&error))?;
-            // The caller's login may not provide its claims. The caller has to fix that, so this error is not concealed.
+            // This check fails if the view uses token claims that the caller's login cannot provide. Only the caller can fix
+            // that, so this error keeps its details, unlike other errors from the view.
             analysed.check_runnable(&scope)?;
             let query = answer_schema(&analysed.plan);
             let columns = column_names(&query, &definition.columns, false).map_err(|error| hidden(&error))?;
-            // Whether a column can be NULL may depend on files that have only hidden rows.
+            // Make all columns nullable, because their real nullability could reveal something about files whose rows the view
+            // hides.
             let fields = query
                 .fields()
                 .iter()
@@ -84,8 +86,8 @@ impl GrantedView {
     /// Returns the view's plan, with its columns named as in the view's schema.
     fn plan(&self) -> PlanResult<LogicalPlan> {
         let plan = inline(with_barriers(self.analysed.bind(&self.scope)?, true)?)?;
-        // Repeated plans with the same name share their rows.
-        // The caller's statement was analysed without the view's names, so a prefix prevents collisions.
+        // Prefix the names of the view's shared subplans. Subplans with the same name share their output, and the outer
+        // statement chose its names independently, so they could collide.
         let plan = prefix_repeated(plan, &format!("view {:?} ", self.name))?;
         let columns = plan.schema().columns().into_iter().zip(self.schema.fields());
         let columns = columns.map(|(column, field)| Expr::Column(column).alias(field.name())).collect();
@@ -93,10 +95,12 @@ impl GrantedView {
     }
 }
 
-/// Refuses a plan that would reveal details of a granted view's tables. `plan` belongs to a statement that reads such a view.
+/// Checks the plan of a statement that reads a view through a `GRANT`. Fails if the plan would reveal details of the view's
+/// tables, as `EXPLAIN ANALYZE` or `input_file_name()` would.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     let analyze = matches!(plan, LogicalPlan::Analyze(_)).then(|| "EXPLAIN ANALYZE".to_owned());
-    // Over a table that the caller may read, the analyser has replaced the calls by columns.
+    // For tables that the caller may read, the analyser has already replaced `input_file_name()` and `file_row_index()` with
+    // columns, so look for those too.
     let has_columns = has_node(plan, |node| node.schema().has_column_with_unqualified_name(ROW_INDEX_COLUMN));
     let called = last_call(plan, &FILE_FUNCTIONS.map(|(function, _)| function)).map(|name| format!("{name}()"));
     let refused = called.or_else(|| has_columns.then(|| "input_file_name() or file_row_index()".to_owned())).or(analyze);
@@ -105,7 +109,8 @@ pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     })
 }
 
-/// Replaces the scans of granted views in an analysed plan by their plans.
+/// Inlines the views that the caller reads through a `GRANT`: each scan of such a view in an analysed plan is replaced with the
+/// view's own plan.
 pub(super) fn inline(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
     let inlined = plan.transform_up_with_subqueries_dyn(|node| {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
@@ -138,8 +143,8 @@ impl TableProvider for GrantedView {
         TableType::View
     }
 
-    /// Reports which filters are harmless enough to pass the barrier.
-    /// Only `EXPLAIN` optimises a scan of a view that is not inlined.
+    /// Reports which filters are safe to push through the view's security barrier. This matters only for `EXPLAIN`, because
+    /// other statements inline the view before they are optimised.
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> PlanResult<Vec<TableProviderFilterPushDown>> {
         use TableProviderFilterPushDown::{Inexact, Unsupported};
         let schema = DFSchema::try_from(self.schema())?;

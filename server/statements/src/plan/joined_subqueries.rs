@@ -4,9 +4,10 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::walk::{for_each_expr, for_each_part};
 
-/// Returns whether each uncorrelated scalar subquery has at most one row, and is in a node where the optimizer makes it a join.
+/// Returns whether all uncorrelated scalar subqueries can be rewritten as joins. Each must return at most one row, and be in a
+/// kind of plan node that the optimizer rewrites.
 ///
-/// With more rows, the join would duplicate the rows of its other side instead of reporting an error.
+/// If a subquery returned more rows, the join would duplicate the rows of its other input instead of reporting an error.
 pub(super) fn can_be_joined(plan: &LogicalPlan) -> bool {
     let mut can_be = true;
     for_each_expr(plan, |node, expr| {

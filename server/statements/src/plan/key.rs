@@ -27,9 +27,9 @@ use super::scope::StatementScope;
 use super::walk::{descend_while, for_each_expr, has_part};
 use crate::request::StatementRequest;
 
-/// Minimum time for which a time-dependent constant must keep its value.
+/// Minimum time for which a time-dependent expression must keep its value for the statement's result to be cached.
 ///
-/// A result that depends on a faster constant, such as `now()`, would never be requested again.
+/// If the value changes faster, as that of `now()` does, the cached result would never be hit.
 const MIN_LIFETIME: TimeDelta = TimeDelta::milliseconds(1);
 
 /// A hasher that appends its input to a buffer. `Hash` is prefix-free, so different values of one type give different bytes.
@@ -52,7 +52,8 @@ pub(super) struct StatementKey {
 }
 
 impl StatementKey {
-    /// Creates the key of a statement. Returns `None` if two runs at the same time may have different results.
+    /// Creates the result cache key of a statement. Returns `None` if the statement is not deterministic, even for a fixed value
+    /// of `now()`.
     pub(super) fn new(request: &StatementRequest, text: &Text, plan: &LogicalPlan) -> Option<Self> {
         let time_constants = time_constants(plan)?;
         let tokens = text.tokens().ok()?;
@@ -66,7 +67,8 @@ impl StatementKey {
         Some(Self { text_and_parameters, time_constants })
     }
 
-    /// Returns the key of a run in which `now()` returns `now`, or `None` if no other run can have the same key.
+    /// Returns the result cache key for an execution in which `now()` returns `now`, or `None` if no other execution can have
+    /// the same key.
     pub(super) fn at(&self, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
         let mut bytes = self.text_and_parameters.clone();
         options.execution.time_zone.hash(&mut KeyWriter(&mut bytes));
@@ -90,7 +92,8 @@ pub(crate) struct AnswerKey {
 }
 
 impl PlannedStatement {
-    /// Returns the statement's own part of the result key, without its tables. Returns `None` if the result cannot be reused.
+    /// Returns the part of the result cache key that comes from the statement itself, as opposed to its tables. Returns `None`
+    /// if the result cannot be cached.
     pub(crate) fn own_key(&self) -> flightcache_proto::Result<Option<Vec<u8>>> {
         let mut bytes = Vec::new();
         let key = &mut KeyWriter(&mut bytes);
@@ -101,7 +104,8 @@ impl PlannedStatement {
         Ok(Some(bytes))
     }
 
-    /// Completes the key `own` with the table lookups that the statement has made. Returns `None` if an object has no version.
+    /// Builds the full result cache key from `own`, which identifies the statement, and the versions of the tables that the
+    /// statement has opened. Returns `None` if a file has no version.
     pub(crate) fn key_with_tables(&self, own: impl std::hash::Hash) -> Option<AnswerKey> {
         let mut bytes = Vec::new();
         let key = &mut KeyWriter(&mut bytes);
@@ -115,7 +119,8 @@ impl PlannedStatement {
     }
 }
 
-/// Hashes the definition of each resolved name into `key`, also within granted views.
+/// Hashes the definition of each table and view that the statement uses into `key`, including those behind views that are read
+/// through a `GRANT`.
 pub(super) fn identify_names(scope: &StatementScope, key: &mut impl Hasher) {
     let tables: Vec<_> = scope.tables.resolved().into_iter().map(|(name, table)| (name, table.text.clone())).collect();
     let views: Vec<_> = scope.tables.names.views().into_iter().map(|(name, view)| (name, view.text)).collect();

@@ -78,7 +78,7 @@ pub(crate) struct Planner {
     io: IoHandle,
     activity: Activity,
     pub(crate) sessions: Arc<SessionStates>,
-    /// The most recently analysed statements and granted views.
+    /// The cached logical plans of recent statements, and of views that are read through a `GRANT`.
     cache: StatementCache,
     shapes: StatementShapes,
     generic_plans: GenericPlans,
@@ -110,7 +110,8 @@ pub(crate) enum Query {
 /// How a request opens the tables of its statement.
 #[derive(Clone, Copy)]
 pub(crate) struct Opening {
-    /// The time as of which the tables must be as fresh as their sources require.
+    /// The reference time for freshness checks. Cached table metadata is used only if it was within its source's maximum age at
+    /// this time.
     pub(crate) arrived_at: tokio::time::Instant,
     /// Whether directories are opened with all their files, regardless of which files the statement needs.
     pub(crate) has_all_files: bool,
@@ -150,14 +151,15 @@ impl Planner {
         })
     }
 
-    /// Parses a request's text, unless the same statement, or one that differs only in filter constants, is cached. Long lists
-    /// of rows are folded in the request itself.
+    /// Parses a request's text, unless the same statement, or one that differs only in filter constants, is cached. Long
+    /// `VALUES` lists in `request` are rewritten in place to a form that is cheaper to plan.
     pub(crate) fn read(&self, request: &mut StatementRequest) -> Result<Asked> {
         request.handle.sql = fold_long_values(std::mem::take(&mut request.handle.sql));
         if let Some(parameters) = request.handle.parameters.take_if(|_| request.caller.postgres().is_some()) {
             request.handle.sql = constants::with_values(&request.handle.sql, &parameters.values()?)?;
         }
-        // A lost session fails only the statements that need it.
+        // Ignore the error if the session's settings were lost, for example by expiry. Only statements that need the settings
+        // should fail.
         let context = request.caller.plan_context().ok();
         let cached = context.as_ref().and_then(|context| self.cache.get(request, context));
         let text = Text::new(&request.handle.sql);
@@ -178,7 +180,7 @@ impl Planner {
         if let Query::Parsed(_, text, _) | Query::Shaped(_, text, _) = &query {
             crate::parse::check_value_count(text, &request.handle)?;
         }
-        // The text is recorded last, because a statement that is refused may hold secrets.
+        // Add the SQL text to the trace only after it was accepted, because a rejected statement may contain secrets.
         request.meter.describe("flightcache.sql", &request.handle.sql);
         Ok(Asked::Query(query))
     }
@@ -207,7 +209,8 @@ impl Planner {
                     |scope| FileSearch { request, query, text, context: context.clone(), now, scope, has_invalid_plan: false };
                 let had_default_scope = scope.catalog.has_default_scope();
                 let found = search(Arc::clone(&scope)).run(opening.has_all_files).await;
-                // The search for an unknown table may have discovered a schema of the search path.
+                // Looking for an unknown table may have discovered a new schema that is on the search path, which changes how
+                // unqualified names resolve.
                 if had_default_scope && !scope.catalog.has_default_scope_now() {
                     Box::pin(search(self.scope(request, opening.arrived_at)).run(opening.has_all_files)).await?
                 } else {
@@ -233,7 +236,7 @@ impl Planner {
         Ok(Arc::new(sql_schema(&table.schema())))
     }
 
-    /// Creates the context in which a statement resolves its names. Its tables are as fresh as their sources require at
+    /// Creates the context in which a statement resolves its names. The age of cached table metadata is measured at
     /// `arrived_at`.
     pub(crate) fn scope(self: &Arc<Self>, request: &StatementRequest, arrived_at: tokio::time::Instant) -> Arc<StatementScope> {
         let StatementRequest { handle, caller, meter, .. } = request;
@@ -251,7 +254,8 @@ pub(super) fn transaction_start(caller: &Caller) -> DateTime<Utc> {
     caller.session().and_then(Session::start_times).map_or_else(Utc::now, |times| times.transaction.into()).trunc_subsecs(6)
 }
 
-/// Analyses the query of a granted view, unless an analysis for the same schemas is cached.
+/// Analyses the query of a view that is read through a `GRANT`. Reuses a cached analysis if the schemas of the view's tables are
+/// unchanged.
 pub(super) async fn analyse_view(view: &ViewDefinition, resolver: NameResolver) -> Result<Arc<AnalysedStatement>> {
     let scope = &resolver.scope;
     let request = StatementRequest::new(Handle::of(&view.query), scope.caller(), scope.tables.cache.meter());
@@ -290,7 +294,8 @@ impl CachedStatement {
 
     /// Returns whether other requests can use this statement, which was analysed in `scope`.
     fn is_shared_in(&self, scope: &StatementScope) -> bool {
-        // On a search path, a view may be shadowed by a view that only another caller sees.
+        // Do not share a plan whose views were resolved along a search path. For another caller, the same name may resolve to a
+        // different view that only that caller can see.
         self.analysed.is_shared() && (self.views.is_empty() || scope.catalog.has_default_scope())
     }
 
@@ -326,7 +331,8 @@ impl PlannedStatement {
     /// Returns the schema of the result.
     pub(crate) fn schema(&self) -> SchemaRef {
         let fields = self.analysed.fields.clone();
-        // The files' metadata is kept only if the result has a table's own rows. These rows are not in the order of any file.
+        // Keep the files' key-value metadata only if the query returns a table's rows unchanged. Even then, omit the metadata
+        // that depends on row order, which the result does not preserve.
         let metadata = source_of_rows(&self.analysed.plan).and_then(|name| self.scope.file_metadata(name));
         let metadata = metadata_of_part(metadata.unwrap_or_default(), Some(&fields), false);
         Arc::new(Schema::new_with_metadata(fields, metadata))

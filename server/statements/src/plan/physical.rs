@@ -16,10 +16,12 @@ use super::sessions::{Spilling, StatementState};
 use super::walk::has_node;
 use super::{PlannedStatement, files, granted, joined_subqueries, size};
 
-/// Maximum number of rounds of early subqueries. Subqueries that are nested more deeply run with the rest of their statement.
+/// Maximum nesting depth of the scalar subqueries that are evaluated during planning, one level per round. Any remaining
+/// subqueries run with the rest of their statement.
 const MAX_SUBQUERY_ROUNDS: usize = 4;
 
-/// A statement's operators. Planning has described the objects of all scans, and has read rows only for early subqueries.
+/// A statement's physical plan. The file metadata for all its scans is loaded, but no rows have been read, except by scalar
+/// subqueries that were evaluated during planning.
 pub(crate) struct PhysicalPlan {
     pub(crate) plan: Arc<dyn ExecutionPlan>,
     pub(crate) state: StatementState,
@@ -27,24 +29,25 @@ pub(crate) struct PhysicalPlan {
     pub(crate) explained: Option<Arc<LogicalPlan>>,
     /// Whether the rows go to the statement's reader. This is false for scalar subqueries that run during planning.
     pub(crate) is_streamed: bool,
-    /// Whether the plan is a copy of a generic plan, and so is expected to have few rows.
+    /// Whether the plan was copied from the cache of physical plans. That cache is used only for statements that are expected to
+    /// process few rows.
     pub(crate) is_generic: bool,
     pub(crate) report: Option<RunReport>,
 }
 
-/// How a statement gets its operators.
+/// How a statement's physical plan is obtained.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operators {
-    /// The operators are copied from a generic plan, if one suits the run.
+    /// Reuse the cached physical plan of a statement that differs only in filter constants, if it suits this execution.
     MayBeGeneric,
-    /// The operators are planned for the statement's specific values.
-    /// All nodes that run partitions of one statement must choose the same files.
+    /// Always plan for the statement's actual constants. This is required if several nodes each run a partition of the
+    /// statement, because all of them must choose the same files.
     Custom,
 }
 
 /// Supplies the values of the subqueries that run before their statement's operators are planned.
 pub(crate) trait SubqueryValues: Send {
-    /// Returns the only row of `query`, which computes one round of the scalar subqueries that run during planning.
+    /// Returns the single row of `query`, which holds the values of scalar subqueries that are evaluated during planning.
     fn row<'a>(
         &'a mut self,
         planned: &'a PlannedStatement,
@@ -68,7 +71,8 @@ impl PlannedStatement {
         let has_granted_views = !self.scope.granted().is_empty();
         match &mut plan {
             _ if !has_granted_views => {}
-            // Operators would show the views' tables and statistics.
+            // Show only the logical plan. The physical plan would reveal the tables and statistics behind views that the caller
+            // may read only through a `GRANT`.
             LogicalPlan::Explain(explain) => {
                 state.config_mut().options_mut().explain.logical_plan_only = true;
                 if explain.explain_format == ExplainFormat::Tree {
@@ -101,15 +105,16 @@ impl PlannedStatement {
             let Some(subqueries) = EarlySubqueries::of(&plan) else { break };
             let query = Box::pin(self.operators(subqueries.query()?, true, state.clone())).await?;
             let row = source.row(self, PhysicalPlan { is_streamed: false, ..query }, round).await?;
-            // The optimizer fails on a constant that cannot be cast, even if no row needs it. The subqueries then stay, and run
-            // again.
+            // Inlining the subqueries' values can make the optimizer fail on an invalid cast that no row would reach at run
+            // time. In that case, keep the subqueries in the plan, where they run a second time.
             let Ok(replaced) = subqueries.replace(plan.clone(), &row, &state).and_then(optimise) else { break };
             plan = replaced;
         }
         Box::pin(self.operators(plan, true, state)).await
     }
 
-    /// Plans the statement or its early subqueries. `is_optimised` says that `DataFusion`'s logical rules have been applied.
+    /// Builds the physical plan for the statement, or for the subqueries that are evaluated during its planning. `is_optimised`
+    /// says whether `DataFusion`'s logical optimizer has already run.
     async fn operators(&self, plan: LogicalPlan, is_optimised: bool, mut state: StatementState) -> Result<PhysicalPlan> {
         // The results of scalar subqueries cannot be sent to other nodes, so these subqueries are rewritten as joins if possible.
         let mut joined = None;
@@ -146,7 +151,7 @@ impl PlannedStatement {
         state: StatementState,
         explained: Option<Arc<LogicalPlan>>,
     ) -> PhysicalPlan {
-        // Some tables are described only now, for their scans.
+        // Check for type warnings again, because the file metadata of some tables is loaded only when their scans are planned.
         files::warn_of_types(&self.analysed, &self.scope);
         PhysicalPlan { plan, state, explained, is_streamed: true, is_generic: false, report: None }
     }

@@ -78,7 +78,8 @@ impl SchemaProvider for StatementCatalogs {
     async fn table(&self, name: &str) -> PlanResult<Option<Arc<dyn TableProvider>>> {
         let scope = &self.resolver.scope;
         let resolved = reference([&self.catalog, &self.schema, name]);
-        // The dialect does not qualify this name, since a user's table may have it.
+        // The dialect does not rewrite `pg_stat_activity` to its name in `pg_catalog`, because a user's table of that name takes
+        // precedence. Resolve it here instead.
         if name == "pg_stat_activity" && (self.schema == PG_CATALOG || scope.caller().postgres().is_some()) {
             let own = if self.schema == PG_CATALOG { None } else { self.resolver.table(&resolved).await? };
             return own.map_or_else(|| scope.catalog.activity.pg_stat_activity(), |own| Ok(Some(own)));

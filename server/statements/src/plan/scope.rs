@@ -1,4 +1,5 @@
-//! Everything that one statement can name during planning: its tables, the server's catalog, and its open granted views.
+//! Everything that one statement can name during planning: its tables, the server's catalog, and the views that it reads through
+//! a `GRANT`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
@@ -22,12 +23,12 @@ use crate::parse::Grammar;
 use crate::resolve::{FileChoice, Tables};
 use crate::{CATALOG, SCHEMA, lock};
 
-/// The scope of one statement, or of a granted view within it.
+/// The context in which one statement resolves names. A view that the statement reads through a `GRANT` has its own context.
 pub(crate) struct StatementScope {
     pub(crate) planner: Arc<Planner>,
     pub(crate) tables: Arc<Tables>,
     pub(crate) catalog: StatementCatalog,
-    /// The lock guards map operations only.
+    /// The open views that the statement reads through a `GRANT`, by name. The lock guards map operations only.
     granted: Mutex<BTreeMap<ResolvedTableReference, Arc<GrantedView>>>,
 }
 
@@ -38,12 +39,12 @@ impl StatementScope {
         Arc::new(Self { planner: Arc::clone(planner), tables, catalog, granted: Mutex::default() })
     }
 
-    /// See [`Tables::with_files`].
+    /// Returns a copy of this scope that opens directories with the files in `choice`. See [`Tables::with_files`].
     pub(crate) fn with_files(&self, choice: FileChoice) -> Arc<Self> {
         Self::new(&self.planner, self.tables.with_files(choice), self.catalog.activity.clone())
     }
 
-    /// See [`Tables::within_granted`].
+    /// Returns the scope for planning the query of `view` with the rights of the view's owner. See [`Tables::within_granted`].
     pub(crate) fn within_granted(&self, view: &NamedDefinition) -> Result<Arc<Self>> {
         Ok(Self::new(&self.planner, self.tables.within_granted(view)?, self.catalog.activity.clone()))
     }
@@ -52,29 +53,31 @@ impl StatementScope {
         &self.tables.names.caller
     }
 
-    /// Returns the granted views that the statement names directly.
+    /// Returns the views that the statement names directly and reads through a `GRANT`.
     pub(crate) fn granted(&self) -> Vec<Arc<GrantedView>> {
         lock(&self.granted).values().cloned().collect()
     }
 
-    /// Records a granted view, and returns the view to use. The first view that was opened under a name wins.
+    /// Records an open view that is read through a `GRANT`, and returns it. If a view is already recorded under `name`, returns
+    /// that view instead.
     pub(super) fn add_granted(&self, name: ResolvedTableReference, view: GrantedView) -> Arc<GrantedView> {
         Arc::clone(lock(&self.granted).entry(name).or_insert_with(|| Arc::new(view)))
     }
 
-    /// Returns the statement's own tables, followed by the tables within its granted views at any depth.
+    /// Returns the statement's own tables, followed by the tables behind the views that it reads through a `GRANT`, at any
+    /// depth.
     pub(crate) fn all_tables(&self) -> Vec<Arc<Tables>> {
         let within = self.granted().into_iter().flat_map(|view| view.scope.all_tables());
         std::iter::once(Arc::clone(&self.tables)).chain(within).collect()
     }
 
-    /// Returns whether other requests can use the plans of all the statement's granted views.
+    /// Returns whether every view that the statement reads through a `GRANT` has a plan that other requests can reuse.
     pub(super) fn shares_granted(&self) -> bool {
         self.granted().iter().all(|view| view.analysed.is_shared() && view.scope.shares_granted())
     }
 
-    /// Returns the URLs of the tables that the statement reads, also through granted views.
-    /// They are for logs, not for the caller.
+    /// Returns the URLs of all tables that the statement reads. They are only for logs, because they include tables that a view
+    /// hides from the caller.
     pub(crate) fn urls(&self) -> Vec<String> {
         let resolved = self.all_tables().into_iter().flat_map(|tables| tables.resolved().into_values());
         resolved.map(|table| table.url.clone()).collect::<BTreeSet<_>>().into_iter().collect()
@@ -93,7 +96,7 @@ impl StatementScope {
         tables.chain(lock(&self.granted).iter().map(|(name, view)| (name.clone(), view.schema()))).collect()
     }
 
-    /// Returns the queries of all views that were opened, also within granted views.
+    /// Returns the queries of all views that were opened, including those nested in views that are read through a `GRANT`.
     pub(super) fn view_queries(&self) -> Vec<String> {
         let plain =
             self.tables.names.views().into_values().filter_map(|view| Some(ViewDefinition::parse(&view.text).ok()?.query));
@@ -113,7 +116,8 @@ impl StatementScope {
         self.state_in(Grammar::Own, spilling, now, nodes)
     }
 
-    /// Returns a session state like `state` does, for `grammar`. A state for `PostgreSQL`'s grammar has the default scope.
+    /// Like `state`, but for the SQL dialect `grammar`. In `PostgreSQL`'s dialect, the session state has the default database
+    /// and search path.
     pub(super) fn state_in(
         &self,
         grammar: Grammar,
@@ -124,7 +128,8 @@ impl StatementScope {
         let interval_style = crate::request::settings::interval_style(self.caller());
         let mut state =
             self.planner.sessions.of_statement(spilling, now, nodes, self.caller().time_zone()?, interval_style, grammar)?;
-        // A writer could otherwise disable a granted view's filter by adding a column `current_user` to its table.
+        // In a view that runs with its owner's rights, always treat `current_user` as a function. Otherwise anyone who can write
+        // the table could bypass the view's row filter by adding a column with that name.
         if self.tables.names.is_of_owner {
             state.config_mut().set_extension(Arc::new(KeywordsAreCalls));
         }

@@ -25,7 +25,8 @@ use crate::{CATALOG, SCHEMA, SqlConfig, lock};
 
 /// Maximum bytes that a sort reserves for merging its spill files. This is `DataFusion`'s default.
 const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;
-/// Each sort reserves the statements' memory divided by this number. A statement with many spilling joins has two dozen sorts.
+/// The memory that each sort reserves for merging spill files is the total SQL memory divided by this number. The fraction is
+/// small because a statement with many spilling joins can have two dozen sorts.
 const SPILL_RESERVATION_SHARE: u64 = 64;
 
 /// Number of partitions of a statement that has to run in little memory. With a single partition, joins would not spill.
@@ -47,9 +48,10 @@ const MAX_SPARE_STATES: usize = 16;
 pub(crate) enum Spilling {
     /// Only the operators that are estimated not to fit into memory.
     AsEstimated,
-    /// All operators, because an estimate was too low.
+    /// All operators are planned to spill, because an earlier attempt underestimated its memory use.
     All,
-    /// All operators, in as few partitions as possible. Each partition has its own operators, and all of them share the memory.
+    /// All operators are planned to spill, and the plan has as few partitions as possible. Each partition has its own operators,
+    /// so fewer partitions leave more memory for each operator.
     InFewPartitions,
 }
 
@@ -58,12 +60,12 @@ pub(crate) struct SessionStates {
     spilling: Opaque<SessionState>,
     /// Bytes of memory for statements on one node. `None` if spilling is disabled.
     memory_bytes: Option<u64>,
-    /// The copies that no statement uses, the most recent last.
-    /// The lock guards list operations only, and is taken within `exempt`.
+    /// A pool of idle session states for reuse, most recently used last. The lock guards list operations only, and is taken
+    /// within `exempt`.
     spares: Opaque<Mutex<Vec<StateCopy>>>,
 }
 
-/// The properties in which a spare copy must match a statement to be reused.
+/// The properties that a pooled session state must have in order to be reused for a statement.
 #[derive(Clone, PartialEq)]
 struct Kind {
     spills: bool,
@@ -82,7 +84,8 @@ struct StateCopy {
 
 /// The session state of one statement.
 ///
-/// Dropping this value, also on cancellation or a panic, undoes the statement's changes and returns the copy to the spares.
+/// Dropping this value, also on cancellation or a panic, undoes the statement's changes and returns the session state to a pool
+/// for reuse.
 #[derive(Clone)]
 pub(crate) struct StatementState {
     /// The session state. This is `None` only during `drop`.
@@ -223,7 +226,7 @@ fn options(config: &SqlConfig) -> SessionConfig {
         // Each batch that is spilled between operators gets its own file. With several open files, the reader of the first file
         // may wait forever for a batch that is in the next file (apache/datafusion#24883).
         .set_u64("datafusion.execution.max_spill_file_size_bytes", 1)
-        // A small pool has less to set aside for merging what was spilled.
+        // With a small memory pool, reserve less memory for merging a sort's spill files.
         .with_sort_spill_reservation_bytes(
             ((config.memory_bytes / SPILL_RESERVATION_SHARE) as usize).min(MAX_SPILL_RESERVATION_BYTES),
         )

@@ -32,7 +32,8 @@ const MAX_NESTED_FIELDS: usize = 2_000_000;
 
 /// Refuses a plan that is too large.
 ///
-/// Any walk before this check visits the whole plan, in which a common table expression occurs once for each reference.
+/// Call this before any other traversal of the plan. A traversal visits a common table expression once for each reference, which
+/// can take exponential time.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     Census::default().plan(plan, 0).map(drop)
 }
@@ -40,7 +41,7 @@ pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
 /// The size of an expression in which each column is replaced by the expression that computes it.
 #[derive(Clone, Copy)]
 struct Inlined {
-    /// Number of references to columns that no projection computes.
+    /// Number of column references that remain in the expression after all computed columns have been inlined.
     references: u64,
     depth: usize,
 }
@@ -53,8 +54,8 @@ impl Inlined {
     }
 }
 
-/// The sizes of the computed columns of a node's inputs, by unqualified name.
-/// If several columns share a name, the largest counts.
+/// For each computed column of a plan node's inputs, the size of its fully inlined expression, by unqualified name. If several
+/// columns share a name, the largest size is kept.
 type Computed<'a> = HashMap<&'a str, Inlined>;
 
 #[derive(Default)]
@@ -65,7 +66,8 @@ struct Census {
 }
 
 impl Census {
-    /// Counts a plan that lies `above` levels below the root. Returns the inlined size of each of its columns.
+    /// Adds the size of `plan`, which lies `above` levels below the root, to the totals. Returns for each output column the size
+    /// of its fully inlined expression.
     fn plan(&mut self, plan: &LogicalPlan, above: usize) -> Result<Vec<Inlined>> {
         self.nodes += 1;
         if self.nodes > MAX_NODES {
@@ -130,7 +132,7 @@ impl Census {
             self.expressions += 1;
             let own = match expr {
                 Expr::Column(Column { name, .. }) => computed.get(name.as_str()).copied().unwrap_or(Inlined::COLUMN),
-                // The optimizer removes aliases.
+                // An alias adds nothing to the size, because the optimizer removes it.
                 Expr::Alias(_) => Inlined { references: 0, depth: 0 },
                 _ => Inlined { references: 0, depth: 1 },
             };
@@ -150,7 +152,7 @@ impl Census {
         if inlined.references > MAX_INLINED {
             return resources_err!("an expression of the statement would refer to columns more than {MAX_INLINED} times");
         }
-        // A computed constant is copied wherever it is named, as a column is.
+        // Count a constant expression as one column reference, because inlining copies it to every use too.
         Ok(inlined.max(Inlined::COLUMN))
     }
 }

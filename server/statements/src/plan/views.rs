@@ -68,7 +68,8 @@ impl NameResolver {
         Self::below(scope, Vec::new())
     }
 
-    /// Creates the resolver for a granted view, which is the last entry of `path`.
+    /// Creates the name resolver for the query of a view that is read through a `GRANT`. `path` lists the views being planned,
+    /// and ends with that view.
     pub(super) fn below(scope: Arc<StatementScope>, path: Vec<String>) -> Self {
         Self { scope, planned: Arc::default(), path, resolved: Arc::default() }
     }
@@ -95,7 +96,8 @@ impl NameResolver {
             names.discover(&reference.schema, table).await;
         }
         let Some(name) = names.registered_name(&reference.schema, table) else { return Ok(None) };
-        // A view that is being created is not among the names yet.
+        // Check for a cycle even if the name is unknown, because a view that is being created is not registered yet and may
+        // refer to itself.
         self.check_cycle(&name)?;
         let view = names.view(&name)?;
         if view.is_some() && as_of.is_some() {
@@ -132,7 +134,8 @@ impl NameResolver {
         if self.path.len() >= MAX_DEPTH {
             return Err(too_deep().into());
         }
-        // A granted view is recorded by the name that the statement has for it.
+        // A view that is read through a `GRANT` is cached under the name by which the statement refers to it, instead of its
+        // registered name.
         let key = if matches!(found, FoundView::Granted(_)) { format!("{reference:?}") } else { named.name.clone() };
         let known = lock(&self.planned).get(&key).cloned();
         if let Some(known) = known {
@@ -149,7 +152,8 @@ impl NameResolver {
                 view.map(|view| (self.scope.add_granted(reference.clone(), view) as _, 1))
             }
         };
-        // An error names only the innermost view that failed. That of a granted view has its name already.
+        // Add a view's name to the error only for the innermost view that failed. The error of a view that is read through a
+        // `GRANT` already includes the name.
         let is_named = matches!(found, FoundView::Granted(_)) || lock(&self.planned).values().any(Result::is_err);
         let view =
             view.map_err(|error| if is_named { error } else { error.about(&format!("view {:?} cannot be read", named.name)) });
@@ -192,7 +196,8 @@ impl NameResolver {
         Ok((state, parsed, text))
     }
 
-    /// Plans the last view of the path. Only a new view may name fewer columns than its query has.
+    /// Plans the query of the view that this resolver belongs to. The view's column list may be shorter than the query's only if
+    /// the view is being created (`is_new`).
     async fn plan(&self, definition: &ViewDefinition, is_new: bool) -> Result<View> {
         let failed = |error: DataFusionError| from_datafusion(&error);
         let (state, parsed, text) = self.parse(definition).await?;
@@ -202,7 +207,8 @@ impl NameResolver {
         }
         let names = column_names(&answer_schema(&plan), &definition.columns, is_new)?;
         let plan = with_names(plan, &names).map_err(failed)?;
-        // The plan is analysed with the outer statement. This copy only settles the types, of a `UNION` for example.
+        // Analyse a copy of the plan just to determine its column types, which coercion can change, as in a `UNION`. The plan
+        // itself is analysed later, as part of the outer statement.
         let analysed = state.analyzer().execute_and_check(plan.clone(), state.config_options(), |_, _| {}).map_err(failed)?;
         let fields = analysed.schema().fields().iter().zip(names).map(|(field, name)| field.as_ref().clone().with_name(name));
         let schema = Arc::new(sql_schema(&Schema::new(fields.collect::<Vec<_>>())));
@@ -257,7 +263,7 @@ fn too_deep() -> Error {
 struct View {
     /// The plan of the view's query, which is not analysed yet.
     plan: LogicalPlan,
-    /// The columns as a query returns them.
+    /// The view's columns, with the types that a query on the view returns.
     schema: SchemaRef,
 }
 

@@ -62,7 +62,8 @@ pub(super) fn last_call<'a>(plan: &LogicalPlan, functions: &[&'a str]) -> Option
     found
 }
 
-/// Returns the table that a node scans. Returns `None` for other nodes, and for the scans of a shared plan, which hold no table.
+/// Returns the table that a node scans. Returns `None` for other nodes, and for the scans in a cached plan, which hold only a
+/// schema.
 pub(super) fn scanned(node: &LogicalPlan) -> Option<Arc<dyn TableProvider>> {
     if let LogicalPlan::TableScan(scan) = node { source_as_provider(&scan.source).ok() } else { None }
 }

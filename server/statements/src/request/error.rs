@@ -7,7 +7,8 @@ use flightcache_proto::{Error, ErrorKind};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// The metadata key that marks the status of a task whose job was stopped. The value is the error's kind.
+/// The gRPC metadata key with which a node reports that it stopped its part of a distributed statement. The value is the error's
+/// kind.
 const STOPPED_METADATA: &str = "flightcache-stopped";
 
 /// Returns the error of a cancelled statement.
@@ -28,7 +29,8 @@ pub(crate) fn from_datafusion(error: &DataFusionError) -> CausedError {
     }
 }
 
-/// Returns the status that reports to a statement's coordinating node why the statement's job was stopped on this node.
+/// Returns the gRPC status that tells the coordinator of a distributed statement why this node stopped its part of the
+/// statement.
 pub(crate) fn stopped_status(error: &CausedError) -> Status {
     let mut status = Status::aborted(&error.message);
     status.metadata_mut().insert(STOPPED_METADATA, MetadataValue::from_static(error.kind.as_str()));

@@ -24,14 +24,16 @@ pub struct Handle {
     /// Another server may not know these definitions.
     #[prost(btree_map = "string, string", tag = "3")]
     pub tables: BTreeMap<String, String>,
-    /// Identifies a flight, so that its result streams can be cancelled. Holds 16 random bytes, or is empty.
+    /// The id that all tickets of one `FlightInfo` share, by which their result streams can be cancelled. Holds 16 random bytes,
+    /// or is empty.
     #[prost(bytes = "vec", tag = "4")]
     pub id: Vec<u8>,
-    /// Set in a ticket that covers only a part of the rows.
-    /// The id then has one more byte, so that a release without partitions refuses the ticket.
+    /// The subset of the result's rows to return, or `None` for all rows. If it is set, `id` has an extra byte, so that older
+    /// releases reject the ticket instead of returning all rows.
     #[prost(message, optional, boxed, tag = "5")]
     pub partition: Option<Box<Partition>>,
-    /// Set in a ticket whose flight announced the types that drivers support instead of the exact types.
+    /// Whether the result is converted from its exact Arrow types to types that database drivers support. This is set if
+    /// `GetFlightInfo` reported the converted schema to the client, so that the rows match that schema.
     #[prost(bool, tag = "15")]
     pub has_driver_types: bool,
 }
@@ -57,12 +59,12 @@ impl Handle {
         Ok(Self { parameters: Some(parameters), ..self })
     }
 
-    /// Returns the id that all partitions of a flight share.
+    /// Returns the id that identifies one execution of the statement. All partitions of the result have the same id.
     pub(crate) fn flight_id(&self) -> &[u8] {
         &self.id[..self.id.len().min(ID_BYTES)]
     }
 
-    /// Returns the handle for one partition of this flight.
+    /// Returns a copy of this handle that selects only one partition of the statement's result.
     pub(crate) fn of_partition(&self, partition: Partition) -> Self {
         let mut id = self.id.clone();
         id.resize(PARTITION_ID_BYTES, 0);

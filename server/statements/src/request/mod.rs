@@ -17,7 +17,7 @@ pub use self::handle::Handle;
 pub use self::parameters::Parameters;
 pub use self::partition::Partition;
 
-/// A statement together with its caller and its meter.
+/// A statement to run, with the user who sent it and the counters for its resource usage.
 #[derive(Clone)]
 pub(crate) struct StatementRequest {
     pub(crate) handle: Handle,

@@ -38,7 +38,8 @@ impl Parameters {
     /// Encodes one row of a batch of parameters.
     pub fn of_row(row: &RecordBatch) -> Result<Self> {
         let encode = || {
-            // A view array would carry the text of all rows of the original batch.
+            // Cast view arrays such as `Utf8View` to ordinary arrays, because one row of such an array still carries the string
+            // buffers of the whole batch.
             let schema = Arc::new(sql_schema(row.schema_ref()));
             let columns =
                 row.columns().iter().zip(schema.fields()).map(|(column, field)| arrow::compute::cast(column, field.data_type()));
@@ -84,7 +85,8 @@ impl Parameters {
     pub(crate) fn values(&self) -> Result<ParamValues> {
         let (row, values) = self.read()?;
         let schema = row.schema();
-        // The field metadata shows whether a driver has converted the value to the announced type.
+        // Keep the field metadata, which shows whether the driver has converted the value to the parameter type that the server
+        // reported.
         let metadata = schema.fields().iter().map(|field| Some(FieldMetadata::from(field.metadata())));
         let values = values.into_iter().zip(metadata).map(|(value, metadata)| ScalarAndMetadata::new(value, metadata));
         let names: Vec<Option<&str>> = schema.fields().iter().map(|field| name(field.name())).collect();
@@ -110,7 +112,8 @@ impl Parameters {
             let end = buffer.offset().checked_add(buffer.length());
             buffer.offset() >= 0 && buffer.length() >= 0 && end.is_some_and(|end| end <= self.body.len() as i64)
         };
-        // A value of any type but Null takes at least one bit. Null values take no space, so their number needs this bound.
+        // Limit the number of values to the number of bits in the message body. Values of the type Null take no space, so a tiny
+        // message could otherwise claim any number of them.
         let most = 8 * self.body.len() as i64 + 1;
         let is_there = |node: &arrow::ipc::FieldNode| (0..=most).contains(&node.length());
         if !batch.nodes().into_iter().flatten().all(is_there) {

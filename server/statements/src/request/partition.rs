@@ -6,16 +6,17 @@ use flightcache_proto::{Error, Result, Slot};
 /// The rows of a statement that one ticket covers.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Partition {
-    /// A bitmap of the partition's slots. Slot 0 is the lowest bit of the first byte.
+    /// A bitmap of the hash slots whose row groups this partition reads. Slot 0 is the lowest bit of the first byte.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) slots: Vec<u8>,
     /// The value of `now()`, in microseconds since 1970.
     #[prost(int64, tag = "2")]
     pub(crate) now_us: i64,
-    /// The text that names the snapshot of an Iceberg or Delta table.
+    /// For an Iceberg or Delta table, a serialized table definition that pins the snapshot to read.
     #[prost(string, optional, tag = "3")]
     pub(crate) pinned: Option<String>,
-    /// For a table without snapshots, the hash of the URL and version of each object that has a row group in these slots.
+    /// For a table without snapshots, identifies the files to read. Holds a hash of the URL and version of each file that has a
+    /// row group in this partition.
     #[prost(fixed64, repeated, tag = "4")]
     pub(crate) objects: Vec<u64>,
     /// The hash of the result's column names and types. An object that was added after planning may change the columns.

@@ -56,9 +56,10 @@ pub struct Setting {
     pub takes: Takes,
     /// The default on the `PostgreSQL` port, or `None` if that port lacks the setting.
     pub default: Option<&'static str>,
-    /// The value over the other protocols. It is empty if those protocols lack the setting.
+    /// The setting's value for all protocols other than `PostgreSQL`'s. It is empty if those protocols lack the setting.
     pub(crate) value: &'static str,
-    /// The advice in the error for an attempt to change the setting over the other protocols.
+    /// A hint for the error message that a client gets if it tries to change the setting over a protocol other than
+    /// `PostgreSQL`'s.
     advice: &'static str,
 }
 

@@ -12,17 +12,18 @@ use flightcache_table::{FEW_FILES, column_position};
 
 use crate::lock;
 
-/// The metadata key that marks a stand-in column. It is also the name of the stand-in that only `*` selects.
+/// The metadata key that marks a placeholder for a column that unopened files may have. It is also the name of a special
+/// placeholder column that only `SELECT *` can select.
 pub(crate) const STAND_IN: &str = "flightcache.other_columns";
 
-/// The text of a directory's definition, and the id of its listing.
+/// Identifies one state of a directory table, by its serialized definition and the id of its file listing.
 pub(crate) type DirectoryId = (String, u64);
 
 /// The files of one directory that a statement needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
     Files(NeededFiles),
-    /// A subquery decides which files are needed, so each scan describes its own files when the statement runs.
+    /// A subquery decides which files are needed, so each scan loads the metadata of its own files when the statement runs.
     ///
     /// If these files have other columns, the statement restarts with all files. So the result's types must not depend on them.
     PerScan,
@@ -43,7 +44,7 @@ impl Need {
 
 pub(crate) type Needs = BTreeMap<DirectoryId, Need>;
 
-/// Facts about a statement's outermost query.
+/// The syntactic features of a statement's outermost query that affect which files it needs.
 #[derive(Clone, Copy)]
 pub(crate) struct Syntax {
     pub(crate) has_limit: bool,
@@ -54,12 +55,13 @@ pub(crate) struct Syntax {
 /// The files with which a statement's directories are opened. The default opens all files.
 #[derive(Clone, Default)]
 pub(crate) struct FileChoice {
-    /// If this is set, a directory that is missing from `needs` is *undecided*, and is opened without files.
+    /// The syntactic features of the query. If this is set, a directory without an entry in `needs` is *undecided*: it is opened
+    /// with no files until planning has chosen them.
     pub(crate) syntax: Option<Syntax>,
     pub(crate) needs: Needs,
     /// Placeholder columns that are added to each partially opened directory.
     ///
-    /// They represent columns that the unopened files may have, so a statement that uses a stand-in needs all files.
+    /// They represent columns that the unopened files may have, so a statement that uses a placeholder needs all files.
     pub(crate) stand_ins: BTreeSet<String>,
     /// Whether the statement or one of its views mentions `folder_time`, which may prune files.
     pub(crate) expects_folder_time: bool,
@@ -78,7 +80,7 @@ impl FileChoice {
 #[derive(Clone)]
 pub(crate) struct OpenDirectory {
     pub(crate) open: Arc<OpenTable>,
-    /// The texts by which the statement has opened the directory.
+    /// The URLs or serialized definitions under which the statement has opened the directory.
     pub(crate) texts: BTreeSet<String>,
     /// The names of the partition columns, in lower case.
     pub(crate) partitions: BTreeSet<String>,
@@ -86,11 +88,13 @@ pub(crate) struct OpenDirectory {
     need: Option<Need>,
 }
 
-/// A [`FileChoice`] as one request applies it to the tables of its caller. The default opens all files.
+/// Applies a [`FileChoice`] for one request, to decide which files of each directory table are opened. The default opens all
+/// files.
 #[derive(Default)]
 pub(crate) struct OpenFiles {
     pub(crate) choice: FileChoice,
-    /// The lock guards map operations only.
+    /// The directories that the request has opened so far, and the state of their file selection. The lock guards map operations
+    /// only.
     state: Mutex<FileChoiceState>,
 }
 
@@ -106,7 +110,8 @@ impl OpenFiles {
         Self { choice, state: Mutex::default() }
     }
 
-    /// Returns a table with the columns of `table` and the stand-ins that `table` lacks, or `None` if there are no stand-ins.
+    /// Returns a table with the columns of `table` plus placeholders for columns that only unopened files may have, or `None` if
+    /// there are no placeholders.
     ///
     /// The returned table cannot be scanned.
     pub(super) fn with_stand_ins(&self, url: &str, table: &Schema) -> Option<Result<TableSnapshot, DataFusionError>> {
@@ -119,10 +124,12 @@ impl OpenFiles {
         Some(statistics::write(&table, &[]).and_then(|statistics| TableSnapshot::read(url, info(statistics))))
     }
 
-    /// Returns the files that the statement needs of the table that `text` has opened, and records the directory.
+    /// Returns which files of the table `open` the statement needs. Also records that the table was opened under `text`, its URL
+    /// or serialized definition.
     pub(super) fn need(&self, text: &str, open: &Arc<OpenTable>) -> Need {
         let Some(directory) = open.table().partial_directory() else { return Need::ALL };
-        // A limit reads the first few files anyway, and the schema comes from the first and the last file.
+        // Selecting files saves nothing in a very small directory. A query with a limit opens the first few files anyway, and
+        // every query opens the first and the last file for the schema.
         let may_limit = self.choice.syntax.is_none_or(|syntax| syntax.has_limit) && directory.file_count() > FEW_FILES;
         let is_dated = self.expects_folder_time() && open.table().with_hidden_folder_time().is_some();
         if !may_limit && (directory.partitions().is_empty() && !is_dated || directory.file_count() <= 2) {

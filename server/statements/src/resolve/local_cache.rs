@@ -47,9 +47,10 @@ pub(crate) struct LocalCache {
     /// The tables that the statement has looked up. The lock guards map operations and comparisons of versions only.
     lookups: Arc<Mutex<TableLookups>>,
     files: Arc<OpenFiles>,
-    /// When the statement arrived. The freshness that a source requires of its tables is measured from this time.
+    /// When the statement arrived. The age of cached table metadata is measured at this time.
     arrived_at: Instant,
-    /// The text that names the snapshot to read, if the statement has one table and must not read its newest.
+    /// A serialized table definition that pins the snapshot to read. It is set if the statement has a single table and must read
+    /// a specific snapshot instead of the newest.
     pinned: Option<Arc<str>>,
 }
 
@@ -71,7 +72,8 @@ impl LocalCache {
         Self { arrived_at, pinned: pinned.map(Arc::from), ..self }
     }
 
-    /// Returns a cache that keeps the open tables but none of their descriptions, and selects their files by `choice`.
+    /// Returns a copy that selects the files of each table by `choice`. The copy keeps the open tables, but not the file
+    /// metadata that was loaded for them.
     pub(crate) fn with_files(&self, choice: FileChoice) -> Self {
         let lookups = Arc::new(Mutex::new(self.lookups().only_open()));
         Self { lookups, files: Arc::new(OpenFiles::new(choice)), ..self.clone() }
@@ -100,8 +102,8 @@ impl LocalCache {
     /// Returns a cache for the same statement with another caller's rights. The new cache shares no look-ups, because access to a
     /// table is not checked again after its look-up.
     ///
-    /// The new cache opens all files of its tables. Otherwise a granted view's types would reveal partitions whose rows the view
-    /// hides.
+    /// The new cache opens all files of its tables. Otherwise the column types of a view could leak information about partitions
+    /// that the view hides from its reader.
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
         Self { caller, lookups: Arc::default(), files: Arc::default(), pinned: None, ..self.clone() }
     }
@@ -117,8 +119,8 @@ impl LocalCache {
         flightcache_guard::exempt(|| self.engine.catalog().invalidate_objects(lookups.object_urls().map(|url| &**url)));
     }
 
-    /// Checks object versions in advance, and fails with `Changed` if the scan would detect an overwrite only after it has sent
-    /// rows. See [`Engine::confirm`].
+    /// Checks before a scan that its files have not been overwritten, and fails with `Changed` if they have. Without this check,
+    /// the scan might detect an overwrite only after it has sent rows. See [`Engine::confirm`].
     pub(crate) async fn confirm(
         &self,
         scan: ScanRequest,
@@ -155,7 +157,8 @@ impl LocalCache {
         std::future::poll_fn(|cx| poll_at(&self.io, || work.as_mut().poll(cx))).await
     }
 
-    /// Corrects the key types of a large directory if one of the files in `read` does not fit them. Returns whether it did.
+    /// Corrects the partition column types of a large directory, which were inferred from a sample, if a file in `read` has
+    /// values that do not fit. Returns whether the types changed.
     pub(crate) async fn fit_key_types(&self, open: &OpenTable, read: &NeededFiles) -> Result<bool> {
         self.at_io(self.engine.catalog().fit_key_types(open, read)).await
     }
@@ -165,7 +168,7 @@ impl LocalCache {
             return Ok(open);
         }
         let text = self.pinned.as_deref().unwrap_or(url);
-        // A dataset is revalidated in memory, which costs nothing.
+        // Always require the latest state of a scratch dataset, because checking it needs no I/O.
         let arrived_at = if text.contains(SCRATCH_ROOT) { Instant::now() } else { self.arrived_at };
         let catalog = self.engine.catalog();
         let open = match Snapshots::of(&self.caller) {
@@ -184,8 +187,8 @@ impl LocalCache {
         let unreadable = |error: DataFusionError| Error::internal(error.strip_backtrace());
         let need = self.files.need(url, &open);
         let definition = open.table().definition();
-        // A defined table is opened by its schema alone, because its definition may declare columns. If it declares none, the
-        // table is described in full as its URL would be, unless that fails.
+        // For a table with a definition, the planner requests only the schema, since the definition may declare the columns. If
+        // it declares none, try to load the metadata of all files, as for a table that is given by its URL.
         let is_like_url =
             part == TablePart::Schema && definition.full_schema && !definition.is_declared() && !open.table().is_versioned();
         let whole = if is_like_url { catalog.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
@@ -248,8 +251,8 @@ impl LocalCache {
         Ok(table)
     }
 
-    /// Plans a share from the statement's description of its table. A task of another node's statement has no description, and
-    /// plans the share like a ticket.
+    /// Plans the scan of the row groups in `share`, using the table metadata that the statement has already loaded. If the
+    /// statement was planned on another node, there is no such metadata, and the scan is planned like a client's Flight ticket.
     async fn plan(&self, share: Share, typed: Option<TypedPredicate>, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
         let catalog = self.engine.catalog();
         let Some(table) = self.lookups().covering(&share) else {
@@ -270,7 +273,8 @@ impl LocalCache {
             return Ok(bound);
         }
         let bound = Arc::new(self.engine.catalog().bind_typed(table, request.clone(), typed.map(Arc::new))?);
-        // Partitions may bind at the same time. All take the first plan, so that the statement's filter is noted only once.
+        // Several partitions may build this scan plan concurrently. All of them use the plan that was cached first, so that the
+        // statement's filter is recorded only once.
         let mut lookups = self.lookups();
         Ok(lookups.bound(table, request, bound.typed_predicate()).unwrap_or_else(|| {
             lookups.add_bound(table, &bound);
@@ -279,8 +283,8 @@ impl LocalCache {
     }
 }
 
-/// Runs `poll` so that the loads which it starts run on the runtime `io`. The poll is exempt from the statement's guard, because
-/// it changes caches that all requests share.
+/// Runs `poll` so that the loads which it starts run on the runtime `io`. The poll is exempt from the statement's resource
+/// limits, because it changes caches that all requests share.
 fn poll_at<T>(io: &Handle, poll: impl FnOnce() -> T) -> T {
     let _entered = io.enter();
     flightcache_guard::exempt(poll)
@@ -296,7 +300,7 @@ impl std::fmt::Debug for LocalCache {
     }
 }
 
-/// Loads the statistics of a described table.
+/// Loads the statistics of a table whose files are already known.
 struct LocalStatistics {
     cache: LocalCache,
     table: Arc<TableDescription>,

@@ -14,7 +14,8 @@ use flightcache_table::{NamedDefinition, TableRegistry, ViewDefinition};
 
 use super::names::has_owner;
 
-/// The names that views have recorded, each with the URLs that it referred to at the time. Two views may disagree on a name.
+/// The table names that views refer to, each with the URLs that it resolved to when the view was created. Two views may have
+/// recorded different URLs for one name.
 #[derive(Debug, Default)]
 pub(crate) struct RecordedLocations(BTreeSet<(String, BTreeSet<String>)>);
 
@@ -36,7 +37,8 @@ impl RecordedLocations {
         Self(recorded)
     }
 
-    /// Returns whether a writer has replaced the data that a view recorded for this name.
+    /// Returns whether a user with write access has made this table name resolve to other data than when a view that uses the
+    /// name was created.
     pub(super) fn is_taken_by(&self, named: &NamedDefinition, tables: &TableRegistry, caller: &Caller) -> bool {
         let NamedDefinition { name, text, is_created } = named;
         let is_writers_view = || caller.split_schema(name).is_some() && ViewDefinition::is_view(text) && !has_owner(text);
@@ -50,9 +52,10 @@ impl RecordedLocations {
         self.0.extend(other.0);
     }
 
-    /// Returns whether `name`, which now reads `urls`, has displaced a recorded location.
+    /// Returns whether `name`, which now resolves to `urls`, resolved to other URLs when a view that uses it was created.
     ///
-    /// A query matches a name in any letter case, and with a dot for its slash, so a new spelling can displace a location too.
+    /// Queries match names in any letter case, and `a.b` matches `a/b`. A new table with a different spelling can therefore take
+    /// over a name too.
     fn is_displaced_by(&self, name: &str, urls: &BTreeSet<String>) -> bool {
         let is_recorded = self.0.iter().any(|(recorded, _)| recorded == name);
         let is_same = |recorded: &str| if is_recorded { recorded == name } else { folded(recorded) == folded(name) };
@@ -62,7 +65,8 @@ impl RecordedLocations {
     }
 }
 
-/// Replaces the current locations of a new view's names with the locations that a dump states.
+/// For a view that is restored from a dump, sets the recorded URLs of its tables to those `stated` in the dump, instead of the
+/// URLs that the tables have now.
 pub(crate) fn restore_locations(view: &mut ViewDefinition, stated: BTreeMap<String, BTreeSet<String>>) {
     view.names.retain(|name, _| !stated.keys().any(|other| folded(other) == folded(name)));
     view.names.extend(stated);

@@ -18,20 +18,22 @@ const MAX_BOUND: usize = 32;
 /// Maximum bytes of the predicate of a cached scan plan. A request with a larger predicate is bound each time.
 const MAX_BOUND_PREDICATE_BYTES: usize = 256 << 10;
 
-/// The tables that a statement has opened and described, keyed by the text with which each table was requested.
+/// The tables that a statement has opened and their file metadata, keyed by the URL or serialized definition with which each
+/// table was requested.
 #[derive(Default)]
 pub(crate) struct TableLookups {
     open: HashMap<String, Arc<OpenTable>>,
     whole: HashMap<String, Arc<TableDescription>>,
-    /// The schema and snapshot of each table that was described without objects, encoded as in a ticket.
+    /// The schema and snapshot of each table for which only the schema was loaded, encoded as in a Flight ticket.
     schemas: BTreeMap<String, Vec<u8>>,
-    /// The minima and maxima of partition columns that replace scans.
+    /// The minima and maxima of partition columns that were derived from directory names instead of by scanning.
     ///
     /// Each entry holds the table, the column, whether the value is the maximum, and the value.
     extremes: Vec<(String, String, bool, ScalarValue)>,
-    /// All table descriptions, whether they cover all objects or only the objects of one scan.
+    /// The file metadata that was loaded for each table. An entry covers either all files of the table, or only the files of one
+    /// scan.
     descriptions: Vec<(String, Arc<TableDescription>)>,
-    /// The cached scan plans, which have no objects. The newest plan comes first.
+    /// The cached scan plans, newest first. They hold a scan's columns and filter, but not yet the files to read.
     bound: VecDeque<(Arc<TableDescription>, Arc<ScanPlan>)>,
 }
 
@@ -52,7 +54,7 @@ impl TableLookups {
         Arc::clone(self.open.entry(text.to_owned()).or_insert(open))
     }
 
-    /// Returns the description of a table with all the objects that the statement needs.
+    /// Returns the table's loaded metadata, if it covers all files that the statement needs and not just those of one scan.
     pub(crate) fn whole(&self, text: &str) -> Option<&Arc<TableDescription>> {
         self.whole.get(text)
     }
@@ -61,19 +63,21 @@ impl TableLookups {
         self.schemas.insert(text.to_owned(), schema.to_vec());
     }
 
-    /// Notes a value on which the statement's result depends, although no description of its table shows that value.
+    /// Records the minimum or maximum of a partition column for the result cache key. The result depends on this value, but the
+    /// table's loaded file metadata does not reflect it.
     pub(crate) fn add_extreme(&mut self, text: &str, column: &str, is_greatest: bool, value: ScalarValue) {
         self.extremes.push((text.to_owned(), column.to_owned(), is_greatest, value));
     }
 
-    /// Returns whether a table was described earlier with other columns than those of `now`.
+    /// Returns whether the statement has already loaded this table with columns that differ from the schema `now`.
     pub(super) fn has_other_columns(&self, text: &str, now: &Schema) -> bool {
         self.descriptions.iter().any(|(other, before)| other == text && before.table_schema().fields != now.fields)
     }
 
-    /// Records a description, and returns the description to use. The first description of a whole table wins.
+    /// Records a table's loaded file metadata, and returns the metadata to use. If metadata for the whole table is loaded twice,
+    /// the first copy is used.
     ///
-    /// Fails with an object's URL if another description of the statement has that object in a different version.
+    /// Fails with a file's URL if the statement has already seen a different version of that file.
     pub(super) fn add_description(
         &mut self,
         text: &str,
@@ -85,7 +89,8 @@ impl TableLookups {
         }
         let mut others = self.descriptions.iter().filter(|(_, other)| !Arc::ptr_eq(other, &table));
         let overwritten = others.find_map(|(_, other)| table.disagreement(other)).map(str::to_owned);
-        // Record a conflicting description too, so that its objects are invalidated with the others.
+        // Record the metadata even if its file versions conflict, so that its files are invalidated together with the
+        // statement's other files.
         self.descriptions.push((text.to_owned(), Arc::clone(&table)));
         if let Some(url) = overwritten {
             return Err(url);
@@ -96,7 +101,7 @@ impl TableLookups {
         Ok(table)
     }
 
-    /// Returns the description that `share` was made from.
+    /// Returns the loaded table metadata that covers the files of `share`, which is one part of a scan.
     pub(super) fn covering(&self, share: &Share) -> Option<Arc<TableDescription>> {
         self.descriptions.iter().map(|(_, table)| table).find(|table| table.covers(share)).cloned()
     }
@@ -129,12 +134,12 @@ impl TableLookups {
         }
     }
 
-    /// Returns the described tables whose files disagree on the type of a column.
+    /// Returns the loaded tables whose files disagree on the type of a column.
     pub(crate) fn with_mixed_types(&self) -> Vec<Arc<TableDescription>> {
         self.descriptions.iter().map(|(_, table)| table).filter(|table| table.has_mixed_types()).cloned().collect()
     }
 
-    /// Returns the URLs of all described objects, possibly with duplicates.
+    /// Returns the URLs of all files whose metadata the statement has loaded, possibly with duplicates.
     pub(super) fn object_urls(&self) -> impl Iterator<Item = &Arc<str>> {
         self.descriptions.iter().flat_map(|(_, table)| table.urls())
     }
@@ -142,7 +147,7 @@ impl TableLookups {
     /// Hashes the snapshot, schema and object versions of each table into `key`.
     /// Returns the objects' URLs, or `None` if an object has no version.
     pub(crate) fn identify(&self, key: &mut impl Hasher) -> Option<Vec<Weak<Vec<Arc<str>>>>> {
-        // Scans are planned concurrently, in any order.
+        // Sort the entries before hashing them, because scans are planned concurrently and record their tables in any order.
         let described = self.descriptions.iter().map(|(text, table)| Some((text, table.fingerprint()?)));
         (&self.schemas, &self.extremes, described.collect::<Option<BTreeSet<_>>>()?).hash(key);
         Some(self.descriptions.iter().map(|(_, table)| Arc::downgrade(table.shared_urls())).collect())

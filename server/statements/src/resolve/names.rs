@@ -32,30 +32,33 @@ pub(crate) enum FoundView {
 /// The lock guards map operations only.
 pub(crate) type ResolvedNames = Mutex<BTreeMap<ResolvedTableReference, usize>>;
 
-/// The names of one statement, or of a granted view within it.
+/// Resolves table and view names for one statement. A view that the statement reads through a `GRANT` has its own instance.
 pub(crate) struct Names {
     pub(crate) registry: Arc<TableRegistry>,
     pub(crate) caller: Caller,
-    /// The definitions that came with the statement's handle. They take precedence over the registry.
+    /// The table and view definitions that the client sent in the statement's handle. They take precedence over this node's own
+    /// definitions.
     given: BTreeMap<String, String>,
-    /// Whether these are the names within a granted view, which are resolved with the rights of the view's owner.
+    /// Whether names are resolved with the rights of a view's owner, because they occur in a view that the caller reads through
+    /// a `GRANT`.
     pub(crate) is_of_owner: bool,
-    /// Whether the statement has met a name that no longer has the location which a view recorded.
+    /// Whether a table name in one of the statement's views now resolves to another location than when the view was created.
     has_displaced_name: Arc<AtomicBool>,
     /// The unknown names for which discovery has already run, so that planning a failed query again does not repeat the search.
     ///
     /// The lock guards set operations only.
     missed: Arc<Mutex<BTreeSet<Vec<String>>>>,
-    /// The lock guards map operations only.
+    /// The tables and views that the statement has resolved so far. The lock guards map operations only.
     used: Mutex<UsedNames>,
 }
 
 #[derive(Default)]
 struct UsedNames {
     views: UsedViews,
-    /// The used names that were created at run time, with their definitions.
+    /// The definitions of those of the statement's tables and views that were created with SQL, rather than configured.
     created: BTreeMap<String, String>,
-    /// The locations that the used views with an owner have recorded for their names.
+    /// The URLs that the table names in the statement's views resolved to when each view was created. Only views with an owner
+    /// role are included.
     locations: RecordedLocations,
 }
 
@@ -80,7 +83,7 @@ impl Names {
         }
     }
 
-    /// Returns the names within a granted view, which are resolved with the owner's rights.
+    /// Returns a resolver for the names in the query of `view`, which uses the rights of the view's owner.
     ///
     /// Fails unless the caller has a grant and the owner may read the view's tables.
     pub(crate) fn within_granted(&self, view: &NamedDefinition) -> Result<Self> {
@@ -93,7 +96,8 @@ impl Names {
             is_of_owner: true,
             has_displaced_name: Arc::clone(&self.has_displaced_name),
             used: Mutex::new(UsedNames { locations: RecordedLocations::of(&view.text, &self.registry), ..UsedNames::default() }),
-            // The handle's definitions do not apply within a granted view.
+            // Definitions that the client sent with the statement must not apply inside a view that runs with its owner's
+            // rights.
             ..Self::new(Arc::clone(&self.registry), owner, BTreeMap::new())
         })
     }
@@ -107,14 +111,16 @@ impl Names {
         lock(&self.used).created.clone()
     }
 
-    /// Looks up a view by its name in the registry. A statement always sees the same definition of a plain view.
+    /// Looks up a view by its name in the registry. If the caller may read the view's tables, repeated lookups within one
+    /// statement return the same definition.
     pub(crate) fn view(&self, name: &str) -> Result<Option<FoundView>> {
         if let Some(known) = lock(&self.used).views.get(name) {
             return Ok(Some(FoundView::Plain(known.clone())));
         }
         let Some(mut view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
         let is_granted = !self.may_read_tables_of(&view);
-        // A view that came with the statement may be unknown to this node.
+        // Record that the request depends on access to this view. Skip a view that is defined only in the statement's handle,
+        // because this node could not look it up again.
         if !self.given.contains_key(name) || self.registry.get(name, &self.caller).is_some() {
             let granted_query = is_granted.then(|| ViewDefinition::query_only(&view.text)).transpose()?;
             self.caller.needs(|| Need::View { name: view.name.clone(), granted_query });
@@ -122,7 +128,8 @@ impl Names {
         if is_granted {
             return Ok(Some(FoundView::Granted(view)));
         }
-        // The writer of such a view could make it read anything that the granted view's owner may read.
+        // A view that runs with its owner's rights must not read an ownerless view in a writable schema. Anyone who can write
+        // that schema could redefine the inner view to read whatever the owner may read.
         if self.is_of_owner && self.caller.split_schema(&view.name).is_some() && !has_owner(&view.text) {
             return Err(self.caller.denied(name, &format!("view {name:?} of a writer needs an owner")));
         }
@@ -140,7 +147,7 @@ impl Names {
 
     /// Returns whether the caller may read a view's tables with its own rights, and so may see the view's query.
     ///
-    /// The tables of a view that came with the statement are checked when that view is planned.
+    /// The tables of a view that is defined in the statement's handle are checked when that view is planned.
     pub(crate) fn may_read_tables_of(&self, view: &NamedDefinition) -> bool {
         self.given.contains_key(&view.name) || self.registry.may_read_tables(&view.text, &self.caller)
     }
@@ -172,7 +179,8 @@ impl Names {
         self.discover_if_gone(schema, table).await;
         let is_known =
             |name: String| self.given.contains_key(&name) || !matches!(self.registry.find(&name, &self.caller), Ok(None));
-        // Monitors poll these built-in tables, whose names are first tried among the users' tables.
+        // Do not search the object store for these built-in tables. Their names are first looked up among the users' tables, and
+        // monitoring tools query them constantly.
         let is_built_in = schema == "system" || table == "pg_stat_activity";
         if self.registry.discovers()
             && !is_built_in
@@ -180,7 +188,8 @@ impl Names {
             && !self.registered_name(schema, table).is_some_and(is_known)
         {
             let in_schema = |schema: &str| if schema == SCHEMA { table.to_owned() } else { name_in_schema(schema, table) };
-            // An unqualified name arrives with the schema `public` as long as the other schemas of the search path are unknown.
+            // Also search the other schemas of the search path. Until they have been discovered, the planner qualifies every
+            // unqualified name with `public`.
             let path = self.caller.postgres().filter(|_| schema == SCHEMA).into_iter().flat_map(|session| &session.search_path);
             let names: Vec<String> = path.map(String::as_str).chain(schema.split(SCHEMA_SEPARATOR)).map(in_schema).collect();
             if !lock(&self.missed).contains(&names) {
@@ -190,8 +199,8 @@ impl Names {
         }
     }
 
-    /// Adds to the error for an unknown name why discovery may have missed the name.
-    /// The reader of a granted view gets no such details.
+    /// Extends the error for an unknown table with the reasons why table discovery may have missed it. Adds nothing inside a
+    /// view that runs with its owner's rights.
     pub(crate) fn explain_missing(&self, error: Error) -> Error {
         if self.is_of_owner { error } else { self.registry.explain_missing(error, &self.caller) }
     }
@@ -286,7 +295,8 @@ impl Names {
         }
     }
 
-    /// Fails if `named` has displaced the location that a view with an owner recorded for this name.
+    /// Fails if the table `named` now has another location than when a view that uses it was created. Only views with an owner
+    /// role are checked.
     fn check_location(&self, named: &NamedDefinition) -> Result<()> {
         let name = &named.name;
         if !lock(&self.used).locations.is_taken_by(named, &self.registry, &self.caller) {
@@ -301,10 +311,11 @@ impl Names {
         Err(self.caller.denied(name, &message))
     }
 
-    /// Returns whether the caller may use a definition from its handle.
-    /// A table that the caller may not read is treated as unknown.
+    /// Returns whether the caller may use a definition that it sent in its statement handle. A table that the caller may not
+    /// read is treated as unknown.
     ///
-    /// A view from the handle is the caller's own text, and its tables are checked when the view is planned.
+    /// A view is always allowed, because the caller could have written its query directly. Access to its tables is checked when
+    /// the view is planned.
     fn may_use_given(&self, text: &str) -> bool {
         ViewDefinition::is_view(text) || TableDefinition::may_read(text, &self.caller)
     }

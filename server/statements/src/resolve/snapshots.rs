@@ -27,9 +27,10 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::lock;
 
-/// The snapshots of all transactions of a node may take at most the cache's capacity and reserve divided by this number.
+/// Limits the memory for the table snapshots of all transactions on a node. The limit is the cache's capacity plus its reserve,
+/// divided by this number.
 const CAPACITY_SHARE: u64 = 4;
-/// Estimated bytes of an entry, not counting its texts and its listing.
+/// Estimated fixed size in bytes of one retained table snapshot, excluding its strings and its file listing.
 const ENTRY_BYTES: usize = 512;
 
 /// The table snapshots of one transaction.
@@ -37,17 +38,17 @@ const ENTRY_BYTES: usize = 512;
 /// Clones share the snapshots. The protocol handler holds a clone for as long as a statement may need them.
 #[derive(Clone)]
 pub struct Snapshots {
-    /// The lock guards map operations only.
+    /// The table snapshots that the transaction has taken so far. The lock guards map operations only.
     kept: Arc<Mutex<Kept>>,
     is_planning: bool,
 }
 
 #[derive(Default)]
 struct Kept {
-    /// The table states, by canonical definition.
-    /// Each state has the number of the request that took it, until another request uses the state.
+    /// The retained snapshot of each table, by canonical table definition. The number identifies the request that took the
+    /// snapshot, and is cleared once a second request uses it.
     tables: HashMap<String, (Arc<KeptTable>, Option<u64>)>,
-    /// Maps each text that a statement has opened to its key in `tables`.
+    /// Maps each URL or serialized definition under which a table was opened to the table's key in `tables`.
     keys: HashMap<String, String>,
     /// The hash of each name's definition at the time when the transaction first used the name.
     names: HashMap<String, u128>,
@@ -107,7 +108,7 @@ impl Snapshots {
         Some(Self { kept: kept.upgrade()?, is_planning: *is_planning })
     }
 
-    /// Opens a table in the state that the transaction keeps. Must run exempt from the statement's guard.
+    /// Opens a table at the snapshot that the transaction has retained. Must run exempt from the statement's resource limits.
     pub(crate) async fn open(
         &self,
         catalog: &Arc<Catalog>,
@@ -126,8 +127,8 @@ impl Snapshots {
         catalog.reopen_table(table, arrived_at, caller, meter).await
     }
 
-    /// Keeps a new table state, and returns the state to use.
-    /// Another text may refer to the same table, in which case the first state wins.
+    /// Retains a table snapshot for the transaction, and returns the snapshot to use. If the same table was already retained
+    /// under another URL or definition, the earlier snapshot is used.
     fn keep(&self, text: &str, key: &str, new: KeptTable, request: u64) -> Result<Option<Arc<KeptTable>>> {
         let mut kept = lock(&self.kept);
         if !self.is_planning {
@@ -139,7 +140,8 @@ impl Snapshots {
         Ok(kept.table(key, request))
     }
 
-    /// Drops the states that only `request` has used. The request has sent no row yet, so it may restart on newer states.
+    /// Drops the table snapshots that no request other than `request` has used. That request has sent no rows yet, so it may
+    /// restart on newer snapshots.
     pub(crate) fn release(&self, request: u64) {
         exempt(|| {
             let mut kept = lock(&self.kept);
@@ -152,7 +154,7 @@ impl Snapshots {
 
     /// Fails with `Changed` if a name had another definition earlier in the transaction.
     ///
-    /// The old definition is not used instead, because a replaced view may hide more data.
+    /// The old definition is not used instead, because a view may have been replaced in order to hide more data.
     pub(crate) fn check_name(&self, NamedDefinition { name, text, .. }: &NamedDefinition) -> Result<()> {
         let without_grants = ViewDefinition::is_view(text).then(|| ViewDefinition::query_only(text)).transpose()?;
         let hash = xxh3_128(without_grants.as_ref().unwrap_or(text).as_bytes());

@@ -24,15 +24,15 @@ pub(crate) fn dated_name(name: &ResolvedTableReference) -> ResolvedTableReferenc
     ResolvedTableReference { table: format!("{}{DATED_SUFFIX}", name.table).into(), ..name.clone() }
 }
 
-/// The tables of one statement, or of a granted view within it.
+/// The open tables of one statement. A view that the statement reads through a `GRANT` has its own instance.
 pub(crate) struct Tables {
     pub(crate) names: Names,
     pub(crate) cache: LocalCache,
     pub(crate) catalogs: ExternalCatalogs,
-    /// For each role that owns a granted view, the cache through which the statement reads with that role's rights.
-    /// The lock guards map operations only.
+    /// The cache handles for reading with the rights of a view's owner, by owner role. The lock guards map operations only.
     owners: Arc<Mutex<HashMap<String, LocalCache>>>,
-    /// The lock guards map operations only. It is not held while a table is opened.
+    /// The tables that the statement has opened so far. The lock guards map operations only. It is not held while a table is
+    /// opened.
     opened: Mutex<Opened>,
 }
 
@@ -44,7 +44,7 @@ struct Opened {
 
 /// A table that the caller may read. Only [`Tables::table`] creates this type, by opening the table with the caller's rights.
 pub(crate) struct ResolvedTable {
-    /// The text that opens the table, with its version.
+    /// The URL or serialized definition with which the table is opened, including any requested version.
     pub(crate) text: String,
     pub(crate) url: String,
     provider: Arc<dyn TableProvider>,
@@ -71,8 +71,8 @@ impl Tables {
         Self::of(self.names.unused(), self.cache.with_files(choice))
     }
 
-    /// Returns the tables within a view that is granted to the caller.
-    /// From here on, the request's statistics and warnings are concealed.
+    /// Returns the context for opening the tables of `view` with its owner's rights. From here on, the request's statistics and
+    /// warning details are withheld from the caller, because they could reveal hidden data.
     pub(crate) fn within_granted(&self, view: &NamedDefinition) -> Result<Self> {
         let names = self.names.within_granted(view)?;
         self.cache.meter().conceal();
@@ -81,7 +81,8 @@ impl Tables {
         Ok(Self { owners: Arc::clone(&self.owners), ..Self::of(names, cache) })
     }
 
-    /// Returns the cache for a scan of the table `text`. This is an owner's cache if a granted view has opened the table.
+    /// Returns the cache handle for scanning the table with the URL or definition `text`. If the table was opened for a view
+    /// that is read through a `GRANT`, the handle has the rights of the view's owner.
     pub(crate) fn cache_of(&self, text: &str) -> LocalCache {
         lock(&self.owners).values().find(|cache| cache.lookups().open(text).is_some()).unwrap_or(&self.cache).clone()
     }
@@ -109,7 +110,8 @@ impl Tables {
         };
         let Some((text, url)) = found else { return Ok(None) };
         let table = Arc::new(ResolvedTable { provider: self.open(&text).await?, text, url });
-        // A file other than the first and the last has a real column named `folder_time`, which takes precedence.
+        // One of the table's files, other than the first and the last, has a real column named `folder_time`. It takes
+        // precedence over the column that is derived from folder names.
         if name.table.ends_with(DATED_SUFFIX) && !table.provider.schema().fields().iter().any(|field| is_folder_time(field)) {
             self.cache.files().ask_for_all();
         }
@@ -117,7 +119,7 @@ impl Tables {
         Ok(Some(table))
     }
 
-    /// Returns the text that opens a table, and the table's URL.
+    /// Resolves an SQL name. Returns the serialized definition with which the table is opened, and the table's URL.
     async fn locate(&self, catalog: &str, schema: &str, name: &str) -> Result<Option<(String, String)>> {
         if catalog != CATALOG {
             return Ok(self.catalogs.find(catalog, schema, name).await?.map(|(name, url)| (name.to_string(), url)));
@@ -127,8 +129,8 @@ impl Tables {
         Ok(Some((text, url)))
     }
 
-    /// Returns the text that opens a resolved table with its hidden `folder_time`, and the table's URL.
-    /// Returns `None` if the table has no such hidden column.
+    /// Returns the serialized definition and the URL for reopening a table with its hidden column `folder_time`, which is
+    /// derived from folder names. Returns `None` if the table has no such hidden column.
     fn locate_dated(&self, name: &ResolvedTableReference) -> Option<(String, String)> {
         let table = self.get(name).filter(|table| column_position(table.provider.schema().fields(), FOLDER_TIME).is_none())?;
         let mut lookups = self.cache.lookups();
@@ -138,7 +140,8 @@ impl Tables {
         Some((text, table.url.clone()))
     }
 
-    /// Returns both names of each table that is open with and without `folder_time`.
+    /// Finds the tables that are open twice, with and without the hidden column `folder_time`, and returns the names of both
+    /// copies.
     pub(crate) fn dated_pairs(&self) -> Vec<ResolvedTableReference> {
         let by_name = &lock(&self.opened).by_name;
         let pairs = by_name.keys().map(|name| [name.clone(), dated_name(name)]);

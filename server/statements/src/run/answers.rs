@@ -22,13 +22,14 @@ use crate::plan::AnswerKey;
 /// Maximum bytes of a cached result, regardless of the cache's capacity.
 const MAX_ANSWER_BYTES: u64 = 1 << 20;
 
-/// The batches of a cached result, and the demand on the cache that computing the result caused.
+/// The batches of a cached result, and the object store reads that computing it would take without any cache.
 pub(super) struct CachedAnswer {
     pub(super) batches: Vec<RecordBatch>,
     demand: RequestDemand,
 }
 
-/// A cached result on a hit. On a miss, a collector if the result should be cached.
+/// The outcome of a result cache lookup. A hit holds the result. A miss holds a collector for storing the new result, if it
+/// should be cached.
 type AnswerLookup = Reuse<Kept<CachedAnswer>, Option<AnswerCollector>>;
 
 impl Runner {
@@ -87,7 +88,7 @@ impl AnswerCollector {
     /// Publishes the complete result, unless it is stale. Returns the batches that were not sent to the reader yet.
     pub(super) fn finish(self, meter: &ScanMeter) -> Vec<RecordBatch> {
         let unsent = self.batches[self.sent..].to_vec();
-        // Data that was served during an outage was not confirmed by the store.
+        // Do not cache a result that was computed from stale data during an outage of the object store.
         if !meter.snapshot().stale {
             let demand = meter.demand();
             let weight_bytes = self.bytes + demand.weight_bytes();

@@ -1,4 +1,4 @@
-//! Carries a statement's result from its jobs to its reader.
+//! Carries a statement's result from the threads that compute it to the client's stream.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,11 +13,12 @@ use tokio::sync::{mpsc, oneshot};
 use super::retry::Failure;
 use crate::lock;
 
-/// The channels to a statement's reader, and a record of what was sent.
-/// The channels outlive the statement's jobs, so a job uses them within `exempt`.
+/// The channels that carry a statement's result to its reader, and a record of what was sent. They outlive each execution
+/// attempt, so an attempt uses them within `exempt`, which suspends its resource limits.
 pub(super) struct AnswerChannel {
     pub(super) sender: mpsc::Sender<RecordBatch>,
-    /// The lock guards the fields only.
+    /// The result's schema, the sender for that schema, and the memory tracker. The lock is held only to read or update these
+    /// fields.
     head: Mutex<Head>,
     pub(super) has_sent: AtomicBool,
     /// Whether the last plan had a join that cannot spill.
@@ -27,7 +28,8 @@ pub(super) struct AnswerChannel {
 struct Head {
     schema_sender: Option<oneshot::Sender<(SchemaRef, Vec<String>)>>,
     schema: Option<SchemaRef>,
-    /// The memory guard of the statement's last attempt. That attempt's batches count as its memory until the reader has left.
+    /// The memory tracker of the statement's last execution attempt. The attempt's batches stay charged to it until the result's
+    /// reader is dropped.
     guard: Option<Arc<Guard>>,
 }
 
@@ -46,7 +48,7 @@ impl AnswerChannel {
                 return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran").into());
             }
             if let Some(sender) = head.schema_sender.take() {
-                // Sending fails only if the reader has left, in which case the job is about to be stopped.
+                // Sending fails only if the result's reader was dropped, in which case the statement is about to be stopped.
                 let _ = sender.send((Arc::clone(schema), urls));
             }
             Ok(())
@@ -66,12 +68,13 @@ impl AnswerChannel {
         self.sender.capacity() == 0
     }
 
-    /// Keeps a job's memory guard alive for as long as the reader may hold the job's batches.
+    /// Keeps the memory tracker of an execution attempt alive for as long as the reader may hold that attempt's batches.
     pub(super) fn hold(&self, guard: Arc<Guard>) {
         lock(&self.head).guard = Some(guard);
     }
 
-    /// Adds a stopped job's progress to its failure. If the job has sent no row, also releases the job's memory guard.
+    /// Adds the progress of a stopped execution attempt to `failure`, for deciding on a retry. If the attempt has sent no rows,
+    /// also releases its memory tracker.
     pub(super) fn end_job(&self, failure: Failure) -> Failure {
         let has_sent = self.has_sent.load(Ordering::SeqCst);
         if !has_sent {

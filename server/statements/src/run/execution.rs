@@ -43,12 +43,13 @@ use crate::stages::{ReadyPlan, analyze, with_our_algorithms};
 /// because the memory of those that wait for a paused reader cannot be reclaimed.
 const SLICE_ROWS: usize = 8_192;
 const SLICE_BYTES: usize = 16 << 20;
-/// Maximum bytes of rows that are held back before the object versions of their plan must be confirmed.
+/// Maximum bytes of result rows that are buffered while a statement can still restart. Before a larger result is streamed, its
+/// files are checked for overwrites.
 const HELD_BYTES: usize = 256 << 10;
 
 type Batches = BoxStream<'static, Result<RecordBatch, DataFusionError>>;
 
-/// A planned statement that runs in one job.
+/// One attempt to execute a planned statement.
 pub(super) struct Execution<'a> {
     pub(super) runner: &'a Runner,
     pub(super) channel: &'a AnswerChannel,
@@ -75,7 +76,8 @@ impl Execution<'_> {
                 let lost = stages.lost(&self.nodes).await;
                 let node = lost.first().map_or(String::new(), |node| format!("node {node} was lost: "));
                 error = Error::new(ErrorKind::Unavailable, format!("{node}{}", error.message)).into();
-                // If no node was lost, the next attempt excludes all of these nodes, and so runs locally.
+                // If the failed node cannot be identified, suspect all nodes that took part. The next attempt excludes them, and
+                // so runs locally.
                 Suspect::Nodes(if lost.is_empty() { self.nodes } else { lost })
             }
             _ => Suspect::Nothing,
@@ -117,7 +119,8 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Runs a query whose single row the statement itself needs, and returns that row. The row also goes to `collector`.
+    /// Runs a subquery plan whose values are needed to plan the statement, and returns its single row. The row is also passed to
+    /// `collector` for caching.
     pub(super) async fn only_row(
         &mut self,
         planned: &PlannedStatement,
@@ -145,8 +148,8 @@ impl Execution<'_> {
     /// attempt.
     ///
     /// Operators run in their own tasks, so the plan's joins are made to end when the job is stopped or the returned guard is
-    /// dropped. The last element of the result is the plan whose object versions must still be confirmed if its output turns out
-    /// to be long.
+    /// dropped. If the check for overwritten files was deferred, the last element of the result is the plan to check once the
+    /// output turns out to be large.
     async fn ready(
         &mut self,
         planned: &PlannedStatement,
@@ -170,15 +173,15 @@ impl Execution<'_> {
             (Some(stages), ..) => stages.ready(plan, &state, &self.excluded_nodes(), planned.scope.tables.cache.meter()).await?,
         };
         let is_here = ready.nodes.is_empty();
-        // Deferring the confirmation pays off for a generic plan, which returns few rows, and in a cluster, where a confirmation
-        // costs a further request to each owner.
+        // Defer the check for overwritten files, which a small result does not need, in two cases. A plan from the plan cache is
+        // expected to return few rows, and in a cluster the check costs an extra request to each node that owns data.
         let may_defer = is_generic || is_here && stages.is_some() && self.runner.engine.slot_map().nodes().len() > 1;
         if let Some(plan) = unconfirmed.take_if(|_| !may_defer) {
             self.confirm(planned, &plan).await?;
         }
         let mut plan = if is_here { object_runs::pack(ready.plan)? } else { ready.plan };
-        // A statement that has run out of memory keeps `DataFusion`'s operators, so that all its memory goes to algorithms that
-        // spill.
+        // Substitute Flightcache's own operators, except in a retry after running out of memory. Such a retry keeps
+        // `DataFusion`'s operators, so that all its memory goes to algorithms that can spill.
         if self.attempt.spilling() == Spilling::AsEstimated {
             plan = with_our_algorithms(if is_here { for_one_node(plan)? } else { plan })?;
         }
@@ -187,7 +190,7 @@ impl Execution<'_> {
         Ok((running, ReadyPlan { plan, ..ready }, unconfirmed))
     }
 
-    /// Confirms the versions of the objects that a plan reads.
+    /// Checks that the files that a plan reads have not been overwritten.
     async fn confirm(&self, planned: &PlannedStatement, plan: &Arc<dyn ExecutionPlan>) -> Result<(), DataFusionError> {
         for (scan, may_skip, objects) in spread::requests_with_objects(&**plan) {
             let cache = planned.scope.tables.cache_of(&scan.url);
@@ -196,7 +199,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Holds back the first batches of a plan whose object versions are not confirmed yet. Confirms the versions only if the
+    /// Buffers the first batches of a plan whose files have not been checked for overwrites yet. The check runs only if the
     /// output exceeds `HELD_BYTES`.
     async fn confirmed_if_long(
         &self,
@@ -282,7 +285,8 @@ impl Execution<'_> {
                 self.send_all(earlier.into_iter().chain([rows])).await?;
             }
         }
-        // Reads that a limit has cut short report their demand when they are dropped.
+        // Drop the stream now, because reads that a `LIMIT` has cut short report their usage statistics only when they are
+        // dropped.
         drop(batches);
         let unsent = exempt(|| collector.map(|collector| collector.finish(meter)));
         self.send_all(unsent.into_iter().flatten()).await
@@ -296,7 +300,8 @@ impl Execution<'_> {
     }
 
     fn send(&self, permit: mpsc::Permit<'_, RecordBatch>, batch: RecordBatch) -> Result<()> {
-        // The flag must be set before the check, because the supervisor first stops a job and then reads `has_sent`.
+        // Set `has_sent` before checking whether this attempt was stopped. The supervisor stops the attempt first and then reads
+        // the flag, so it cannot retry a statement that has sent rows.
         self.channel.has_sent.store(true, Ordering::SeqCst);
         self.check_running()?;
         exempt(|| permit.send(batch));
@@ -310,8 +315,8 @@ impl Execution<'_> {
     }
 }
 
-/// Returns whether the plan may emit rows before it has read all input. Any other plan can still restart when it meets an
-/// overwritten object, so it needs no confirmation.
+/// Returns whether the plan may emit rows before it has read all input. Only such a plan needs its files checked for overwrites
+/// in advance, because any other plan can still restart when it meets an overwritten file.
 fn emits_early(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.properties().emission_type != EmissionType::Final
 }

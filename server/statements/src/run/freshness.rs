@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::lock;
 use crate::request::Handle;
 
-/// Maximum time between a response and the next request for that request to continue the same statement.
+/// Maximum pause between two requests, such as `GetFlightInfo` and `DoGet`, for them to count as steps of the same statement.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 const MAX_AGE_AHEAD: Duration = Duration::from_secs(10);
 /// Maximum number of statements whose arrival is remembered. A statement that is evicted revalidates its tables.
@@ -30,7 +30,7 @@ const MAX_STATEMENTS: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Preparing {
-    /// The statement is planned for a flight, whose ticket the client redeems next.
+    /// The statement is planned for `GetFlightInfo`, and the client is about to run it with `DoGet`.
     Flight,
     /// The statement is planned to report its types, on which the client relies.
     Description,
@@ -41,7 +41,8 @@ pub enum Preparing {
 }
 
 impl Preparing {
-    /// Returns the time before `arrived_at` as of which tables may be opened, or `None` if they must be fresh at `arrived_at`.
+    /// Returns an earlier reference time for freshness checks, if this kind of planning tolerates slightly outdated table
+    /// metadata. Returns `None` if the metadata must be fresh at `arrived_at`.
     pub(super) fn earlier_than(self, arrived_at: Instant) -> Option<Instant> {
         arrived_at.checked_sub(MAX_AGE_AHEAD).filter(|_| self == Self::Ahead)
     }
@@ -49,7 +50,8 @@ impl Preparing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Arrival {
-    /// The time as of which the statement's tables must be as fresh as their sources require.
+    /// The reference time for freshness checks. Cached table metadata is used only if it was within its source's maximum age at
+    /// this time.
     pub(super) checked_since: Instant,
     /// The arrival time of the statement's first request.
     /// Versions that the store has reported since then need no revalidation before the first row is sent.
@@ -58,7 +60,7 @@ pub(super) struct Arrival {
 
 #[derive(PartialEq, Eq, Hash)]
 enum Key {
-    /// The hash of a text that was prepared ahead.
+    /// A prepared statement, identified by the hash of its SQL text.
     Prepared(u128),
     Flight(Vec<u8>),
 }
@@ -88,12 +90,13 @@ impl Arrivals {
         awaited.put(key, (Arrival { checked_since: arrived_at, began_at }, Instant::now()));
     }
 
-    /// Returns the arrival of a flight whose ticket is not redeemed yet.
+    /// Returns the arrival times of a statement that was planned by `GetFlightInfo`, but not yet run by `DoGet`.
     pub(super) fn of_flight(&self, handle: &Handle) -> Arrival {
         continued(lock(&self.0).peek(&flight(handle)).copied())
     }
 
-    /// Removes and returns the arrival of a statement that is about to run. A flight's arrival applies to one run only.
+    /// Removes and returns the recorded arrival times of a statement that is about to run. The time of a `GetFlightInfo` applies
+    /// only to the first execution of its ticket.
     pub(super) fn take(&self, handle: &Handle) -> Arrival {
         continued(if handle.id.is_empty() { None } else { lock(&self.0).pop(&flight(handle)) })
     }

@@ -20,7 +20,7 @@ use crate::request::StatementRequest;
 
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 
-/// The signals between a statement's reader and its supervisor.
+/// The signals with which a statement is paused while its client reads no rows, and is resumed when the client continues.
 #[derive(Default)]
 pub(super) struct ReaderPace {
     reads: Notify,
@@ -61,9 +61,11 @@ impl ReaderPace {
             self.is_paused.send_replace(true);
             drop(turn);
             self.reads.notified().await;
-            // Release the paused permit first, because a running statement may be idle and waiting for it.
+            // Leave the queue of paused statements before waiting to run again. A running statement with an idle client may need
+            // this place in order to release its own permit.
             drop(place);
-            // Only the statement's timeout limits this wait, since a refusal would lose a half-read result.
+            // Wait for readmission without the usual queue timeout, because failing now would lose a partly read result. The
+            // statement's overall timeout still applies.
             turn = supervisor.running.acquire(share, request.caller.limits().statements).await;
             self.is_paused.send_replace(false);
         }

@@ -101,8 +101,8 @@ impl Runner {
         self.until_done(Attempt::default(), |_| open().map_err(|error| Failure::at(AttemptPhase::Plan, error)).boxed()).await
     }
 
-    /// Runs attempts until one succeeds, or until a failure allows no retry.
-    /// `run` must have stopped the attempt's job when its future completes.
+    /// Runs attempts until one succeeds, or until a failure allows no retry. `run` must have stopped all of the attempt's work
+    /// when its future completes.
     async fn until_done<'a, T>(
         &self,
         mut attempt: Attempt,

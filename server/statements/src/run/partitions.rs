@@ -26,7 +26,8 @@ use super::subqueries::SubquerySource;
 use crate::plan::{Asked, Opening, Operators, PlannedStatement, Spilling};
 use crate::request::{Handle, Partition, StatementRequest, from_datafusion};
 
-/// Maximum bytes of all tickets of a flight. They are sent in one message, and clients accept messages of up to 4 MiB.
+/// Maximum total bytes of the tickets in one `FlightInfo`. They are sent in one message, and clients accept messages of up to 4
+/// MiB.
 const MAX_TICKETS_BYTES: usize = 2 << 20;
 
 fn slot_of(object: &str, row_group: u32) -> Slot {
@@ -76,10 +77,10 @@ pub(super) fn narrow(
 }
 
 impl Runner {
-    /// Splits a query that was prepared to run into partitions.
+    /// Splits a prepared query into partitions that a client can fetch in parallel.
     ///
-    /// Each partition comes with a slot, and should be requested from that slot's owners.
-    /// Returns no partitions if the query has to run as a whole, or reads little data.
+    /// Each partition comes with a hash slot, and should be requested from the nodes that own that slot. Returns no partitions
+    /// if the query has to run as a whole, or reads little data.
     pub(crate) async fn partitions(self: &Arc<Self>, listed: StatementRequest) -> Vec<(Handle, Slot)> {
         let Some(min_bytes) = self.supervisor.config.one_node_bytes.filter(|_| self.engine.slot_map().nodes().len() > 1) else {
             return Vec::new();
@@ -147,7 +148,8 @@ fn only_scans(planned: &PlannedStatement) -> Result<bool> {
         Ok(if is_by_row { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
     };
     let walked = planned.analysed.bind(&planned.scope).and_then(|plan| plan.apply_with_subqueries(visit));
-    // A ticket chooses the time and the snapshot, which the reader of a granted view must not be able to do.
+    // Never partition a query that reads a view through a `GRANT`. A partition's ticket sets `now()` and the table snapshot, and
+    // the view's reader must not control either.
     Ok(walked.map_err(|error| from_datafusion(&error))? != TreeNodeRecursion::Stop && planned.scope.granted().is_empty())
 }
 

@@ -41,9 +41,11 @@ impl Runner {
         let registry = self.engine.catalog().tables().names();
         registry.catch_up().await;
         let handle = &mut request.handle;
-        // A name that was configured since the statement was prepared hides the created table that its handle carries.
+        // Drop the handle's definition of any table that has been added to the configuration since the statement was prepared,
+        // because configured tables take precedence.
         handle.tables.retain(|name, _| !registry.is_configured(name));
-        // Each execution reads the views as they are now. The handle supplies only the names that this server has never heard of.
+        // Each execution uses the current definitions of views. A definition in the statement's handle is used only if this
+        // server has no record of that name.
         if handle.tables.values().any(|text| ViewDefinition::is_view(text)) {
             let recorded = registry.recorded_names();
             handle.tables.retain(|name, _| !recorded.contains(&name.to_lowercase()));
@@ -96,8 +98,8 @@ impl Runner {
         match change {
             Asked::Name(change) => self.definitions.check(change, caller),
             Asked::Write => Ok(self.definitions.check_writing()?),
-            // Apply the change now.
-            // Clients read the session from a flight's response at once, but from a stream only at its end, if at all.
+            // Apply a session change such as `SET` already during `GetFlightInfo`. Clients pick up the new session from that
+            // response immediately, but from a `DoGet` stream only at its end, if at all.
             Asked::Session(statement) if to_run && caller.session().is_some() => Ok(statement.change_session(caller)?),
             _ => Ok(()),
         }

@@ -23,9 +23,11 @@ const MAX_SPILLS: usize = 3;
 /// The settings of one attempt to run a statement, and the counts of earlier failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Attempt {
-    /// The time as of which the tables must be as fresh as their sources require. `None` means the start of the attempt.
+    /// The reference time for freshness checks. Cached table metadata is used only if it was within its source's maximum age at
+    /// this time. `None` means the start of the attempt.
     fresh_at: Option<Instant>,
-    /// Whether `fresh_at` is before the statement's arrival, so that newer tables may fix a failure.
+    /// Whether the attempt accepts table metadata that was already outdated when the statement arrived. If so, a retry with
+    /// fresh metadata may fix a failure.
     is_on_older_tables: bool,
     /// Whether directories are opened with all their files, regardless of which files the statement needs.
     has_all_files: bool,
@@ -45,7 +47,7 @@ pub(super) struct Failure {
     pub(super) has_sent: bool,
     /// Whether the attempt's last plan had a join that cannot spill.
     pub(super) has_hash_join: bool,
-    /// Whether the attempt read a granted view, so that the caller may not see the error's details.
+    /// Whether the error's details must be hidden, because the attempt read a view whose tables the caller may not read.
     pub(super) is_concealed: bool,
 }
 
@@ -64,7 +66,8 @@ pub(super) enum Suspect {
     Nothing,
     /// The files that a subquery has chosen have other columns than the statement was planned with.
     Files,
-    /// An owner node may have failed while it sent partial aggregate states, which no other node can resume.
+    /// A remote node may have failed while it was streaming partial aggregates of its data. No other node can resume such a
+    /// stream.
     Owner,
     /// These nodes ran a part of the statement, and were lost or failed to communicate with each other.
     Nodes(Vec<String>),
@@ -127,13 +130,14 @@ impl Attempt {
         let same = self.clone();
         Some(match step {
             _ if *has_sent => return None,
-            // A denial is never cached, so newer tables would not change it.
+            // Do not retry if access was denied. Denials are never cached, so fresher table metadata would give the same error.
             AttemptPhase::Plan
                 if self.is_on_older_tables && error.kind != ErrorKind::Denied && (is_changed || may_depend_on_files(error)) =>
             {
                 (Self { fresh_at: None, is_on_older_tables: false, ..same }, Reason::Tables)
             }
-            // A hash join copies its build side without reserving that memory. Spilling fixes no other excess of a job's memory.
+            // If the statement exceeded its allocation limit, retry with spilling only if it has a hash join, which copies its
+            // build side without reserving that memory. Spilling does not help with any other cause.
             _ if error.cause == Some(Cause::JobMemory) && *has_hash_join && !self.has_exceeded_job_memory => {
                 (Self { has_exceeded_job_memory: true, spills: self.spills.max(1), ..same }, Reason::Memory)
             }

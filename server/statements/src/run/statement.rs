@@ -1,4 +1,4 @@
-//! Runs one statement. A supervisor task only waits, while the statement's jobs do the computing.
+//! Runs one statement. Each execution attempt computes on dedicated threads, while a separate supervisor task waits for it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub(crate) enum Started {
     Write(Box<StatementRequest>),
 }
 
-/// The state that a statement's supervisor and its jobs share.
+/// The state that is shared between a statement's supervisor task and its execution attempts.
 struct Run {
     runner: Arc<Runner>,
     request: StatementRequest,
@@ -59,7 +59,8 @@ struct Run {
     first: Attempt,
     channel: AnswerChannel,
     pace: ReaderPace,
-    /// Whether the statement has turned out to be a write, which runs outside the statement's jobs.
+    /// Whether parsing has shown that the statement is a write. Writes are executed separately, outside the statement's own
+    /// threads.
     is_write: AtomicBool,
 }
 
@@ -139,7 +140,8 @@ impl Run {
         let mut turn = Box::pin(supervisor.turn(Purpose::Statement, request));
         let turn = match futures::poll!(&mut turn) {
             Poll::Ready(turn) => turn?,
-            // A change or a cached result needs no admission. The statement keeps its place in the queue while this is checked.
+            // The statement has to queue. While it keeps its place in the queue, check whether it only changes a definition or a
+            // setting, or has a cached result. Neither needs admission.
             Poll::Pending => {
                 let outcome = match supervisor.turn(Purpose::Planning, request).now_or_never() {
                     Some(Ok(_planning)) => {
@@ -164,7 +166,7 @@ impl Run {
         }
     }
 
-    /// Runs one attempt in a new job. The job is stopped when the future completes or is dropped.
+    /// Runs one execution attempt on dedicated threads. Its work is stopped when the future completes or is dropped.
     async fn attempt_in_job(self: &Arc<Self>, attempt: Attempt) -> Result<(), Failure> {
         let ended = {
             let job = Arc::new(self.runner.supervisor.job(Purpose::Statement, &self.request.meter)?);
@@ -188,7 +190,8 @@ impl Run {
         execution.run(planned).boxed().await
     }
 
-    /// Parses the statement, and returns its query. A change is applied at once, and a write is only flagged. Both return `None`.
+    /// Parses the statement, and returns it if it is a query. Otherwise returns `None`: a change to a definition or a setting is
+    /// applied immediately, and a write only sets `is_write`.
     async fn query(&self) -> Result<Option<(StatementRequest, Query)>> {
         let mut request = self.request.clone();
         let definitions = &self.runner.definitions;
@@ -207,7 +210,8 @@ impl Run {
         Ok(None)
     }
 
-    /// Applies a change or finds a cached result, without waiting for admission.
+    /// Does the work that needs no admission: applies a change to a definition or a setting, or looks up a query's cached
+    /// result.
     ///
     /// An error in the cache lookup is ignored, since the statement's run reports it.
     async fn before_admission(self: Arc<Self>) -> Result<BeforeAdmission> {

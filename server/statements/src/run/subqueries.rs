@@ -1,8 +1,8 @@
-//! The values of a statement's early subqueries.
+//! Evaluates and caches the scalar subqueries that run during a statement's planning.
 //!
-//! If tables are opened without their objects, the key of a result depends on the statement's operators, and planning the
-//! operators needs the subqueries' values. These values are then cached as a result of their own, so that a cached statement runs
-//! no subquery. Their key is the statement's key with the table lookups made so far.
+//! For some tables, the files are known only after physical planning. The result cache key includes those files, and physical
+//! planning needs the subqueries' values. The values are therefore cached separately, so that a cache hit for the statement runs
+//! no subquery. Their key combines the statement's key with the table lookups made so far.
 
 use arrow::array::RecordBatch;
 use datafusion::common::{Result, exec_err};
@@ -22,7 +22,8 @@ pub(super) struct SubquerySource<'a, 'run> {
     runner: &'a Runner,
     /// The execution that computes the values. `None` while the statement is not admitted.
     execution: Option<&'a mut Execution<'run>>,
-    /// The statement's own part of the result key, or `None` if the values are not cached.
+    /// The part of the result cache key that comes from the statement itself, or `None` if the subqueries' values are not
+    /// cached.
     statement_key: Option<Vec<u8>>,
 }
 
@@ -35,8 +36,8 @@ impl<'a, 'run> SubquerySource<'a, 'run> {
         Self { runner: execution.runner, execution: Some(execution), statement_key: None }
     }
 
-    /// Returns the key of a statement's result, unless the result is never reused.
-    /// Also returns the operators, if the key needed them.
+    /// Returns the statement's result cache key, unless the result cannot be cached. Also returns the physical plan, if it had
+    /// to be built to compute the key.
     ///
     /// Iceberg and Delta tables, and tables with declared columns, are opened without their files.
     /// Only planning their scans finds the files, and checks the caller's rights to these files.

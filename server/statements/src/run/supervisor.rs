@@ -1,4 +1,4 @@
-//! Admits statements, gives each statement a job, and enforces timeouts.
+//! Admits statements, gives each statement its own threads, and enforces timeouts.
 //!
 //! The supervisor runs outside a statement's threads, which may never yield.
 
@@ -30,9 +30,10 @@ const MAX_STUCK_STATEMENTS: usize = 64;
 /// Minimum capacity of the queue of statements that are paused for idle readers.
 /// The capacity is `sql_statements` if that is larger.
 const MIN_PAUSED_STATEMENTS: usize = 32;
-/// Time after which a statement that is only planned appears in listings.
+/// Time after which a statement that is being planned, but not executed, appears in the list of running statements.
 ///
-/// A client's statement is planned once or twice before it runs, and would otherwise appear and disappear.
+/// Clients have a statement planned once or twice before it runs. Without the delay, it would briefly appear in the list each
+/// time.
 const LISTED_AFTER: Duration = Duration::from_millis(200);
 
 pub(crate) struct Supervisor {
@@ -81,7 +82,8 @@ impl Supervisor {
         caller.limits().timeout.map_or(self.config.timeout, |timeout| timeout.min(self.config.timeout))
     }
 
-    /// Creates a job for an admitted statement. Other nodes identify the statement's tasks by the job's id.
+    /// Creates the job (dedicated threads with resource limits) in which an admitted statement runs. Other nodes identify the
+    /// statement's tasks by the job's id.
     pub(super) fn job(&self, purpose: Purpose, meter: &Arc<ScanMeter>) -> Result<Job> {
         if flightcache_guard::stuck_jobs_of(&ScanMeter::as_ref(meter).user) >= MAX_STUCK_STATEMENTS {
             let message =
@@ -109,8 +111,8 @@ impl Supervisor {
             .boxed()
     }
 
-    /// Runs `work` until it ends, times out or is cancelled.
-    /// `work` only waits for permits and jobs, and dropping it stops its job.
+    /// Runs `work` until it ends, times out or is cancelled. `work` must not compute anything itself: it only waits for
+    /// admission and for the statement's threads, and dropping it stops their work.
     pub(super) async fn supervise<T>(
         &self,
         caller: &Caller,
@@ -146,8 +148,8 @@ pub(super) async fn run_on<T: Send + 'static, E: From<CausedError> + Send + 'sta
 }
 
 impl Runner {
-    /// Runs the planning `task` in one job, under the limits of a running statement.
-    /// Listings show the task as the statement `listed`.
+    /// Runs the planning `task` once on dedicated threads, under the same limits as a running statement. The list of running
+    /// statements shows the task as `listed`.
     pub(crate) async fn plan_once<T: Send + 'static>(
         &self,
         listed: &StatementRequest,
@@ -156,7 +158,8 @@ impl Runner {
         self.supervise_planning(listed, self.supervisor.plan_in_job(&listed.meter, task).boxed()).await
     }
 
-    /// Admits and supervises `planning`, a future that only waits for its jobs.
+    /// Waits for admission, and then runs `planning` until it ends, times out or is cancelled. `planning` must only wait for
+    /// work on other threads.
     pub(super) async fn supervise_planning<T: Send>(
         &self,
         listed: &StatementRequest,
@@ -176,7 +179,8 @@ impl Runner {
             std::future::pending().await
         };
         tokio::select! {
-            // A cancellation that was acknowledged wins over a plan that is ready.
+            // Check for cancellation first, so that a statement whose cancellation was acknowledged fails even if its plan is
+            // ready.
             biased;
             never = list => never,
             ended = self.supervisor.supervise(&listed.caller, cancellation.clone(), work.boxed()) => ended,

@@ -1,4 +1,5 @@
-//! Scans of a view. Each becomes a statement, so it has the rights, the barrier and the limits of statements.
+//! Scan requests for a view. Each is translated to an SQL statement, so the same access checks, security barriers and limits
+//! apply.
 //!
 //! A client's `DataFusion` sees the view as a table of one object, which has one row group and no statistics.
 
@@ -122,13 +123,13 @@ impl Runner {
             // The line break is needed because the filter may end in a comment.
             let _ = write!(sql, " AND ({filter}\n)");
         }
-        // Hints are optional for a server, so they are dropped here.
+        // Drop the predicate's hints, which a server is allowed to ignore.
         let predicate = scan.predicate.as_deref().map(Predicate::parse).transpose()?;
         let predicate = predicate.map(|parsed| Arc::new(Predicate { hints: Vec::new(), ..parsed }));
         if let Some(limit) = scan.limit {
             let _ = write!(sql, " LIMIT {}", limit.min(i64::MAX as u64));
         }
-        // A scan's filter is in our dialect, whatever the session's is.
+        // A scan's filter is always in Flightcache's own SQL dialect, even if the session has selected PostgreSQL's.
         let caller = caller.session().map_or_else(|| caller.clone(), |own| caller.clone().in_session(Session::new(own.state())));
         Ok(StatementRequest { predicate, ..StatementRequest::new(Handle::of(sql), &caller, meter) })
     }

@@ -40,10 +40,10 @@ use url::Url;
 use super::jobs::STATEMENT_HEADER;
 use crate::request::from_task;
 
-/// The header that carries the key of the called node.
+/// The header in which a calling node presents the secret key of the receiving node, to prove that it belongs to the cluster.
 pub(super) const KEY_HEADER: &str = "flightcache-node-key";
-/// Maximum time before a task's rows are requested. The delay adds up from stage to stage, so it is far shorter than the ten
-/// minutes after which a task expires.
+/// Maximum time before the output of a remote task is requested, even if no operator needs it yet. An unrequested task expires
+/// after ten minutes. This limit is far shorter, because the delays of successive stages add up.
 const MAX_WAIT: Duration = Duration::from_mins(1);
 
 /// The rows of one partition of a task.

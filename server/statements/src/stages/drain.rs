@@ -97,7 +97,8 @@ impl ExecutionPlan for DrainExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let rows = self.input.execute(partition, context)?;
         let (drain, unwanted) = oneshot::channel::<SendableRecordBatchStream>();
-        // Spawned now, because a stream may be dropped outside the runtime, or while its job unwinds.
+        // Spawn the task that discards unread rows in advance. It cannot be spawned when the stream is dropped, because that may
+        // happen outside the runtime or during unwinding.
         let task = SpawnedTask::spawn(async move {
             let Ok(mut rows) = unwanted.await else { return };
             // Errors are discarded too. A failed task fails all of its partitions, so the remaining readers report that.
@@ -139,7 +140,7 @@ impl Drop for Reader {
         }
         drop(drains);
         if let Some((rows, drain)) = self.unread.take() {
-            // Fails only if the job has stopped.
+            // Sending fails only if the statement has been stopped, so the error can be ignored.
             let _ = drain.send(rows);
         }
     }

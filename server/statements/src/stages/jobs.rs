@@ -21,14 +21,15 @@ use tonic::body::Body;
 use crate::lock;
 use crate::request::stopped_status;
 
-/// The header that carries the id of a statement's job in calls for the statement's tasks.
+/// The header that tells another node which distributed statement a call belongs to. Its value is the id of the statement's job.
 pub(super) const STATEMENT_HEADER: &str = "flightcache-statement";
 
 /// The live jobs of statements, by id. The lock guards the map, and is held while a job's threads start.
 #[derive(Debug, Default)]
 pub(crate) struct StatementJobs(Mutex<HashMap<String, Weak<Job>>>);
 
-/// Lets calls join the job of a statement of this node. Dropping it stops the job, even if calls still hold it.
+/// A handle to the job (the threads and resource limits) of a statement that this node coordinates. While it exists, calls from
+/// other nodes for that statement run in the same job. Dropping it stops the job, even if such calls are still running.
 pub(crate) struct SharedJob(Arc<Job>);
 
 impl Drop for SharedJob {
@@ -59,7 +60,8 @@ impl StatementJobs {
         jobs
     }
 
-    /// Runs a call in the job of the statement that the call names. Operators that the call starts keep running in that job.
+    /// Handles another node's call for a distributed statement, on that statement's threads and under its limits. Operators that
+    /// the call starts keep running on those threads.
     pub(super) async fn answer(
         &self,
         statement: Option<String>,
@@ -81,7 +83,8 @@ fn stopped(cause: Stop) -> Status {
     stopped_status(&guard::stopped("the statement", cause))
 }
 
-/// Ends a response with an error once its job is stopped. Otherwise the stream of a task that has vanished would seem complete.
+/// Wraps a response body so that it ends with an error once `job` is stopped. Otherwise the receiver would mistake the truncated
+/// stream for a complete result.
 fn until_stopped(mut body: Body, job: Arc<Job>) -> Body {
     let frames = async_stream::stream! {
         loop {

@@ -51,7 +51,7 @@ fn comes_from_nodes(plan: &dyn ExecutionPlan) -> bool {
         return false;
     }
     let children = plan.children();
-    // Joins read their left side first.
+    // Check only the last input of a join, because a join consumes its left input completely before it emits rows.
     let from = if plan.is::<UnionExec>() { 0 } else { children.len().saturating_sub(1) };
     children[from..].iter().any(|child| comes_from_nodes(&***child))
 }

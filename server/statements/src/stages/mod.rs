@@ -88,15 +88,15 @@ const LOCATION_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum size of an encoded plan that is sent to other nodes. A larger plan, such as one over tens of thousands of files, runs
 /// on one node.
 const MAX_PLAN_BYTES: usize = 16 << 20;
-/// Divisor of a statement's memory share that gives the total size of one task's receive buffers. `MAX_BUFFER_BYTES` limits the
-/// buffer for each sending node.
+/// The network receive buffers of one task may together use the statement's memory budget divided by this number.
+/// `MAX_BUFFER_BYTES` limits the buffer for each sending node.
 ///
 /// `datafusion-distributed` reserves this memory without checking the limit, and a paused reader lets the buffers fill. So they
 /// are kept small, to leave memory for other statements.
 const BUFFER_SHARE: usize = 2;
 const MAX_BUFFER_BYTES: usize = 2 << 20;
 
-/// Runs statements on all nodes, and tasks of other nodes' statements here.
+/// Distributes this node's statements over the cluster, and runs the tasks that other nodes send to this node.
 pub(crate) struct Stages {
     engine: Arc<Engine>,
     sessions: TaskSessions,
@@ -166,8 +166,8 @@ impl Stages {
         }
     }
 
-    /// Distributes a plan over all nodes except those in `lost`, if its scans leave enough work for that. Otherwise prepares it
-    /// to run on this node. `meter` counts what the nodes read.
+    /// Distributes a plan over all nodes except those in `lost`, if its scans return enough data to make that worthwhile.
+    /// Otherwise prepares it to run on this node. `meter` counts what the nodes read.
     pub(crate) async fn ready(
         &self,
         plan: Arc<dyn ExecutionPlan>,
@@ -282,7 +282,8 @@ impl Stages {
         Ok(builder.with_query_planner(Arc::new(Planned(plan))).with_distributed_planner().build())
     }
 
-    /// Returns the nodes among `nodes` that cannot run tasks, because they are set aside, are gone, or have restarted.
+    /// Returns the nodes among `nodes` that cannot run tasks, because they are marked as unhealthy, have left the cluster, or
+    /// have restarted.
     pub(crate) async fn lost(&self, nodes: &[String]) -> Vec<String> {
         let set_aside = self.engine.peers().health().set_aside();
         let sick: Vec<String> = nodes.iter().filter(|id| set_aside.contains_key(*id)).cloned().collect();

@@ -35,15 +35,14 @@ pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&dyn Ex
         || plan.children().into_iter().any(|child| needs_one_node(&**child, is_large))
 }
 
-/// Returns whether rows would arrive at another node with other types or values than they were sent with. `plan` is cut into
-/// stages already.
+/// Returns whether sending rows between the stages of the distributed `plan` would corrupt their types or values.
 pub(super) fn garbles_rows(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
     plan.exists(|plan| Ok(plan.is_network_boundary() && !is_announced_as_it_is(&plan.schema())))
 }
 
-/// Returns whether the encoder of `arrow-flight`, through which tasks send their rows, announces `schema` unchanged.
+/// Returns whether the encoder of `arrow-flight`, through which tasks send their rows, transmits `schema` unchanged.
 ///
-/// The encoder announces a `LargeList` as a `List` at any depth, but sends 64-bit offsets, so the receiver decodes wrong lists
+/// The encoder declares a `LargeList` as a `List` at any depth, but sends 64-bit offsets, so the receiver decodes wrong lists
 /// without an error. It also drops a union's nullability and metadata. This function queries the encoder itself, so it holds for
 /// any version of the encoder.
 fn is_announced_as_it_is(schema: &SchemaRef) -> bool {

@@ -30,8 +30,8 @@ pub(super) fn url(node: &str) -> Result<Url, DataFusionError> {
 }
 
 impl Placement {
-    /// Selects the active nodes that have this node's version and sources, and are neither in `lost` nor set aside. Returns
-    /// `None` if fewer than two nodes qualify.
+    /// Selects the active nodes that have this node's version and sources, and are neither in `lost` nor marked as unhealthy.
+    /// Returns `None` if fewer than two nodes qualify.
     pub(super) fn new(engine: &Engine, lost: &BTreeSet<String>) -> Option<Self> {
         let cluster = engine.cluster();
         let map = engine.peers().serving_map();
@@ -61,7 +61,8 @@ impl Placement {
         config.set_distributed_desired_task_count_handler(move |event: DesiredTaskCountEvent<'_>| {
             let size = spread::size(&**event.plan)?;
             Some(Ok(match size {
-                // With several tasks, each task would return up to the scan's limit of rows.
+                // Run a scan with a row limit as a single task. Several tasks would each apply the limit, and together return
+                // too many rows.
                 size if size.is_limited => DesiredTaskCountEventResponse::maximum(1),
                 // The planner assumes that a scan with one partition already has all rows in one place.
                 _ if event.plan.output_partitioning().partition_count() == 1 => DesiredTaskCountEventResponse::maximum(1),

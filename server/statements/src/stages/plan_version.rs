@@ -24,8 +24,8 @@ pub static PLAN_VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{program}+plans.{CODEC}.{libraries}.hash-{:08x}", partition_hash())
 });
 
-/// Returns a sample of the hash that sends equal keys to the same task. The hash comes from a dependency of `DataFusion` that
-/// promises no stable output.
+/// Returns a fingerprint of the hash function that repartitions rows between nodes, by hashing a sample. Nodes must agree on
+/// this function, which comes from a dependency of `DataFusion` that does not promise stable output.
 fn partition_hash() -> u32 {
     let keys: [ArrayRef; 2] =
         [Arc::new(Int64Array::from(vec![1])), Arc::new(StringArray::from(vec!["a key that is longer than one block"]))];
@@ -53,7 +53,8 @@ mod tests {
             include_str!("codec.rs"),
             include_str!("../../../../sql/datafusion/src/codec.rs"),
             include_str!("../../../../sql/frontend/src/schema.rs"),
-            // Plans name these functions, and `sum` has other states than `DataFusion`'s.
+            // Include the aggregate functions in the digest, because encoded plans refer to them by name, and our `sum` has a
+            // different intermediate state than `DataFusion`'s.
             include_str!("../../../../sql/datafusion/src/checked/aggregate.rs"),
             include_str!("../../../../sql/datafusion/src/checked/operation.rs"),
             definition(actions, "TableObject"),

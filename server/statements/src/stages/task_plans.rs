@@ -28,7 +28,8 @@ use uuid::Uuid;
 
 use super::placement;
 
-/// The cache does its housekeeping when it is used at least 300 ms after its previous housekeeping.
+/// Pause between accesses that make the worker's plan cache free its removed entries. The cache does that only when it is
+/// accessed at least 300 ms after its previous cleanup.
 const PAUSE: Duration = Duration::from_millis(350);
 
 /// Counts the plans of tasks that are in this node's memory.
@@ -37,7 +38,8 @@ pub(super) struct TaskPlans {
     added: Notify,
 }
 
-/// Counts one plan. It lives in the task's session, which the cache drops together with the plan.
+/// A guard that counts one task's plan in a gauge while the plan is in memory. It is stored in the task's session, which is
+/// dropped together with the plan.
 pub(super) struct CountedPlan(IntGauge);
 
 impl TaskPlans {
@@ -67,9 +69,11 @@ pub(super) fn share_garbage() {
     flightcache_guard::before_parking(|| drop(std::panic::catch_unwind(|| crossbeam_epoch::pin().flush())));
 }
 
-/// Runs empty tasks while any plan is alive, so that the worker's cache frees the plans that it has removed.
+/// Periodically runs an empty task while any task's plan is in memory, because the worker's plan cache frees removed entries
+/// only when it is accessed.
 ///
-/// The sweep continues even after `stopped`, because plans refer to the cache, so dropping the worker frees no plan.
+/// This continues even after `stopped` is cancelled. Plans hold references to the cache, so dropping the worker would not free
+/// them.
 pub(super) async fn sweep(plans: Arc<TaskPlans>, worker: Weak<Worker>, stopped: CancellationToken) {
     while stopped.run_until_cancelled(plans.added.notified()).await.is_some()
         && let Some(worker) = worker.upgrade()
@@ -128,7 +132,8 @@ mod tests {
         let stopped = CancellationToken::new();
         let sweeping = tokio::spawn(sweep(Arc::clone(&plans), Arc::downgrade(&worker), stopped.clone()));
         for stops in [false, true] {
-            // Simulates a thread that is preempted while it is pinned.
+            // Simulates a thread that is preempted while it pins a `crossbeam-epoch`, which delays the freeing of removed
+            // entries.
             let pinned = crossbeam_epoch::pin();
             run_empty_task(&worker, 1).await.unwrap();
             tokio::time::sleep(70 * PAUSE).await;
@@ -142,7 +147,7 @@ mod tests {
                 assert!(began.elapsed() < PATIENCE, "the plan is never freed");
                 tokio::time::sleep(PAUSE).await;
             }
-            // The sweep becomes idle, and the next plan has to wake it.
+            // Wait until the cleanup task is idle, to test that the next plan wakes it.
             tokio::time::sleep(3 * PAUSE).await;
             assert_eq!(sweeping.is_finished(), stops);
         }

@@ -111,8 +111,8 @@ impl WorkerSessionBuilder for TaskSessions {
             config.set_extension(Arc::new(self.plans.add()));
         }
         config.options_mut().execution = ExecutionOptions::clone(&self.options);
-        // Tasks of this node's own statements arrive without a call. Their plan already holds their meter and their cancellation
-        // token.
+        // There is no gRPC call context if this node coordinates the statement itself. The task's plan then already holds the
+        // usage counters and the cancellation token.
         let call = CALL.try_with(TaskCall::clone).ok();
         self.connect(config, &call.as_ref().map(|call| Arc::clone(&call.meter)).unwrap_or_default());
         let ended = call.map(|call| call.ended);

@@ -17,7 +17,8 @@ use super::target::Target;
 use super::{Batches, Writer, converted};
 
 impl Writer {
-    /// Converts the columns that an `INSERT` would convert. The writer matches or refuses the others.
+    /// Casts the columns of appended rows to the table's types, wherever an `INSERT` would cast them. The other columns are left
+    /// for the file writer to accept or reject.
     pub(super) async fn as_appended(
         &self,
         target: &Target,
@@ -32,7 +33,8 @@ impl Writer {
         let table = match ScanMeter::charged_to(self.engine.ledger(), caller).paying(Box::pin(columns)).await {
             Ok(table) => table,
             Err(error) if error.kind.is_retryable() => return Err(error.into()),
-            // The writer meets the same error, and reports what it means for an append.
+            // Ignore this failure to read the table's schema. The write itself will hit the same error, and report it with more
+            // context.
             Err(_) => return Ok((schema, batches)),
         };
         let as_stored = |own: &FieldRef| {
@@ -43,10 +45,12 @@ impl Writer {
         let fields: Vec<FieldRef> = schema.fields().iter().map(as_stored).collect();
         let zone = caller.time_zone()?;
         Ok(converted(batches, Schema::new_with_metadata(fields, schema.metadata().clone()), move |values, field| {
-            // `INSERT` refuses some floats that fit exactly, but every other kind of append accepts them.
+            // Also accept floats that convert to the column's type without loss. `INSERT` rejects some of them, but all other
+            // ways of appending accept them.
             let exactly =
                 || may_fit(values.data_type(), field.data_type()).then(|| cast_exactly(values, field.data_type()).ok())?;
-            // If the statement used to return a decimal and now returns a float, the float is rounded to that decimal type.
+            // Round floats that are appended to a decimal column. The same query may have returned decimals when it created the
+            // table.
             let is_rounded = values.data_type().is_floating() && field.data_type().is_decimal();
             let rounded = || is_rounded.then(|| decimals(values, field.data_type()).ok())?;
             assign(values, field, zone.as_ref()).or_else(|error| exactly().or_else(rounded).ok_or(error))

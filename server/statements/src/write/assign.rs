@@ -129,7 +129,7 @@ pub(super) fn decimals(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, Arr
     cast(&texts, to)
 }
 
-/// Fails if a decimal of this scale would show digits of a float that are not exact.
+/// Fails if converting the floats to decimals of this scale would produce more digits than the floats hold exactly.
 fn check_digits(values: &ArrayRef, scale: i8) -> Result<(), ArrowError> {
     let shows_rounding = |value: f64| {
         value.abs() >= 10_f64.powi(DOUBLE_DIGITS as i32 - i32::from(scale))

@@ -63,7 +63,8 @@ impl Insert {
         Ok(insert)
     }
 
-    /// Returns the parameters of the query and those that stand alone in a cell, in the order in which drivers bind them.
+    /// Returns the schema of all parameters of the `INSERT`, in the order in which drivers bind them. It combines `of_query`
+    /// with the parameters that make up a whole value in the `VALUES` list.
     pub(super) fn parameters(&self, of_query: &Schema, is_exact: bool) -> Result<SchemaRef> {
         let key = |name: &str| (parameter_position(name).unwrap_or(usize::MAX), name.to_owned());
         let mut fields: BTreeMap<_, _> = of_query.fields().iter().map(|field| (key(field.name()), Field::clone(field))).collect();
@@ -220,7 +221,8 @@ fn parameter_position(name: &str) -> Option<usize> {
     name.get(1..)?.parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// Returns the field that is announced for a parameter of this type. It is the same field as in `SELECT CAST(? AS type)`.
+/// Returns the field that is reported to clients for a parameter of this type. It is the same field as in
+/// `SELECT CAST(? AS type)`.
 fn announced(data_type: &DataType) -> Result<Field> {
     let select = LogicalPlanBuilder::empty(true).project([cast(placeholder("$1"), data_type.clone())]);
     let bound = select.and_then(LogicalPlanBuilder::build).and_then(|plan| bind(plan, None)).map_err(|e| from_datafusion(&e))?;

@@ -35,7 +35,8 @@ impl InnerQuery {
         }
         let has_zone = self.request.caller.time_zone()?.is_some();
         let zoned = match self.zoned_types(parameters).await {
-            // The query is valid without a zone, so an error with a zone leaves its types unchanged.
+            // The query is valid without a session time zone. If it fails to plan with one, keep its original types instead of
+            // failing the write.
             Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported) => Vec::new(),
             zoned => zoned?,
         };
@@ -128,7 +129,8 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
                 Vec::new()
             }
         };
-        // The result's name says nothing about a column of that name further down.
+        // Once the top projection is resolved, stop tracing the output column's name. A column of the same name deeper in the
+        // plan may be unrelated.
         if std::ptr::eq(node, plan) && matches!(node, LogicalPlan::Projection(_)) {
             sources.clear();
         }
@@ -141,7 +143,8 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
                         sources.extend(inner.subquery.schema().fields().iter().map(|field| field.name().clone()));
                     }
                     Expr::Literal(value, _) => is_found |= has_nanoseconds(value),
-                    // A condition only chooses among values.
+                    // Skip comparisons, because their operands only decide which value is returned and do not affect its
+                    // precision.
                     Expr::BinaryExpr(binary) if binary.op.negate().is_some() => return Ok(TreeNodeRecursion::Jump),
                     _ => {}
                 }

@@ -94,8 +94,8 @@ pub(crate) struct Writer {
     engine: Arc<Engine>,
     tables: Arc<TableRegistry>,
     runner: Arc<Runner>,
-    /// The tickets of recent writes, by caller and flight. Clients and proxies treat `DoGet` as a read, and may retry it.
-    /// The lock guards map operations only.
+    /// The completion state of recent writes, by caller and ticket id. It keeps a write from running twice when a client or
+    /// proxy retries `DoGet`, which they assume to be a read. The lock guards map operations only.
     completed: Mutex<LruCache<(String, Vec<u8>), Completion>>,
 }
 
@@ -115,7 +115,8 @@ impl Writer {
         let parsing = async move { Ok(WriteStatement::parse(&fold_long_values(text))?) };
         let WriteStatement { destination, input } = self.runner.plan_once(&request, parsing.boxed()).await?;
         let mut target = self.target(destination, caller, meter).await?;
-        // Other nodes do not know that a ticket was redeemed here, so the append gets an idempotency token.
+        // Give the append an idempotency token, because the client may retry the same ticket on another node, which does not
+        // know that it already ran here.
         if is_ticket && target.request.mode == PutMode::Append {
             target.request.token = Some(id.to_string());
         }
@@ -222,7 +223,8 @@ impl Writer {
 
     pub(crate) async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
         caller.transaction().check_change(&target.summary)?;
-        // The writer passes on an error of the input rows without its cause, so the cause is recorded here.
+        // If the input query fails, the write returns that error without its cause. Save the cause here, so that it can be
+        // restored.
         let of_rows = Arc::new(OnceLock::new());
         let noted = Arc::clone(&of_rows);
         let batches = batches.map_err(move |error: CausedError| {

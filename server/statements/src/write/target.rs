@@ -25,7 +25,7 @@ use crate::parse::Destination;
 pub struct Target {
     pub(super) summary: String,
     pub request: PutRequest,
-    /// The table's columns, if it had to exist.
+    /// The columns of the existing table, if the write requires the table to exist.
     pub(super) schema: Option<SchemaRef>,
     pub(super) if_not_exists: bool,
     pub(super) partition_by: Vec<String>,

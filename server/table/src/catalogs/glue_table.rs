@@ -155,7 +155,8 @@ impl GlueTable {
 
     fn format(&self) -> String {
         let of_classes = self.storage_descriptor.as_ref().and_then(Storage::format);
-        // The Parquet files of these two formats include deleted rows, so the classes take precedence over the parameters.
+        // Detect these two formats from the table's Java classes, whatever its parameters say. They must not be read as plain
+        // Parquet, because their files include deleted rows.
         if let Some(format) = of_classes.clone().filter(|format| matches!(format.as_str(), "symlink manifest" | "Hudi")) {
             return format;
         }

@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use flightcache_proto::{ErrorKind, Result};
 use tokio::time::Instant;
 
-/// A cached result with single flight. Requests run one at a time, and are numbered as they begin. A caller reuses the last
-/// result if:
+/// Caches the latest result of a request, and deduplicates concurrent requests. Requests run one at a time, and are numbered as
+/// they begin. A caller reuses the last result if:
 ///
 /// 1. the result's request began after the caller arrived, even if that request failed; or
 /// 2. the result is a value that the caller considers fresh, given the time of its request.
@@ -15,8 +15,8 @@ use tokio::time::Instant;
 pub(super) struct Latest<T> {
     /// The last result and the request counter. The lock is never held across an await.
     state: Mutex<LatestResultState<T>>,
-    /// The lock that is held while a request is in flight. Callers of [`Latest::get`] must therefore run in tasks that no reader
-    /// can pause.
+    /// The lock that is held while a request is in flight. [`Latest::get`] must therefore run in a task that a slow client
+    /// cannot stall, or all other callers would be blocked too.
     turn: tokio::sync::Mutex<()>,
 }
 

@@ -53,7 +53,7 @@ use self::walk::Contents;
 const MAX_CACHED_TABLES: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 /// Maximum total length of all parts of a table's name, in bytes.
 const MAX_NAME_BYTES: usize = 1 << 10;
-/// The URL scheme under which the log of changes records catalogs and their tables.
+/// The URL scheme under which catalogs and their tables are recorded in the log of cache invalidations.
 const LOG_SCHEME: &str = "catalog://";
 const MAX_LISTING_TTL: Duration = Duration::from_mins(1);
 /// Maximum total time for all requests of one table load or catalog listing.
@@ -85,8 +85,8 @@ struct Catalog {
     sources: SourceRegistry,
     /// The store options for tables outside all declared sources, or `None` if such tables are refused.
     store_options: Option<BTreeMap<String, String>>,
-    /// For the location of each table outside the declared sources, the sources extended by that location. The lock guards map
-    /// operations only.
+    /// The source registries for tables that lie outside all configured sources, by table location. Each has the configured
+    /// sources plus that location. The lock guards map operations only.
     outside: Mutex<LruCache<String, SourceRegistry>>,
     listing_ttl: Duration,
     /// The cached tables, by the name in the spelling that was requested. The lock guards map operations only.
@@ -113,7 +113,8 @@ struct Found {
 }
 
 impl CatalogTableName {
-    /// Returns the URL under which the log of changes records this name, in any letter case.
+    /// Returns the pseudo-URL that identifies this table in the log of cache invalidations. It does not depend on the name's
+    /// letter case.
     pub(crate) fn url_in_log(&self) -> String {
         format!("{LOG_SCHEME}{}/{}/{}", self.catalog, self.namespace.join("."), self.table).to_lowercase()
     }
@@ -168,9 +169,9 @@ impl Catalogs {
         Some(CatalogTableName { catalog: catalog.name.clone(), ..name })
     }
 
-    /// Returns a table within the freshness bound of its location's source, and the time at which it was requested from the
-    /// catalog. From then on, this server reads the location with the credentials that the catalog vends. A table that the caller
-    /// may not read gives the same error as an unknown name.
+    /// Looks up a table in its catalog, and returns it with the time of the catalog request. A cached response is used if it is
+    /// within the maximum age of the source that holds the table. From then on, this server reads the location with the
+    /// credentials that the catalog vends. A table that the caller may not read gives the same error as an unknown name.
     pub async fn load(&self, name: &CatalogTableName, caller: &Caller) -> Result<(CatalogTable, Instant)> {
         self.load_for(name, caller, Instant::now(), &ScanMeter::preliminary()).await.map(|(table, asked_at, _)| (table, asked_at))
     }
@@ -354,8 +355,8 @@ impl Catalog {
 
     async fn contents(self: &Arc<Self>) -> Result<Arc<Contents>> {
         let catalog = Arc::clone(self);
-        // `Demand::Poll` is ignored, because a warm rule polls its table constantly and must not cause listings of the whole
-        // catalog.
+        // Ignore `Demand::Poll`. A cache warming rule polls its table constantly, and that must not cause the whole catalog to
+        // be listed again.
         let is_fresh = move |contents: &Arc<Contents>, asked_at: Instant| {
             let own_url = format!("{LOG_SCHEME}{}", catalog.name.to_lowercase());
             let mut urls = contents.tables.iter().map(|(_, location)| location).chain([&own_url]);

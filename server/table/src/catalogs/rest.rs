@@ -98,9 +98,11 @@ impl RestCatalog {
         })
     }
 
-    /// Sends a GET request, and parses the response. `BigLake` in its vending mode refuses any request that does not request
-    /// credentials, and other catalogs refuse requests that do. A request that needs no credentials therefore requests them only
-    /// after a refusal.
+    /// Sends a GET request, and parses the response.
+    ///
+    /// Catalogs disagree on the header that asks for storage credentials: `BigLake` in its vending mode requires it, and other
+    /// catalogs reject it. If no credentials are wanted, the header is therefore sent only after the catalog has rejected a
+    /// request without it.
     async fn get<T: DeserializeOwned + Send + 'static>(&self, url: &str, wants_credentials: bool) -> Result<T, Failure> {
         let asks = wants_credentials || self.needs_delegation.load(Ordering::Relaxed);
         match self.send(url, asks).await {

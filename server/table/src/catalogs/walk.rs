@@ -9,7 +9,8 @@ use futures::StreamExt as _;
 use super::name::{CatalogTableName, is_same_ignoring_case};
 use super::protocol::{ListedLocation, ListedTable, MAX_ENTRIES, Protocol};
 
-/// Maximum number of concurrent requests in a walk. This is half of a catalog's limit, so that a listing leaves room for queries.
+/// Maximum number of concurrent requests while a catalog's namespaces are traversed. This is half of the limit per catalog,
+/// which leaves room for queries.
 const REQUESTS_AT_A_TIME: usize = 8;
 const MAX_LEVELS: usize = 16;
 
@@ -20,8 +21,8 @@ pub(super) struct Contents {
     pub(super) tables: Vec<(CatalogTableName, String)>,
 }
 
-/// The state of one walk. A walk continues after a namespace or a table fails, because catalogs often deny access to some entries
-/// or have lost them.
+/// The state of one traversal of a catalog's namespaces. It continues after a namespace or a table fails, because catalogs often
+/// deny access to some entries or have lost them.
 struct Walk<'a> {
     protocol: &'a Arc<dyn Protocol>,
     failures: usize,

@@ -17,8 +17,8 @@ use crate::rules::null_of;
 type FindColumn<'a> = &'a dyn Fn(usize, &[usize], &[&str]) -> Option<(usize, DataType)>;
 
 impl ColumnSource {
-    /// Returns the source of the nested field at `path`, given that `self` is the source of the whole column. `field` describes
-    /// the column that `path` is read as.
+    /// Returns where the values of the nested field at `path` come from in a file, given that `self` describes the whole column.
+    /// `field` is the output column for the nested field.
     #[doc(hidden)]
     #[must_use]
     pub fn of_field(&self, table: &Fields, path: &FieldPath, field: &Field, find: FindColumn<'_>) -> Self {
@@ -38,7 +38,7 @@ impl ColumnSource {
             (ConversionKind::Nulls, ..) => null(),
             (ConversionKind::Keep, None, Some((column, _))) => Self::File(column),
             (_, None, Some((column, _))) => Self::Converted(column, Arc::new(conversion)),
-            // An extraction accepts a variant with any shredding, so the variant itself is not converted.
+            // Skip the conversion of the variant itself, because a path can be extracted from a variant however it is shredded.
             (step, Some(extraction), Some((column, from))) if !matches!(step, ConversionKind::Field(..)) => {
                 let step = ConversionKind::Extract(extraction.clone(), None);
                 Self::Converted(column, Arc::new(Conversion { from, to: field.data_type().clone(), step }))
@@ -47,8 +47,8 @@ impl ColumnSource {
         }
     }
 
-    /// Returns the source of the values of `expr`. The expression has one input column, whose source is `self` and whose type is
-    /// `from`. `identity` distinguishes the expression from other expressions.
+    /// Returns a column source that evaluates `expr` on the values of this source, which have the type `from`. `identity` is a
+    /// string that distinguishes the expression from other expressions.
     #[doc(hidden)]
     #[must_use]
     pub fn computed(&self, from: &DataType, expr: &Arc<dyn PhysicalExpr>, identity: &str, to: &DataType) -> Self {
@@ -98,7 +98,8 @@ impl Conversion {
                 let (steps, inner) = inner.of_field(rest);
                 return ([&[*in_file], &steps[..]].concat(), inner);
             }
-            // The file lacks the field. Within a list, any leaf shows how many NULLs are needed, so the narrowest leaf is read.
+            // The file lacks the field, so it reads as NULL. Inside a list, the number of NULLs depends on the list lengths. Any
+            // sibling leaf provides those, so read the smallest one.
             ConversionKind::Fields(_, sources) if matches!(&sources[at], FieldSource::Constant(value) if value.is_null()) => {
                 (narrowest_leaf(&self.from).1, ConversionKind::Nulls)
             }
@@ -124,15 +125,15 @@ impl Conversion {
         }
     }
 
-    /// Returns the number of leading keys in the extracted path, if this conversion extracts a part of a variant that the file
-    /// may have shredded.
+    /// If this conversion extracts a path from a variant, and the file may store that path as a shredded column, returns the
+    /// number of object keys at the start of the path.
     #[doc(hidden)]
     pub fn extracted_keys(&self) -> Option<usize> {
         if let ConversionKind::Extract(extraction, None) = &self.step { Some(extraction.leading_keys().len()) } else { None }
     }
 
-    /// Returns the conversion of an extracted variant part that the file has shredded as type `shredded`. Returns `None` if
-    /// statistics of that type do not bound the result.
+    /// Returns the conversion for a variant field that the file stores as a separate (shredded) column of type `shredded`.
+    /// Returns `None` if that column's minimum and maximum would not bound the converted values.
     #[doc(hidden)]
     pub fn of_shredded(&self, shredded: &DataType) -> Option<Self> {
         let ConversionKind::Extract(extraction, None) = &self.step else { return None };

@@ -31,7 +31,7 @@ fn nearest<D: DecimalType<Native: Display>>(decimals: &dyn Array) -> Float64Arra
     let scale = decimals.scale();
     let power = (0..=MAX_EXACT_EXPONENT).contains(&scale).then(|| 10_i128.pow(scale.unsigned_abs().into()) as f64);
     decimals.unary(|digits| match (digits.to_i64(), power) {
-        // A quotient of two exact doubles is rounded once.
+        // Both operands are exact as doubles, so the division rounds only once and gives the nearest double.
         (Some(digits), Some(power)) if digits.unsigned_abs() <= MAX_EXACT_INTEGER => digits as f64 / power,
         _ => format!("{digits}e{}", -i16::from(scale)).parse().expect("an integer with an exponent is a valid double"),
     })

@@ -109,7 +109,8 @@ impl LogEngine {
             built => built,
         };
         let snapshot = snapshot.map_err(|error| self.error(error))?;
-        // The kernel would treat the oldest remaining commit as the table's first, and lose the files of all earlier commits.
+        // Reject a log that has neither a checkpoint nor commit 0. `delta_kernel` would treat the oldest remaining commit as the
+        // first, and silently omit the files that earlier commits added.
         if snapshot.log_segment().checkpoint_version.is_none() && self.listing().find(&format!("{:020}.json", 0)).is_none() {
             return Err(FORMAT.damaged(self.reader.location(), "its log has neither a checkpoint nor its first commit"));
         }
@@ -190,8 +191,8 @@ impl LogEngine {
         }
     }
 
-    /// Returns a file's name relative to the log's directory. Fails for a file outside the log, which the right to the table does
-    /// not cover.
+    /// Returns a file's name relative to the log's directory. Fails for a file outside the log, because the right to read the
+    /// table does not extend to such files.
     fn name(&self, url: &Url) -> Result<String> {
         let location = self.reader.location();
         let url = paths::of_url(location, url);
@@ -204,7 +205,8 @@ impl LogEngine {
     async fn read(self, url: Url, size: Option<u64>) -> Result<Bytes> {
         let name = self.name(&url)?;
         let object = self.reader.object(&format!("{}{LOG}/{name}", self.reader.location()))?;
-        // The listed version identifies a file's content. Sidecars are not listed, but have unique names, so their size is used.
+        // Identify the file's content by its object version from the listing. Checkpoint sidecars are not in the listing, but
+        // their names are unique, so their size is enough.
         let content = match self.listing().find(&name) {
             Some(listed) => listed.version.as_ref().map(ToString::to_string),
             None => size.filter(|_| name.starts_with("_sidecars/")).map(|size| size.to_string()),

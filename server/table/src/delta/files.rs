@@ -119,8 +119,8 @@ impl LogFile {
         (0..batch.len()).map(file).collect()
     }
 
-    /// Compares two files by the order in which they are scanned. The order of a replay is not used, because it depends on the
-    /// checkpoint.
+    /// Compares two files by the order in which they are scanned. The order in which a log replay yields the files is not used,
+    /// because it depends on which checkpoint the replay starts from.
     pub(super) fn scan_order(&self, other: &Self) -> Ordering {
         (self.modified_ms, &self.url, &self.key).cmp(&(other.modified_ms, &other.url, &other.key))
     }

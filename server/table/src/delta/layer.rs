@@ -27,14 +27,17 @@ const GROWTH: usize = 4;
 const GROUP_BLOCKS: usize = 64;
 
 pub(super) struct Layer {
-    /// A hash of the id of the layer's version and of the layer's contents.
+    /// Identifies this layer (the file changes of a range of Delta commits). It is a hash of the table version's id and of the
+    /// layer's contents.
     pub(super) id: u64,
-    /// The version of the layer below, or `None` if this is the lowest layer, which has all files of its version.
+    /// The table version after which this layer's commits begin. `None` for the base layer, which lists all files of its
+    /// version.
     pub(super) after: Option<u64>,
     pub(super) version: u64,
     pub(super) size: usize,
     pub(super) blocks: usize,
-    /// The result of the last replay, which concurrent requests share. The lock is held during the replay.
+    /// The contents from the last replay of this layer's commits, which concurrent requests share. The lock is held during the
+    /// replay.
     pub(super) replayed: tokio::sync::Mutex<Weak<LayerContents>>,
 }
 
@@ -44,12 +47,14 @@ pub(super) struct LayerContents {
     _charge: Charge,
 }
 
-/// The index of a layer, from which a request finds the blocks that it needs.
+/// An index over the data files of one layer (a range of Delta commits). The file entries are cached in blocks, and the index
+/// tells a request which blocks it needs.
 pub(super) struct LayerIndex {
-    /// The keys that this layer supersedes in lower layers, sorted.
+    /// The sorted keys of the files that this layer's commits add or remove. Entries with these keys in older layers are
+    /// obsolete.
     pub(super) superseded: Vec<FileKey>,
     block_bounds: Statistics,
-    /// The bounds of each group of [`GROUP_BLOCKS`] blocks.
+    /// The column minimums and maximums for each group of [`GROUP_BLOCKS`] blocks of file entries, for pruning whole groups.
     group_bounds: Statistics,
     /// The file of each block that comes first in scan order.
     pub(super) first_files: Vec<LogFile>,
@@ -57,7 +62,8 @@ pub(super) struct LayerIndex {
     positions: Vec<(u32, u32)>,
 }
 
-/// Returns how many of the lowest layers remain when a layer of `size` is added on top. The new layer absorbs the others.
+/// Decides which layers of commits to merge, as in an LSM tree. Given the `sizes` of the existing layers, returns how many of
+/// the oldest stay separate when a layer of `size` is added. The others are merged into the new layer.
 pub(super) fn unmerged(sizes: &[usize], mut size: usize) -> usize {
     let is_absorbed = |below: &&usize| {
         let is_small = **below <= size * GROWTH;
@@ -84,13 +90,15 @@ impl Layer {
         Self { id: hash.digest(), after, version, size, blocks: blocks.len(), replayed: tokio::sync::Mutex::default() }
     }
 
-    /// Returns the cache label of a block, or of the index if `block` is `None`.
+    /// Returns the cache key suffix for one of this layer's blocks of file entries, or for the layer's index if `block` is
+    /// `None`.
     pub(super) fn key(&self, block: Option<usize>) -> String {
         format!("layer {} {block:?}", self.id)
     }
 
-    /// Caches the index, and as many blocks as fit in three quarters of the memory's capacity. If a particular block is `wanted`,
-    /// only the nearest blocks that fit in one quarter are cached, because more would evict the version itself.
+    /// Caches the layer's index, and as many of its blocks of file entries as fit in three quarters of the cache. If a
+    /// particular block is `wanted`, caches only the blocks around it that fit in one quarter, because more would evict the
+    /// entry for the table version itself.
     pub(super) fn cache(&self, contents: &LayerContents, wanted: Option<usize>, reader: &MetadataReader) {
         let mut nearest: Vec<usize> = (0..self.blocks).collect();
         nearest.sort_by_key(|block| block.abs_diff(wanted.unwrap_or(self.blocks)));
@@ -100,7 +108,7 @@ impl Layer {
             *room_bytes = room_bytes.checked_sub(bytes)?;
             Some((at, bytes))
         });
-        // The farthest block is put first, so it is evicted first.
+        // Insert the blocks that are farthest from the wanted block first, so that the LRU cache evicts them first.
         for (at, bytes) in fitting.collect::<Vec<_>>().into_iter().rev() {
             reader.put(reader.location(), &self.key(Some(at)), Arc::clone(&contents.blocks[at]), bytes);
         }
@@ -124,7 +132,7 @@ impl Layer {
 }
 
 impl LayerContents {
-    /// Returns the number of files plus the number of superseded keys.
+    /// Returns the number of entries in the layer: its data files, plus the keys of the files that it overrides in older layers.
     pub(super) fn size(&self) -> usize {
         self.index.positions.len() + self.index.superseded.len()
     }
@@ -153,12 +161,13 @@ fn blocks_of(group: usize, blocks: usize) -> Range<usize> {
     group * GROUP_BLOCKS..blocks.min((group + 1) * GROUP_BLOCKS)
 }
 
-/// Returns whether one of the layers `above` supersedes a file of a lower layer.
+/// Returns whether a later commit, in one of the layers `above`, has removed `file` or added it again.
 pub(super) fn is_superseded(file: &LogFile, above: &[Arc<LayerIndex>]) -> bool {
     above.iter().any(|index| index.superseded.binary_search(&file.key).is_ok())
 }
 
-/// Returns the blocks that may have matching rows as pairs of layer and block index, in the scan order of their first files.
+/// Returns the blocks of file entries that `pruner` cannot rule out, each as a layer index and a block index. The blocks are
+/// sorted by the scan order of their first file.
 pub(super) fn kept_blocks(layers: &[Arc<LayerIndex>], pruner: Option<&Pruner>) -> Vec<(usize, usize)> {
     let groups = layers.iter().map(|index| (&index.group_bounds, 0..index.first_files.len().div_ceil(GROUP_BLOCKS)));
     let groups = Rows(groups.collect()).kept(pruner);

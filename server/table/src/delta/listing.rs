@@ -20,7 +20,7 @@ pub(super) struct LogListing {
     pub(super) files: Vec<ListedName>,
 }
 
-/// Returns the cache label for the bytes of a log file whose object version is `content`.
+/// Returns the cache key suffix for the bytes of a log file whose object version is `content`.
 pub(super) fn bytes_key(content: impl std::fmt::Display) -> String {
     format!("bytes {content}")
 }

@@ -23,8 +23,8 @@ struct Lookup<'a> {
     state: &'a DeltaState,
     reader: &'a MetadataReader,
     indexes: Vec<Arc<LayerIndex>>,
-    /// The replayed contents of each layer. Holding them ensures that a request replays each layer at most once, however small
-    /// the cache is.
+    /// The contents of each layer that this request had to rebuild from the Delta log. They are held here so that no layer is
+    /// rebuilt twice, however small the cache is.
     replayed: Vec<Option<Arc<LayerContents>>>,
 }
 
@@ -42,8 +42,8 @@ impl<'a> Lookup<'a> {
         self.part(layer, Some(at), |all| (Arc::clone(&all.blocks[at]), all.blocks[at].weight_bytes())).await
     }
 
-    /// Returns a block of the layer `at`, or its index if `block` is `None`. On a cache miss, the layer is replayed, and `pick`
-    /// extracts the part and its size in bytes.
+    /// Returns one block of file entries from the layer at index `at`, or the layer's index if `block` is `None`. On a cache
+    /// miss, the layer is rebuilt from the Delta log, and `pick` extracts the wanted value and its size in bytes.
     async fn part<T: Send + Sync + 'static>(
         &mut self,
         at: usize,
@@ -115,7 +115,8 @@ impl<'a> Lookup<'a> {
                     }
                 }
             }
-            // A faulty writer may leave a path in the table twice. The choice must not depend on the layers.
+            // A faulty writer may leave the same path in the table twice. Pick the last entry in scan order, so that the result
+            // does not depend on how commits were grouped in the cache.
             let Some((block, row)) = found.iter().max_by(|a, b| a.0.files[a.1].scan_order(&b.0.files[b.1])) else { break };
             files.push(self.data_file(block, *row)?);
         }
@@ -137,7 +138,8 @@ impl<'a> Lookup<'a> {
 }
 
 impl DeltaState {
-    /// Returns the same version from a full replay. This is needed after the log files of an evicted layer were cleaned up.
+    /// Rebuilds this table version by replaying the Delta log in full. This is needed if part of the version was evicted from
+    /// the cache, and the commit files that it came from have since been deleted.
     async fn replayed_whole(&self, reader: &MetadataReader) -> Result<Cached<Self>> {
         self.invalidate_newest(reader);
         let state = state_at(reader, self.version, |_| false).await?;

@@ -124,7 +124,7 @@ async fn load_head(reader: MetadataReader, before: Option<Cached<Head>>) -> Resu
 }
 
 /// Reads and caches the latest version, or returns `None` if there is no log. `listing`, if set, is a new listing of the log.
-/// `before` is the previous latest version, if `listing` continues its log.
+/// `before` is the previously known latest version, which is given only if the log has merely been appended to since then.
 async fn read_latest(
     reader: &MetadataReader,
     listing: Option<Arc<LogListing>>,

@@ -19,8 +19,8 @@ pub(super) fn of_column(files: &RecordBatch, name: &str, kind: &Delta, data_type
         Ok(Arc::clone(rows.as_struct().column(0)))
     };
     let DataType::Decimal128(precision, scale) = *data_type else { return Ok(cast(&parsed_as(kind.clone())?, data_type)?) };
-    // The kernel parses a decimal only if it has exactly the scale of its type, but a value written before a widening has fewer
-    // digits.
+    // Parse decimals here. `delta_kernel` accepts only values with exactly the column's scale, but a value that was written
+    // before the type was widened has fewer digits.
     let texts = parsed_as(Delta::STRING)?;
     let value =
         |text: &str| unscaled(text, precision, scale).ok_or_else(|| KernelError::ParseError(text.to_owned(), kind.clone()));

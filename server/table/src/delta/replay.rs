@@ -1,4 +1,4 @@
-//! Builds layers by replaying a whole version or some commits, or by merging other layers.
+//! Builds *layers*, which hold the file changes of a range of Delta commits, by replaying the log or by merging other layers.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use super::statistics::Statistics;
 use super::{FORMAT, partition_values};
 use crate::versioned::{MetadataReader, StateHeader};
 
-/// Replays the log files of a snapshot into a layer. Unless `is_whole` is set, these files are only the commits that follow
-/// another layer.
+/// Replays the Delta log files of `snapshot`, and returns the resulting file entries as a layer. If `is_whole` is set, the log
+/// files cover the whole table. Otherwise they are only the commits since the previous layer.
 pub(super) fn replay(engine: &LogEngine, snapshot: &SnapshotRef, header: &StateHeader, is_whole: bool) -> Result<LayerContents> {
     let superseded = if is_whole { Vec::new() } else { changed_keys(engine, snapshot).map_err(|error| engine.error(error))? };
     let location = engine.reader.location();
@@ -78,7 +78,8 @@ fn changed_keys(engine: &LogEngine, snapshot: &SnapshotRef) -> KernelResult<Vec<
     Ok(keys)
 }
 
-/// Merges `layers`, given from lowest to highest, into the layer that [`replay`] would build from their commits.
+/// Merges the file entries of consecutive commit ranges, given oldest first in `layers`. The result is the same as if [`replay`]
+/// had read all their commits at once.
 pub(super) fn merge(
     layers: Vec<(Arc<LayerIndex>, Vec<Arc<Block>>)>,
     header: &StateHeader,

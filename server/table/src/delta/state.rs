@@ -27,7 +27,7 @@ const LAYER_BYTES: usize = 192;
 /// commit.
 const CHEAP_COMMITS: u64 = 32;
 const FILES_PER_COMMIT: u64 = 1_000;
-/// The cache label of the newest state, from which other states are derived.
+/// The cache key suffix for the newest known version of a table, from which other versions are derived incrementally.
 const NEWEST: &str = "newest version";
 
 #[derive(Clone)]
@@ -38,10 +38,12 @@ pub(super) struct DeltaState {
     pub(super) asked_at: Instant,
     /// The listing of the end of the log, up to this version.
     pub(super) listing: Arc<LogListing>,
-    /// The layers from lowest to highest. All have the same `definition`.
+    /// The version's data files, as layers that each cover a range of commits, oldest first. All layers have the same
+    /// `definition`.
     pub(super) layers: Vec<Arc<Layer>>,
     definition: Arc<(Metadata, Protocol)>,
-    /// The version and the layers of the previous newest state, which stay cached for scans in flight.
+    /// The number and the file entries of the table version that was the newest before this one. They stay cached for scans that
+    /// are still running.
     previous: Option<(u64, Vec<Arc<Layer>>)>,
 }
 
@@ -75,15 +77,16 @@ impl DeltaState {
         Ok(state.with_layers(&[], &contents, &engine.reader))
     }
 
-    /// Derives `version` by adding the commits up to it to this state's earlier layers. Returns `None` if a full replay is
-    /// needed.
+    /// Builds `version` incrementally, by reusing this version's cached file entries and reading only the missing commits.
+    /// Returns `None` if the log must be replayed in full.
     fn derive(&self, engine: &LogEngine, version: Option<u64>) -> Option<Self> {
         let version = version.or_else(|| engine.listing().latest_version())?;
         if version == self.version {
             return Some(Self { asked_at: engine.asked_at, listing: engine.listing().end(version), ..self.clone() });
         }
         let mut below = &self.layers[..self.layers.partition_point(|layer| layer.version < version)];
-        // Reading the commits may list the log again, so check that the new listing still continues this state's log.
+        // Reading the commits may list the log again, so check once more that the log has only been appended to since this
+        // version was read.
         let commits_after = |below: &[Arc<Layer>]| {
             self.commits(engine, below.last()?.version, version).ok().filter(|_| engine.listing().continues(&self.listing))
         };
@@ -132,7 +135,8 @@ impl DeltaState {
         self
     }
 
-    /// Makes this state the successor of `known`, and evicts the cache entries that only the state before `known` needs.
+    /// Makes this the newest table version in place of `known`. The cache entries of `known` are kept, but those that only its
+    /// predecessor needs are evicted.
     fn succeed(&mut self, known: &Self, reader: &MetadataReader) {
         known.listing.evict_before(&self.listing, reader);
         if self.layers.last().map(|top| top.id) == known.layers.last().map(|top| top.id) {
@@ -140,7 +144,8 @@ impl DeltaState {
             return;
         }
         if let Some((version, layers)) = &known.previous {
-            // Keep the state of the lowest layer's version, because it cannot be derived again from other layers.
+            // Do not evict the base version, on which the later versions build, because it cannot be derived incrementally
+            // again.
             if self.layers.first().is_some_and(|lowest| lowest.version != *version) {
                 reader.invalidate(reader.location(), &state_key(*version));
             }
@@ -150,7 +155,8 @@ impl DeltaState {
         self.previous = Some((known.version, known.layers.clone()));
     }
 
-    /// Forces a full replay for the next state that is read, unless the newest cached state shares no layer with this state.
+    /// Evicts the newest cached table version if it shares file entries with this version, so that the next read replays the
+    /// Delta log in full.
     pub(super) fn invalidate_newest(&self, reader: &MetadataReader) {
         let shares = |newest: &Self| newest.layers.iter().zip(&self.layers).any(|(a, b)| a.id == b.id);
         if reader.resident::<Self>(reader.location(), NEWEST).is_some_and(|newest| shares(&newest)) {
@@ -158,8 +164,8 @@ impl DeltaState {
         }
     }
 
-    /// Replays and caches a layer whose index or block was evicted. Fails with `Changed` if the log no longer yields the same
-    /// layer.
+    /// Rebuilds a partly evicted layer of file entries from the Delta log, and caches it. Fails with `Changed` if the log no
+    /// longer yields the same entries.
     pub(super) async fn replay_again(
         &self,
         layer: &Arc<Layer>,

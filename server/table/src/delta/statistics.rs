@@ -173,7 +173,8 @@ impl FieldStatistics {
 }
 
 impl Rows<'_> {
-    /// Returns the rows that may match, each as the index of its statistics and its row there.
+    /// Returns the statistics rows that `pruner` cannot rule out. Each is given as the index of its `Statistics` and the row
+    /// number within it.
     pub(super) fn kept(&self, pruner: Option<&Pruner>) -> Vec<(usize, usize)> {
         let all: Vec<_> = self.0.iter().enumerate().flat_map(|(at, (_, rows))| rows.clone().map(move |row| (at, row))).collect();
         Pruner::kept(pruner, self).into_iter().map(|at| all[at]).collect()

@@ -1,4 +1,4 @@
-//! Applies a table's layout to one listing, to choose the files and folders that belong to the table and to collect warnings.
+//! Decides which files and folders of a directory listing belong to a table, and collects warnings about the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +21,8 @@ const MAX_NAMED: usize = 5;
 #[derive(Clone)]
 pub(super) struct FileRules {
     pub(super) exclude: NamePatterns,
-    /// For a table that is too large to list at once, the id of its sample and the folder structure inferred from it. `None`
-    /// for a small table, whose structure is inferred from its only listing.
+    /// For a table that is too large to list at once, the folder structure that was inferred from a sample of its paths, with
+    /// the sample's id. `None` for a small table, whose structure is inferred from its complete listing.
     pub(super) sampled: Option<(u64, Arc<PathShape>)>,
 }
 
@@ -33,7 +33,8 @@ pub(crate) struct Chosen {
     pub(super) files: usize,
     /// The partition columns, if the listing covers a whole table.
     pub(super) partitions: Vec<Field>,
-    /// If the listing covers a part of a large table, a few of its paths that imply the same partition columns as all its paths.
+    /// A few representative paths, from which the same partition columns are inferred as from the whole listing. Set only if the
+    /// listing covers a part of a large table.
     pub(super) telling_paths: Vec<String>,
     /// The partition keys that have values with leading zeros. See [`padded_keys`].
     pub(super) padded_keys: PaddedKeys,
@@ -42,7 +43,8 @@ pub(crate) struct Chosen {
     remarks: [Remark; 3],
 }
 
-/// Maps each partition key that has a number with leading zeros among its values to one such value. Keys are in lower case.
+/// The partition keys whose values include a number with leading zeros, such as `month=05`. Maps each key, in lower case, to an
+/// example value.
 pub(super) type PaddedKeys = BTreeMap<String, String>;
 
 /// The URLs of the first few folders that a warning is about, and the total number of such folders.
@@ -81,7 +83,8 @@ impl FileRules {
     }
 }
 
-/// Returns each path that adds a partition key or rules out a type for a key, and the first path with a date.
+/// Reduces `paths` to those that affect the inference of partition columns: each path that introduces a partition key or rules
+/// out a type for one, and the first path with a date.
 fn telling_paths<'a>(paths: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut keys = HiveColumns::default();
     let mut is_dated = false;

@@ -16,7 +16,8 @@ use super::partitions::may_match;
 use super::sample::Sample;
 use crate::{FileMatches, PartitionFilter};
 
-/// Maximum number of file choices, and of samples, in an entry. Tables at the same URL may have different `exclude` patterns.
+/// Maximum number of different `exclude` settings for which a listing caches its selected files and its sample. Several tables
+/// may share one URL, and exclude different folders.
 const MAX_LAYOUTS: NonZeroUsize = NonZeroUsize::new(4).unwrap();
 const MAX_SELECTIONS: NonZeroUsize = NonZeroUsize::new(32).unwrap();
 
@@ -27,7 +28,8 @@ pub(super) struct ListingEntry {
     selections: Mutex<LruCache<(u64, Vec<Field>), BooleanBuffer>>,
     /// The indexes of the files that have turned out not to be Parquet.
     pub(super) not_parquet: Mutex<BTreeSet<usize>>,
-    /// The latest samples of a table that is too large to list at once, by the id of its `exclude` patterns.
+    /// For a table that is too large to list at once, the latest sample of its paths for each set of `exclude` patterns, keyed
+    /// by the set's id.
     pub(super) samples: Mutex<LruCache<u64, Option<Arc<Sample>>>>,
     /// Whether a count or an estimate has shown that the table has more files than a request may open.
     pub(super) is_above_limit: AtomicBool,
@@ -55,7 +57,8 @@ impl ListingEntry {
         }
     }
 
-    /// Returns the entry's size in bytes, without its key. Each file and folder takes one bit in each selection and each choice.
+    /// Returns the entry's size in bytes, without its key. Each file and folder takes one bit in every bitmap of selected files
+    /// that the entry may cache.
     pub(super) fn bytes(&self) -> u64 {
         let own = size_of::<Self>() + size_of::<ListedFiles>();
         let Listed::Small(files) = &self.listing else { return own as u64 };

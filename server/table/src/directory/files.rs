@@ -100,7 +100,7 @@ pub(crate) async fn versions_since(
     ListedDirectory::open(whole, Some(NamePatterns::default()), listings, bound, meter).await?.versions(objects, meter).await
 }
 
-/// Returns the snapshot of files that a ticket names without a schema.
+/// Builds a table snapshot from the files that a Flight ticket lists, for a ticket that carries no schema.
 pub(crate) async fn of_files(files: Vec<DataFile>, footers: &dyn FooterReader) -> Result<Snapshot> {
     of_named(files, &TableDefinition::default().with_folder_time(Some(false)), footers).await
 }

@@ -41,14 +41,14 @@ struct Series {
 /// Describes which folder levels in the URLs of a table's files encode their times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeLevels {
-    /// The position of the time folders that most of the table's paths have.
+    /// The position, within a path, of the folders that encode the time (such as `2026/05/02/`) in most of the table's paths.
     usual: Series,
     /// The number of slashes in the source's URL.
     source: usize,
     /// The number of slashes in the table's URL.
     table: usize,
-    /// The depth, in slashes, at which a year or month folder bounds the times of all files below it. A large table needs such a
-    /// bound to skip a folder without listing it. Zero means that there is no bound.
+    /// The URL depth, in slashes, at which a year or month folder is trusted to contain only files of that period. This lets a
+    /// scan of a large table skip such a folder without listing it. Zero means that no folder is trusted.
     anchor: usize,
 }
 
@@ -157,7 +157,8 @@ pub(super) fn has_date(url: &str) -> bool {
     periods(url).iter().any(|(_, period)| period.parts.len() >= DAY)
 }
 
-/// Returns the period of a URL. `source` and `table` are the numbers of slashes in the URLs of its source and its table.
+/// Returns the time period that the folder names in `url` encode, such as the day in `2026/05/02/`. `source` and `table` are the
+/// numbers of slashes in the URLs of its source and its table.
 ///
 /// Within the table, the first date is chosen, or else the first month, or else the first year. If there is none of these, the
 /// nearest period above the table is chosen.
@@ -169,8 +170,8 @@ fn own_period(url: &str, source: usize, table: usize) -> Option<(Series, Period)
 }
 
 impl TimeLevels {
-    /// Returns the time levels of a table if most of `urls` encode a time. `source` and `table` are the numbers of slashes in the
-    /// URLs of the source and the table.
+    /// Infers which folder levels of a table encode a time. Returns `None` unless most of `urls` have such folders. `source` and
+    /// `table` are the numbers of slashes in the URLs of the source and the table.
     pub(super) fn infer<'a>(urls: impl Iterator<Item = &'a str>, source: usize, table: usize) -> Option<Self> {
         let mut counts = HashMap::<Option<Series>, usize>::new();
         let mut has_months = false;
@@ -187,14 +188,15 @@ impl TimeLevels {
         Some(Self { usual, source, table, anchor: 0 })
     }
 
-    /// Sets the anchor from the URLs of a large table's sample. The anchor is the deepest start of a period, so that the time of
-    /// no sampled file changes.
+    /// Sets `anchor`, the depth at which date folders can be pruned, from sample URLs of a large table. Uses the greatest depth
+    /// at which a date begins in any URL, so that every sampled file keeps its time.
     pub(super) fn anchored<'a>(self, urls: impl Iterator<Item = &'a str>) -> Self {
         let starts = urls.filter_map(|url| Some(own_period(url, self.source, self.table)?.0.start));
         Self { anchor: starts.max().unwrap_or_default(), ..self }
     }
 
-    /// Returns the levels stored in a column that [`TimeLevels::field`] created, or `None` for any other column.
+    /// Reads the positions of the date folders from the metadata of a column that [`TimeLevels::field`] created. Returns `None`
+    /// for any other column.
     pub(crate) fn of(field: &Field) -> Option<Self> {
         let numbers = |key: &str| -> Option<Vec<usize>> {
             let text = field.metadata().get(key).filter(|_| field.name() == FOLDER_TIME)?;
@@ -294,7 +296,7 @@ mod tests {
         ("late/", None),
     ];
 
-    /// Returns the levels of a small and of a large table with these folders.
+    /// Infers which folder levels of `paths` encode a time, once as for a small table and once as for a large, sampled table.
     fn small_and_large(paths: &[&str]) -> Vec<TimeLevels> {
         let urls: Vec<String> = paths.iter().map(|path| format!("{TABLE}{path}")).collect();
         levels(paths).into_iter().flat_map(|small| [small, small.anchored(urls.iter().map(String::as_str))]).collect()

@@ -38,12 +38,13 @@ pub(super) struct KeySorter<'a> {
     other_format: Option<Error>,
 }
 
-/// The keys that match a pattern with the same kind of `KeyMatch`.
+/// The listed keys that match a table's URL pattern in the same way, for example directly or by lying in a matched directory.
 #[derive(Default)]
 struct SortedKeys {
     objects: Vec<ListedObject>,
     facts: KeyFacts,
-    /// The matched objects that have a non-Parquet extension. They are tried as Parquet, unless another kind of match is chosen.
+    /// The matched objects whose extension is not that of Parquet. They are still tried as Parquet if this group of keys is
+    /// chosen as the table's files.
     doubtful: ForeignFiles,
     refusal: Option<Error>,
 }
@@ -128,7 +129,8 @@ impl<'a> KeySorter<'a> {
         } else if self.is_limited && keys.objects.len() == MAX_OBJECTS {
             let message = format!("{}: more than {MAX_OBJECTS} objects; use a narrower prefix", pattern.url());
             let error = Error::new(ErrorKind::ResourceExhausted, message);
-            // Defer the error: the glob may still match files directly, and then the directories that it matches are ignored.
+            // If the excess files lie in directories that the glob matches, defer the error. Such directories are ignored if the
+            // glob turns out to match any files directly.
             if kind != KeyMatch::InMatchedDirectory || pattern.url().ends_with('/') {
                 return Err(self.other_format.take().unwrap_or(error));
             }
@@ -157,8 +159,9 @@ impl<'a> KeySorter<'a> {
         }
     }
 
-    /// Returns the files and facts of the first kind of match that has files. Finding no files is an error, unless `is_part` says
-    /// that only a part of a table was listed.
+    /// Returns the table's files, and what else the listing revealed. Keys are grouped by how they match the URL pattern, and
+    /// the most direct group that has files is used. Finding no files is an error, unless `is_part` says that only a part of a
+    /// table was listed.
     pub(super) fn finish(self, is_part: bool) -> Result<(Vec<ListedObject>, KeyFacts)> {
         if self.format.is_some() {
             return Ok((Vec::new(), KeyFacts { format: self.format, ..KeyFacts::default() }));
@@ -166,7 +169,7 @@ impl<'a> KeySorter<'a> {
         if let Some(error) = self.other_format {
             return Err(error);
         }
-        // A `README.md` that `*` matches does not hide the directories beside it.
+        // Count only possible data files. If `*` matches a `README.md`, the directories that it also matches must still be read.
         let has_files = |keys: &SortedKeys| {
             keys.refusal.is_some()
                 || keys.objects.iter().any(|object| keys.facts.are_named || extension(object.key()) != Extension::Other)
@@ -219,7 +222,8 @@ fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
             "_delta_log" => (Some(Format::Delta), "a Delta"),
             ".hoodie" => (None, "a Hudi"),
             "metadata" if is_metadata_file(name) => (Some(Format::Iceberg), "an Iceberg"),
-            // The files in a hidden directory are excluded anyway, so a table there adds no deleted rows.
+            // Ignore a nested table in a hidden directory. Its files are excluded anyway, so its deleted rows cannot appear in
+            // results.
             _ if is_hidden(directory) => return None,
             _ => {
                 table += directory.len() + 1;

@@ -1,4 +1,5 @@
-//! One request's view of a large table. A sample gives a first guess at the partition columns, which the request may correct.
+//! One request's view of a table that is too large to list at once. Its partition columns are first inferred from a sample of
+//! its paths, and the request may correct them later.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,15 +17,15 @@ use super::listed::SMALL_TABLE_FILES;
 use super::sample::{Corrections, Sample, levels, sizes, tells_more};
 use super::tree::{Branch, Tree, Walk};
 
-/// Maximum number of folders that each add a file to the sample from which a table's partition columns are inferred, in
-/// addition to the table's first and last file.
+/// Maximum number of extra folders that are sampled to infer a large table's partition columns. The sample has one file from
+/// each, plus the table's first and last file.
 const MAX_OTHER_FOLDERS: usize = 16;
 
 pub(crate) struct LargeTable {
     entry: Pinned<ListingEntry>,
     /// The folders that the request lists for its scans.
     pub(super) tree: Tree,
-    /// The folders of the sample, which are listed level by level.
+    /// The folder listings from which the table's paths are sampled. Each lists a single level, not a whole subtree.
     pub(super) levels: Tree,
     pub(super) drawn: Arc<Sample>,
     /// The corrections to what was inferred from a sample of the table's files, which are set once the whole table has been
@@ -32,14 +33,15 @@ pub(crate) struct LargeTable {
     corrections: OnceLock<Corrections>,
     /// Whether the request takes the types of the partition keys from the whole listing, and not only their names.
     has_types: AtomicBool,
-    /// Whether correcting the key types is deferred, because the request opens all files only for their columns and chooses later
-    /// which files to scan.
+    /// Whether to postpone correcting the partition column types that were inferred from a sample. This is set if the request
+    /// opens all files only to learn the schema, and chooses later which files to scan.
     pub(super) defers_types: AtomicBool,
 }
 
 impl LargeTable {
-    /// Samples the table, or reuses the last sample if its folders are unchanged. Returns `None` if the table has no files.
-    /// Unless `is_sure` is set, also returns `None` if a changed sample suggests that the table has become small.
+    /// Opens a table that is too large to list at once, by sampling its paths. Reuses the last sample if the sampled folders are
+    /// unchanged. Returns `None` if the table has no files. Unless `is_sure` is set, also returns `None` if a changed sample
+    /// suggests that the table has become small.
     pub(super) async fn open(
         entry: Pinned<ListingEntry>,
         levels: Tree,
@@ -73,12 +75,14 @@ impl LargeTable {
         with_types.as_ref().filter(|_| self.has_types.load(Ordering::Relaxed)).or(with_names.as_ref())
     }
 
-    /// Adds the partition keys of the whole listing to the sample, unless the table is too large to list. If `with_types` is set,
-    /// all keys get types that fit all files. Returns whether the partition columns now differ from those of the original sample.
+    /// Lists the whole table, and adds the partition keys that the sample of its paths missed. Does nothing if the table has too
+    /// many files. If `with_types` is set, all keys get types that fit all files. Returns whether the partition columns now
+    /// differ from those of the original sample.
     pub(super) async fn list_all_keys(&self, with_types: bool, meter: &Arc<ScanMeter>) -> Result<bool> {
         self.has_types.fetch_or(with_types, Ordering::Relaxed);
         if self.corrections.get().is_none() {
-            // A result of `false` implies that the whole table has been listed, which the corrections below rely on.
+            // If the table is within the file limit, this check has listed all its files. The partition columns are corrected
+            // from those listings below.
             match Box::pin(self.is_above_limit(meter)).await {
                 Err(error) if error.kind != ErrorKind::ResourceExhausted => return Err(error),
                 Ok(false) => {}
@@ -109,8 +113,9 @@ impl LargeTable {
         Ok(is_above)
     }
 
-    /// Returns a low estimate of the number of files, based on the smallest folder at each depth on the paths to five files.
-    /// These files are spread evenly over the first level that has more than one folder.
+    /// Returns a low estimate of the table's number of files. It follows the paths to five files, and assumes that every folder
+    /// is as small as the smallest one seen at the same depth. The five paths are spread evenly over the first level that has
+    /// several folders.
     async fn least_files(&self, meter: &Arc<ScanMeter>) -> Result<usize> {
         let tree = &self.tree.with_sizes(Arc::default());
         let mut level = tree.listing(tree.table.path_in_source(), Walk::default(), meter).await?;

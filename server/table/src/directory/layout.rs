@@ -17,7 +17,8 @@ pub(super) static USUAL_COPIES: LazyLock<NamePatterns> = LazyLock::new(|| {
     let names = "staging tmp temp temporary backup backups bak copy latest checkpoint checkpoints";
     NamePatterns::new(names.split(' ')).unwrap_or_default()
 });
-/// Words that mark a folder as one run of a job. A word from the second list counts only if the folder's name also has a digit.
+/// Words in a folder's name which suggest that it holds the output of one run of a batch job. A word from the second list counts
+/// only if the name also has a digit.
 const WORDS_OF_RUNS: [[&str; 4]; 2] = [["run", "rerun", "retry", "old"], ["attempt", "export", "version", "v"]];
 
 /// The kind of a folder, judged by its name.
@@ -39,7 +40,7 @@ enum Level {
     Plain,
 }
 
-/// The levels of folders between a table and most of its files.
+/// The usual folder structure of a table: the folder levels between its root and most of its files.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PathShape {
     levels: Vec<Level>,
@@ -97,9 +98,9 @@ impl Folder {
 }
 
 impl PathShape {
-    /// Infers the shape from the folders that have files. A shape with partitions is preferred, then files directly in the
-    /// table's folder, then plain folders. Ties go to the shape with the most folders, then to the one with more partition
-    /// levels, and then to the shorter one.
+    /// Infers a table's usual folder structure from the folders that contain files. A partitioned structure is preferred, then
+    /// files directly in the table's root, and then plain subfolders. Ties go to the structure that most folders have, then to
+    /// the one with more partition levels, and then to the shallower one.
     pub(super) fn infer(folders: &[Folder], source: &str, table: &str) -> Self {
         let mut by_levels = BTreeMap::<Vec<Level>, Vec<&str>>::new();
         for folder in folders.iter().filter(|folder| folder.has_files) {
@@ -132,15 +133,16 @@ impl PathShape {
     }
 }
 
-/// Returns the time levels of a table that consists of the single file at `url`.
+/// Returns which folder levels of `url` encode a time, for a table that consists of that single file.
 pub(super) fn time_of_file(url: &str, source: &str) -> Option<TimeLevels> {
     TimeLevels::infer([url].into_iter(), source.matches('/').count(), url.matches('/').count())
 }
 
-/// Returns the URLs of the folders to exclude as copies. Each matches `names`, and lies next to files or partitions.
+/// Returns the URLs of the folders to exclude because they probably hold copies of the table's data. Such a folder matches
+/// `names`, and lies next to data files or partition folders.
 ///
-/// If a folder has other plain siblings, it may be their peer, as `staging/` is a peer of `prod/`. In that case, only keys,
-/// months and finer times count as partitions.
+/// A folder with ordinary siblings may hold real data, like `staging/` next to `prod/`. In that case, only `key=value` folders
+/// and dates of at least month precision count as partition folders.
 pub(super) fn copies(folders: &[Folder], names: &NamePatterns) -> BTreeSet<String> {
     if !folders.iter().flat_map(Folder::way).any(|url| names.matches(name_of(url))) {
         return BTreeSet::new();
@@ -160,10 +162,12 @@ pub(super) fn copies(folders: &[Folder], names: &NamePatterns) -> BTreeSet<Strin
     entries(folders).into_values().flat_map(of_parent).collect()
 }
 
-/// Returns the URLs of sibling folders that seem to be runs of one job, and so may hold the same rows.
+/// Returns the URLs of sibling folders that look like the outputs of repeated runs of one batch job, and so may hold duplicate
+/// rows.
 pub(super) fn runs(folders: &[Folder]) -> BTreeSet<String> {
     let of_parent = |(parent, entries): (&str, Entries<'_>)| {
-        // A time with minutes marks a run if it lies within a partition. Elsewhere, it marks a partition.
+        // Inside a partition, a folder whose name is a time with minutes is taken to be the output of one job run. Elsewhere,
+        // such a folder is a partition itself.
         let is_of_run = |url: &&str| match Period::of(name_of(url)) {
             Some(time) => time.is_finer_than_hours() && is_partition(parent),
             None => !is_partition(url) || is_partition(parent) && name_of(url).to_lowercase().starts_with("run"),
@@ -196,7 +200,7 @@ fn is_partition(url: &str) -> bool {
 }
 
 fn is_name_of_run(name: &str) -> bool {
-    // A run's id is a random hexadecimal string, a date, or the number of seconds since 1970.
+    // The folder of a job run is identified by a random hexadecimal string, a date, or a Unix timestamp.
     let is_id = |digits: &str| digits.len() >= 10 || digits.len() >= 8 && !matches!(digits.parse::<u32>(), Ok(..19_000_000));
     let words = WORDS_OF_RUNS[..=usize::from(name.contains(|letter: char| letter.is_ascii_digit()))].as_flattened();
     Period::of(name).is_some()
@@ -215,7 +219,8 @@ mod tests {
 
     const TABLE: &str = "s3://lake/staging/t/";
 
-    /// Returns the excluded folders, the folders that do not fit the shape, and the runs, given that each of `paths` has files.
+    /// Classifies the folders in `paths`, assuming that each has files. Returns the excluded folders, the folders that deviate
+    /// from the usual structure, and the outputs of repeated job runs.
     fn judged(paths: &str) -> [String; 3] {
         let folder = |path: &str| Folder { url: [TABLE, path.trim_matches('.')].concat(), named: TABLE.len(), has_files: true };
         let mut folders: Vec<Folder> = paths.split(' ').map(folder).collect();

@@ -25,7 +25,8 @@ use crate::versioned::Format;
 
 /// Maximum number of files in a small partitioned table. A table with more files is *large*, and is listed folder by folder.
 pub(super) const SMALL_TABLE_FILES: usize = 5_000;
-/// The listings in flight may use the memory's capacity plus reserve, divided by this number.
+/// Limits the memory of all directory listings in progress. The limit is the cache's capacity plus its reserve, divided by this
+/// number.
 const IN_FLIGHT_SHARE: u64 = 8;
 /// Approximate memory size of one listed file, in bytes.
 pub(super) const FILE_BYTES: u64 = 200;
@@ -139,8 +140,9 @@ impl Listable {
         {
             count += batch.objects.len();
             if probe_after.take_if(|keys| count >= *keys && !batch.is_last).is_some() {
-                // `0` is the character after `/`. An error from the probe is ignored, because the full listing finds the metadata
-                // too.
+                // Probe only the metadata folders that the listing has not passed yet. `name0` sorts just after all keys in
+                // `name/`, because `0` follows `/`. An error from the probe is ignored, because the full listing finds the
+                // metadata too.
                 let is_ahead = |name: &str| name != ".hoodie" && batch.passed < format!("{}{name}0", table.url());
                 let _refused = self.probe(&is_ahead, &mut sorter, meter).await;
             }

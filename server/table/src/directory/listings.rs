@@ -22,7 +22,8 @@ use crate::Tables;
 use crate::refresh::is_within;
 
 const PARTITIONS: usize = 4;
-/// Minimum time for which the fact that a table is large stays cached. That fact names no file, so it makes no result stale.
+/// Minimum time for which the cache remembers that a table is too large to list at once. Such an entry holds no file names, so
+/// keeping it cannot make results stale.
 const LARGE_LIFETIME: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -61,7 +62,8 @@ pub(crate) struct ListingCache {
     resident: Arc<Cache<ListingKey, ListingEntry, Error>>,
     in_flight_bytes: Arc<AtomicU64>,
     changes: Arc<ChangeLog>,
-    /// The lock is held only to clone or replace the value.
+    /// The client for requesting listings from other nodes, if there is one. The lock is held only to clone or replace the
+    /// value.
     peers: Arc<RwLock<Option<Arc<dyn ListingPeers>>>>,
 }
 
@@ -71,8 +73,8 @@ impl ListingCache {
         Self { resident, in_flight_bytes: Arc::default(), changes: Arc::clone(changes), peers: Arc::default() }
     }
 
-    /// Returns the validity rule for a small or a large listing. The fact that a table is large stays valid longer than a list of
-    /// files.
+    /// Returns the rule that decides whether a cached listing is still valid. With `is_large`, the entry records only that the
+    /// table is too large to list at once, and stays valid longer than a list of files.
     fn validity(&self, key: &ListingKey, Bound { arrived_at, ttl }: Bound, is_large: bool) -> Validity {
         let is_size = is_large && key.extent == Extent::Table;
         let (observed, ttl) = if is_size { (Observed::Size, ttl.max(LARGE_LIFETIME)) } else { (Observed::Contents, ttl) };
@@ -138,8 +140,8 @@ impl ListingCache {
                     return load.wait().await.map_err(|error| error.or_abandoned(abandoned));
                 }
             };
-            // The first load that a request joins may be too old: it may have begun before the request arrived, or come from a
-            // peer.
+            // Wait for the listing that another request is loading, and check its freshness. It may be too old if it began
+            // before this request arrived, or came from another node.
             match load.wait().await {
                 Ok(entry) if is_fresh(&entry.listing) => return Ok(entry),
                 Err(error) if has_waited => return Err(error.or_abandoned(abandoned)),
@@ -159,7 +161,8 @@ impl ListingCache {
         let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(peers) = peers {
             let is_fresh = self.freshness(&key, bound);
-            // The owner may not know of a recent change yet, so the request includes the times of the last changes.
+            // Send the times of the last known changes along, because the node that caches this listing may not have heard of
+            // them yet.
             let changed_at =
                 [Observed::Contents, Observed::Size].map(|observed| observed.changed_at(&self.changes, key.folder()));
             if let Some(files) = of_owner(peers, &target, bound, changed_at, meter).await.filter(is_fresh) {
@@ -239,7 +242,8 @@ impl ListingCache {
 }
 
 impl Tables {
-    /// Makes this node request listings from their owners. A later call replaces the peers.
+    /// Makes this node fetch each directory listing from the cluster node that is responsible for it, through `peers`. A later
+    /// call replaces `peers`.
     #[doc(hidden)]
     pub fn share_listings(&self, peers: Arc<dyn ListingPeers>) {
         *self.listings.peers.write().unwrap_or_else(PoisonError::into_inner) = Some(peers);
@@ -253,7 +257,8 @@ impl Tables {
         let key = ListingKey::of(&target);
         // A node serving a peer never forwards the request, so requests cannot cycle.
         let own = ListingCache { peers: Arc::default(), ..self.listings.clone() };
-        // A table counts as large for longer than `ttl`, so that entry must be invalidated if the peer knows of a later change.
+        // An entry that marks a table as too large to list outlives `ttl`. Invalidate it explicitly if the requesting node knows
+        // that the table has changed since.
         let changed_at = change_age.and_then(|age| arrived_at.checked_sub(age));
         if own.resident.peek(&key).is_some_and(|entry| matches!(entry.listing, Listed::Large(_, at) if Some(at) < changed_at)) {
             own.invalidate(&key);

@@ -25,8 +25,8 @@ use crate::{DataFile, FooterReader, LeftOut, Tables};
 /// The result of opening a URL.
 pub(crate) enum Found {
     Directory(Directory),
-    /// The store is unavailable, and the directory last held a table of this format. The table's cached pointer to its newest
-    /// metadata decides whether it may be served stale.
+    /// The object store is unavailable, and the directory was last seen to hold a table of this format. Whether the table can be
+    /// served stale depends on its cached metadata.
     StaleFormat(Format),
 }
 
@@ -46,7 +46,8 @@ enum Lookup {
 }
 
 impl Directory {
-    /// Looks up a URL within the freshness bound of its source. `location` is the URL with a trailing slash.
+    /// Resolves a URL to its files. A cached result is used if it is within the source's maximum age. `location` is the URL with
+    /// a trailing slash.
     pub(crate) async fn open(
         target: UrlTarget,
         location: &str,

@@ -31,8 +31,8 @@ pub struct PartialDirectory<'a> {
 }
 
 impl Table {
-    /// Returns the table as a partial directory. Returns `None` if the table is not a listed directory, if its columns are
-    /// declared, or if it uses `full_schema`.
+    /// Returns a handle for opening only the files of this table that a statement needs. Returns `None` if the table is not a
+    /// listed directory, if its columns are declared, or if it uses `full_schema`.
     #[doc(hidden)]
     pub fn partial_directory(&self) -> Option<PartialDirectory<'_>> {
         let TableFiles::Directory(Directory::Listed(listed)) = &self.files else { return None };
@@ -62,9 +62,9 @@ impl Table {
         listed.scan(&self.definition, footers).list_for(filter).await
     }
 
-    /// Adds the partition keys of a large directory's whole listing to its columns, unless the columns are declared. The keys
-    /// from the sample keep their types unless `with_types` is set. Returns whether the partition columns now differ from the
-    /// sample's.
+    /// Lists all of a large directory, and adds the partition columns that the sample of its paths missed. Does nothing if the
+    /// columns are declared. Existing partition columns keep their types unless `with_types` is set. Returns whether the
+    /// partition columns now differ from the sampled ones.
     #[doc(hidden)]
     pub async fn list_all_keys(&self, with_types: bool, footers: &dyn FooterReader) -> Result<bool> {
         let Some(ListedDirectory::Large(large)) = self.directory().and_then(Directory::listed) else { return Ok(false) };
@@ -94,15 +94,15 @@ impl Table {
 }
 
 impl PartialDirectory<'_> {
-    /// Returns whether the directory has more files than a request may open. If so, the sample provides the columns wherever all
-    /// files normally would.
+    /// Returns whether the directory has more files than a request may open. If so, its schema comes from a sample of its files,
+    /// even where it would normally be merged from all files.
     #[doc(hidden)]
     pub async fn has_sampled_schema(&self, footers: &dyn FooterReader) -> Result<bool> {
         self.listed.scan(&self.table.definition, footers).has_sampled_schema().await
     }
 
-    /// Keeps the sample's partition key types even when all files are opened. The caller must call [`Self::fit_key_types`] before
-    /// it reads rows.
+    /// Keeps the partition column types that were inferred from a sample of paths, even when all files are opened. The caller
+    /// must call [`Self::fit_key_types`] before it reads rows.
     #[doc(hidden)]
     pub fn defer_key_types(&self) {
         if let ListedDirectory::Large(large) = self.listed {
@@ -123,7 +123,8 @@ impl PartialDirectory<'_> {
         self.listed.scan(&self.table.definition, footers).fit_key_types(filter).await
     }
 
-    /// Returns a snapshot of the files that `filter` may match, with only the columns of the sample of the table's files.
+    /// Returns a snapshot of the files that `filter` may match. Its schema comes from a sample of the table's files, not from
+    /// the matching files.
     #[doc(hidden)]
     pub async fn sampled_snapshot(&self, filter: &dyn PartitionFilter, footers: &dyn FooterReader) -> Result<Snapshot> {
         let wanted = Wanted { names_columns: true, rows: None, filter: Some(filter) };
@@ -135,7 +136,8 @@ impl PartialDirectory<'_> {
         self.listed.first_id()
     }
 
-    /// Returns whether the directory is listed folder by folder. Its id then covers only its sample.
+    /// Returns whether the directory is too large to list at once, and is listed folder by folder. Its listing id then reflects
+    /// only the sampled folders.
     #[doc(hidden)]
     pub fn is_large(&self) -> bool {
         matches!(self.listed, ListedDirectory::Large(_))
@@ -167,7 +169,8 @@ impl PartialDirectory<'_> {
         } else {
             read_ends(self.listed, footers).await?
         };
-        // A column in a file takes precedence over the directory's value, so the paths prove nothing in that case.
+        // Give up if a file stores the column itself. The stored values override the value in the directory name, so the paths
+        // do not determine the minimum or maximum.
         if self.listed.is_repeated(column) || checked.iter().any(has_column) {
             return Ok(None);
         }
@@ -181,8 +184,8 @@ impl PartialDirectory<'_> {
             if !is_exact {
                 let Some(within) = self.parts(branch, column, is_greatest, footers).await? else { return Ok(None) };
                 parts.extend(within.into_iter().filter(|part| part.bound.as_ref().is_none_or(|bound| !bound.is_null())));
-                // Parts are popped from the end, so the most extreme bound sorts last. Unknown bounds follow it, since they could
-                // be more extreme.
+                // Sort the most promising folders last, because they are popped from the end. Folders without a known bound go
+                // at the very end, since they could hold any value.
                 parts.sort_by(|a, b| match (&a.bound, &b.bound) {
                     (Some(a), Some(b)) => {
                         if is_greatest { a.partial_cmp(b) } else { b.partial_cmp(a) }.unwrap_or(Ordering::Equal)
@@ -208,7 +211,8 @@ impl PartialDirectory<'_> {
         Ok(None)
     }
 
-    /// Splits a branch at the next folder level that determines or bounds `column`, and returns the parts with their bounds.
+    /// Splits a subtree of the table at the next folder level whose names constrain `column`. Returns each resulting part with
+    /// the bound that its path puts on the column.
     async fn parts(
         &self,
         from: Branch,
@@ -253,7 +257,8 @@ impl PartialDirectory<'_> {
     }
 }
 
-/// A part of a table, with the most extreme value that its paths allow. A `bound` of `None` allows any value.
+/// A subset of a table's files in the search for a partition column's minimum or maximum. `bound` is the best value that their
+/// paths allow, or `None` if any value is possible.
 struct Part {
     bound: Option<ScalarValue>,
     /// Whether all files of the part have exactly the value `bound`.

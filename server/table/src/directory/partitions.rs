@@ -83,8 +83,9 @@ pub(super) fn values_of(paths: &[&str], column: &Field) -> Option<(ArrayRef, Boo
     Some((values, unknown))
 }
 
-/// Fails if a partition value can be cast to the type inferred from the sample, but could then collide with another value, such
-/// as `007` among numbers. A value that cannot be cast at all fails only the scans that use its column.
+/// Checks a file's partition values against the column types that were inferred from a sample of paths. Fails if the cast could
+/// make distinct values equal, such as `007` and `7` in an integer column. A value that cannot be cast at all is accepted here,
+/// and fails only the scans that use its column.
 pub(super) fn check_fit(sampled: &HiveColumns, inferred: &[Field], file: &DataFile, head: Option<&FileHead>) -> Result<()> {
     let path = file.object.path_in_source();
     let mut with_it = sampled.clone();

@@ -20,7 +20,8 @@ use tokio::time::Instant;
 use super::keys::KeyFacts;
 use super::listed::{Bound, Extent, Listable, Listed};
 
-/// The version of the messages. It must change whenever the rules change for which keys are a table's files.
+/// The protocol version for sharing listings between nodes. It must be raised whenever the rules that select a table's files
+/// change.
 const VERSION: u32 = 1;
 
 /// Sends requests for listings to the other nodes of a cluster.
@@ -63,8 +64,9 @@ fn is_remote(table: &Pattern) -> bool {
     !table.url().starts_with("file://") && !table.url().starts_with(SCRATCH_ROOT)
 }
 
-/// Requests a listing from its owner. The listing must meet `bound` and be newer than `changed_at`. The fact that a table is
-/// large only has to be newer than `table_changed_at`, the last change to the whole table.
+/// Requests a listing from the node that is responsible for it. The listing must satisfy the freshness `bound`, and be newer
+/// than `changed_at`. A response that only says "too large to list at once" just has to be newer than `table_changed_at`, the
+/// last change to the whole table.
 pub(super) async fn of_owner(
     peers: Arc<dyn ListingPeers>,
     target: &Listable,
@@ -72,7 +74,8 @@ pub(super) async fn of_owner(
     [changed_at, table_changed_at]: [Option<Instant>; 2],
     meter: &Arc<ScanMeter>,
 ) -> Option<Listed> {
-    // Without a time to live, the owner would have to list for each request.
+    // With a time to live of zero, asking another node saves nothing, because that node would have to list the store for every
+    // request too.
     if bound.ttl.is_zero() || !is_remote(&target.table) {
         return None;
     }

@@ -49,7 +49,8 @@ impl ListedVersions {
 }
 
 impl ListedDirectory {
-    /// Opens the table of a listing. A large table is listed again if its sample shows that it may no longer be large.
+    /// Opens a directory table from its listing. If the table was marked as too large to list at once, but a sample suggests
+    /// that it has shrunk, it is listed again.
     pub(super) async fn open(
         mut entry: Pinned<ListingEntry>,
         exclude: Option<NamePatterns>,
@@ -90,8 +91,8 @@ impl ListedDirectory {
         }
     }
 
-    /// Returns the tree in which the first and the last file are looked up. Walking this tree does not affect how a scan lists a
-    /// folder.
+    /// Returns the folder listings that are used to find the table's first and last file. Traversing them does not affect how
+    /// scans list their folders.
     pub(super) fn sampled_tree(&self) -> &Tree {
         if let Self::Large(large) = self { &large.levels } else { self.tree() }
     }
@@ -115,7 +116,8 @@ impl ListedDirectory {
         xxh3_64_with_seed(&self.tree().layout.exclude.id.to_le_bytes(), id)
     }
 
-    /// Returns an id that differs between two states of a small table, and between two samples of a large table.
+    /// Returns an id that changes whenever the table's listing changes. For a table that is too large to list at once, the id
+    /// reflects only the sampled folders.
     pub(super) fn id(&self) -> u64 {
         self.first_id() ^ if let Self::Large(large) = self { large.corrected().map_or(0, |sample| sample.id) } else { 0 }
     }

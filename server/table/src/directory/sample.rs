@@ -1,8 +1,8 @@
 //! The sample of a large table, from which its partition columns are inferred and the sizes of its folders are estimated.
 //!
-//! The sample starts with the first and the last file in key order. Each sibling of a folder on the paths to these files adds its
-//! own first file, if the sibling's name would add a column, rule out a type or provide the first time. The sample therefore
-//! depends only on the listings.
+//! The sample starts with the first and the last file in key order. Next, the siblings of the folders on these two paths are
+//! examined. A sibling's first file is added if the sibling's name would introduce a partition column, rule out a type for one,
+//! or be the first to encode a date. The sample therefore depends only on the listings.
 
 use std::collections::BTreeSet;
 use std::hash::Hash as _;
@@ -41,7 +41,8 @@ pub(super) struct Sample {
     pub(super) sizes: Arc<[FolderSize]>,
 }
 
-/// The two steps by which a table's whole listing corrects its sample. A step that changes nothing is `None`.
+/// The corrections to a large table's sampled partition columns, once the whole table has been listed. The first step adds
+/// missing columns, and the second also fixes their types. A step that changes nothing is `None`.
 pub(super) struct Corrections {
     /// The sample with its missing partition keys added. The existing keys keep their types.
     pub(super) with_names: Option<Sample>,
@@ -74,7 +75,8 @@ impl Sample {
         }
     }
 
-    /// Returns the corrections that follow from `paths`, which must represent all files and be in ascending order.
+    /// Returns how the sampled partition columns must be corrected to fit `paths`. The paths must be sorted, and representative
+    /// of all the table's files.
     pub(super) fn corrections(&self, table: &Pattern, paths: &[String]) -> Corrections {
         let columns = HiveColumns::infer(paths.iter().map(String::as_str));
         let dated: Vec<_> = paths.iter().filter(|path| has_date(path)).map(|path| folder_of(table, path, true)).collect();
@@ -137,7 +139,8 @@ fn repeated_keys(path: &str) -> Vec<String> {
     hive_directories(path).map(|(name, _)| name.to_lowercase()).filter(|name| !seen.insert(name.clone())).collect()
 }
 
-/// Estimates the size of a folder at each depth. `pick` chooses between the counts of the [`levels`] that have the same depth.
+/// Estimates the size of a folder at each depth from the counts that [`levels`] returns. If several listings have the same
+/// depth, `pick` combines their counts, for example by taking the maximum.
 pub(super) fn sizes(levels: &[(usize, usize, usize)], pick: fn(usize, usize) -> usize) -> Vec<FolderSize> {
     let mut sizes = vec![FolderSize::default(); levels.iter().map(|(depth, ..)| depth + 1).max().unwrap_or_default()];
     let mut files_below = 0_usize;

@@ -25,11 +25,12 @@ use crate::{DataFile, FooterReader, MappingRules, PartitionFilter, Snapshot, Wan
 /// How a table's first and last file contribute to a snapshot's schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ends {
-    /// The two files contribute only if the scan needs them.
+    /// The table's first and last file contribute to the schema only if the scan reads them.
     Skipped,
-    /// The schema includes the columns of the two files, even if the scan needs neither file.
+    /// The schema includes the columns of the table's first and last file, even if the scan reads neither file.
     Read,
-    /// The schema has only the columns of the two files, because a planner received that schema before it knew its filters.
+    /// The schema has only the columns of the table's first and last file, because the query was planned with that schema before
+    /// its filters were known.
     Alone,
 }
 
@@ -46,8 +47,8 @@ impl ListedDirectory {
         DirectoryScan { listed: self, definition, footers, meter: footers.meter() }
     }
 
-    /// Lists all of a large table if its declared columns omit the type of a partition column. The schema of such a table is sent
-    /// to the client before any scan could correct it.
+    /// Lists all files of a large table to infer the type of any partition column that was declared without one. A sample is not
+    /// enough, because a declared schema is sent to the client before any scan could correct it.
     pub(crate) async fn type_declared_keys(&self, definition: &TableDefinition, footers: &dyn FooterReader) -> Result<()> {
         let Self::Large(large) = self else { return Ok(()) };
         let is_open = |field: &Field| field.data_type().is_null() && conflict(field).is_none();
@@ -83,7 +84,8 @@ impl DirectoryScan<'_> {
         Ok(())
     }
 
-    /// Corrects the sample for a request that opens all files, but reads rows only from the files that may match `filter`.
+    /// Corrects the partition columns that were inferred from a sample of paths. This is for a request that opens all files for
+    /// their schemas, but reads rows only from the files that may match `filter`.
     async fn correct_for_all_files(&self, filter: Option<&dyn PartitionFilter>) -> Result<()> {
         let ListedDirectory::Large(large) = self.listed else { return Ok(()) };
         large.list_all_keys(self.listed.has_full_schema(self.definition), self.meter).await?;
@@ -93,8 +95,8 @@ impl DirectoryScan<'_> {
         Ok(())
     }
 
-    /// Switches to the key types of the whole listing if a file that may match `filter` does not fit the sample's types. Returns
-    /// whether the types changed.
+    /// Infers the partition column types from all paths instead of a sample, if a file that may match `filter` has values that
+    /// do not fit the sampled types. Returns whether the types changed.
     pub(super) async fn fit_key_types(&self, filter: Option<&dyn PartitionFilter>) -> Result<bool> {
         let ListedDirectory::Large(large) = self.listed else { return Ok(false) };
         let Some(sample) = large.has_misfit_keys().then(|| large.sample()) else { return Ok(false) };

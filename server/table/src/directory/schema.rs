@@ -67,8 +67,8 @@ pub(super) fn declared_fields(declared: &Declaration, partitions: &[Field]) -> V
     declared.fields.iter().map(typed).chain(time.cloned()).collect()
 }
 
-/// Returns the lower-case names of the columns whose timestamps need the range of microseconds more than the precision of
-/// nanoseconds.
+/// Returns the lower-case names of the timestamp columns that must use microseconds, because their values may lie outside the
+/// range of nanosecond timestamps.
 fn far_columns(files: &[OpenedFile]) -> HashSet<String> {
     let mut needs = HashMap::new();
     for (_, head) in files {

@@ -28,7 +28,7 @@ use crate::{TableDefinition, Tables};
 const TABLE: &str = "s3://lake/t/";
 const TTL: Duration = Duration::from_mins(1);
 const SECOND: Duration = Duration::from_secs(1);
-/// Numbers of files that make a partitioned table small and large.
+/// Two file counts: one for a table that is listed at once, and one for a table that must be listed folder by folder.
 const SIZES: [usize; 2] = [2, 5_001];
 
 /// A node and its store.
@@ -143,7 +143,8 @@ async fn small_and_large_tables_have_the_same_layout() {
 
 #[tokio::test(start_paused = true)]
 async fn a_sample_lists_few_folders_and_is_corrected_for_one_request() {
-    // The expected columns are those of the sample, those after adding all key names, and those after correcting all types.
+    // Each case expects three sets of partition columns: as inferred from the sample, after adding the missing columns, and
+    // after also correcting the types.
     for (middle, sampled_folders, expected) in [
         ("d=2/h=1/", 5, ["d h", "d h", "d h"]),
         ("d=2x/h=1/", 7, ["'d' h", "'d' h", "'d' h"]),
@@ -221,7 +222,7 @@ async fn peers_share_listings_in_the_released_format() {
         let response = owner.tables.listing_for_peer(request.as_bytes(), &Arc::default()).await.unwrap();
         released["facts"]["is_cut_off"] = (size > 5_000).into();
         assert_eq!(serde_json::from_slice::<Value>(&response).unwrap()["facts"], released["facts"]);
-        // The peer's own store is empty, so all that it finds comes from the owner.
+        // The second node has an empty store, so any files that it finds must come from the first node's shared listing.
         owner.put("d=1/a.csv").await;
         advance(TTL).await;
         let peer = Lake::new("").await;

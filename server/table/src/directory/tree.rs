@@ -30,7 +30,7 @@ const FOLDERS_AT_A_TIME: usize = 32;
 pub(crate) struct Tree {
     listings: ListingCache,
     pub(super) table: Pattern,
-    /// The layout, which excludes files and folders from every walk.
+    /// The rules that decide which listed files and folders belong to the table.
     pub(super) layout: FileRules,
     bound: Bound,
     /// The estimated folder size at each depth. If empty, every folder is listed level by level.
@@ -40,11 +40,11 @@ pub(crate) struct Tree {
     listed_bytes: AtomicU64,
 }
 
-/// Returns which entries of a listing a traversal of a table's folders keeps: one bit for each file, followed by one bit for
-/// each folder.
+/// A filter for traversing a table's folders. Given a listing, it returns a bitmap of the entries to keep: one bit for each
+/// file, followed by one bit for each folder.
 pub(super) type Keep<'a> = &'a (dyn Fn(&CachedFiles) -> BooleanBuffer + Sync);
 
-/// Which files a traversal of a table's folders finds, and in which order.
+/// The options for traversing a table's folders: which files to return, and in which order.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Walk<'a> {
     pub(super) keep: Option<Keep<'a>>,
@@ -55,7 +55,7 @@ pub(super) struct Walk<'a> {
     pub(super) files: Option<usize>,
 }
 
-/// A part of a table.
+/// A node in the traversal of a table's folders: either a folder or a range of listed files.
 #[derive(Clone)]
 pub(super) enum Branch {
     /// A folder, by its path in the source.
@@ -126,14 +126,15 @@ impl Tree {
         folders.find_map(|folder| listed.get(folder)).cloned()
     }
 
-    /// Returns the files that the layout chooses from each listing used so far.
+    /// Returns, for each listing used so far, the files that belong to the table.
     pub(super) fn chosen(&self) -> Vec<Arc<Chosen>> {
         self.listings().iter().map(|listed| listed.chosen(&self.layout)).collect()
     }
 
     /// Returns all files that `keep` selects, or `None` if there are more than a request may open.
     pub(super) async fn runs(&self, keep: Option<Keep<'_>>, meter: &Arc<ScanMeter>) -> Result<Option<Vec<FileRun>>> {
-        // If the folders are small, a flat listing needs fewer requests to show that there are too many files.
+        // If each folder has few files, one recursive listing detects that the file limit is exceeded in fewer requests than
+        // listing folder by folder.
         let root = self.table.path_in_source();
         let max_flat_files = max_flat_files(self.listings.room_bytes());
         let is_counted_flat = self.sizes.first().is_some_and(|size| size.is_cheaper_to_count_flat(max_flat_files));
@@ -186,8 +187,8 @@ impl Tree {
                 }
                 let entered = next.into_iter().map(|branch| self.enter(branch, walk, meter));
                 let found: Vec<Branch> = futures::future::try_join_all(entered).await?.into_iter().flatten().collect();
-                // If the walk continues past these files, it needs more files than estimated, so it then lists more folders at a
-                // time.
+                // If the consumer reads past these files, it needs more files than estimated, so list more folders concurrently
+                // from then on.
                 if !found.iter().any(is_entered) {
                     width = FOLDERS_AT_A_TIME.min(2 * width);
                 }
@@ -199,7 +200,8 @@ impl Tree {
         branches.boxed()
     }
 
-    /// Lists a folder, and returns the files and subfolders that the walk keeps. Any other branch is returned unchanged.
+    /// If `branch` is a folder, lists it and returns the files and subfolders that pass the filter of `walk`. Otherwise returns
+    /// `branch` unchanged.
     async fn enter(&self, branch: Branch, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<Vec<Branch>> {
         let listed = match &branch {
             Branch::Folder(path) if !walk.stops_at(path) => self.listing(path, walk, meter).await?,
@@ -258,7 +260,8 @@ impl Tree {
         }
         let room_bytes = self.listings.room_bytes();
         let level = self.list(path, Extent::Level, meter).await?.ok_or_else(|| no_room(self.table.url(), room_bytes))?;
-        // A folder with such a name cannot be listed by itself. The flat listing shows whether it holds files of the table.
+        // A subfolder whose name is not a valid object path cannot be listed directly. List its parent recursively instead, to
+        // find out whether it holds any of the table's files.
         if let Some(odd) = level.facts.folders.iter().find_map(|folder| unreadable_key(folder)) {
             let message = format!("{}: the folder {odd:?} cannot be listed; rename it", self.table.url());
             return flat().await?.ok_or_else(|| Error::new(ErrorKind::Unsupported, message));
@@ -301,8 +304,9 @@ impl FolderSize {
         self.folders > 0 && needed > self.files.div_ceil(PAGE_KEYS)
     }
 
-    /// Returns whether the folder is too large for a flat listing, and an aborted flat listing is the cheaper way to prove that.
-    /// The alternative is to list subfolders until they have more files than a request may open.
+    /// Returns whether the folder is expected to exceed `max_flat_files`, and the cheapest way to confirm that is a recursive
+    /// listing that stops at the limit. The alternative is to list its subfolders one by one, until they have more files than a
+    /// request may open.
     fn is_cheaper_to_count_flat(self, max_flat_files: usize) -> bool {
         self.files > max_flat_files && MAX_OBJECTS * self.folders / self.files > max_flat_files / PAGE_KEYS
     }

@@ -18,8 +18,8 @@ const GENERIC_NAMES: [&str; 8] = ["data", "export", "file", "latest", "output", 
 const ID_DIGITS: usize = 12;
 /// The glob that matches one level of dated folders in a table's URL.
 pub(super) const ANY_DATE: &str = "[0-9]*/";
-/// Maximum number of partitions that are searched individually when they lie next to other entries. If there are more
-/// non-partition folders than this, their number is the limit.
+/// Maximum number of partition folders that table discovery searches individually, when their parent also has other entries. If
+/// the parent has more non-partition folders than this, the limit rises to their number.
 const FEW_PARTITIONS: usize = 16;
 
 /// The evidence that a folder is one table, ordered from weak to strong.
@@ -27,8 +27,8 @@ const FEW_PARTITIONS: usize = 16;
 pub(super) enum Evidence {
     #[default]
     None,
-    /// The folder has an entry such as `orders.parquet` or `2026-05-02/orders/`. That entry is probably a table itself, but may
-    /// be a part of a table, as `london.parquet` is.
+    /// The folder has an entry with a descriptive name, such as `orders.parquet` or `2026-05-02/orders/`. The entry is probably
+    /// a table of its own, but could be one part of a larger table, like `london.parquet` in a folder of cities.
     Named,
     /// The folder has an entry such as `sales_2026.parquet`, or `2026/` without days. Such an entry could also be one of several
     /// separate tables.
@@ -74,7 +74,7 @@ pub(super) struct Folder {
     pub(super) gap: Option<String>,
 }
 
-/// The findings from the keys in a folder's partitions.
+/// What table discovery has learned from listing the objects in a folder's partition subfolders.
 #[derive(Default)]
 pub(super) struct Partitions {
     pub(super) evidence: Evidence,
@@ -84,7 +84,7 @@ pub(super) struct Partitions {
     pub(super) has_versioned: bool,
     /// Whether some partition is or contains a table that needs its own name.
     has_tables: bool,
-    /// Whether some partition has several runs.
+    /// Whether some partition contains the output folders of several runs of a batch job.
     has_runs: bool,
 }
 
@@ -194,7 +194,8 @@ impl Folder {
 }
 
 impl Partitions {
-    /// Returns whether the keys so far show a table and give no globs, so that listing further keys is unnecessary.
+    /// Returns whether listing more keys is unnecessary. That is the case once the keys have revealed a table, unless the dated
+    /// folders hold named entries, which each need a glob of their own.
     pub(super) fn is_settled(&self) -> bool {
         (self.has_tables || self.evidence > Evidence::Named) && self.globs.is_empty()
     }
@@ -250,7 +251,8 @@ impl Partitions {
                 found.globs.insert(ANY_DATE.repeat(dates) + &[&folders[dates..named], &[end]].concat().join("/"));
             }
         }
-        // A year folder may not be a partition either, for example if it contains both `orders/` and `users/`.
+        // A folder that is named like a year is not necessarily a partition. It may hold several tables, such as `orders/` and
+        // `users/`.
         found.has_tables |= has_siblings && found.evidence > Evidence::None;
         found
     }

@@ -17,15 +17,16 @@ use super::{Discovery, LATER_WAIT, PAUSE, Search, naming};
 
 /// Maximum number of unknown names that each source remembers.
 const MAX_MISSED_NAMES: usize = 1_024;
-/// The burst allowance: how far lookups may run ahead of their rate of one request per [`PAUSE`].
+/// The burst allowance of the rate limit for looking up unknown table names. Each store request uses up one [`PAUSE`] of this
+/// time.
 const BURST: Duration = Duration::from_secs(2);
 
-/// The latest lookup of a source.
+/// The state of the most recent search for an unknown table name in one source.
 #[derive(Debug)]
 pub(super) struct LastLookup {
     names: Arc<[String]>,
     began: Instant,
-    /// The time at which the pauses for the requests of all lookups so far will have elapsed.
+    /// The state of the rate limiter: each store request of a lookup moves this time forward by a fixed pause.
     paused_until: Instant,
 }
 
@@ -55,8 +56,8 @@ impl Discovery {
         }
         // Wait on the server's runtime, because a statement's threads have no timer.
         let _ = runtime.spawn(async move { timeout(LATER_WAIT, join_all(lookups)).await }).await;
-        // Search for the other tables of a new schema too. A search path may resolve their names to known tables, so that no
-        // lookup would ever find them.
+        // If the lookup found a table in a new schema, discover that schema's other tables too. They might never trigger a
+        // lookup themselves, because the search path may resolve their names to known tables in other schemas.
         let is_in_new_schema =
             |name: &String| name.find('/').is_some_and(|end| !known.keys().any(|it| it.starts_with(&name[..=end])));
         if names.iter().any(|name| is_new(name) && is_in_new_schema(name)) {
@@ -85,8 +86,8 @@ impl Discovery {
 }
 
 impl Search {
-    /// Adds the tables with these `names` from a lookup's result, and returns whether any is new. Other paths are ignored,
-    /// because the lookup listed too little to classify them.
+    /// Adds the tables called `names` that a targeted search has found, and returns whether any of them is new. Other paths in
+    /// `seen` are ignored, because the search listed too few folders to classify them.
     fn add_lookup(&mut self, names: &[String], seen: &Found, is_repeated: bool) -> bool {
         let has_failed = self.has_failed(seen);
         let Some(found) = &mut self.found else { return false };

@@ -40,23 +40,26 @@ use self::walk::{Found, Walk};
 use crate::TableDefinition;
 use crate::refresh::{is_within, overlaps};
 
-/// Maximum time for which requests wait for a source's first search, or for a search after a refresh, counted from the search's
-/// start.
+/// Maximum time that requests wait for the first table discovery in a source, or for a discovery that a refresh has triggered.
+/// It is counted from the start of the discovery.
 const FIRST_WAIT: Duration = Duration::from_secs(10);
-/// Maximum time for which requests wait for any other search, counted from its start. They then continue with the known tables.
+/// Maximum time that requests wait for a routine repeat of table discovery, counted from its start. After that, they continue
+/// with the tables that are already known.
 const LATER_WAIT: Duration = Duration::from_secs(2);
-/// The pause after a lookup or a search for tables, per request to the store that it made.
+/// The rate limit of table discovery: each request to the object store adds this much to the pause before the next search.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Number of requests that a search for tables may make without lengthening the pause before the next search.
 const FREE_REQUESTS: usize = 100;
-/// Size of the burst that is allowed for fruitless lookups of new unknown names, in units of one full search's requests.
+/// The burst size of the rate limit on lookups of unknown table names that find nothing. Together, such lookups may make as many
+/// store requests as this many full searches of the source.
 const FRUITLESS_BURST: u32 = 3;
-/// After a burst, the time to regain the budget of one search, per request of that search. The total is clamped between
-/// `MIN_FRUITLESS_PAUSE` and `MAX_FRUITLESS_PAUSE`.
+/// The refill rate of the budget for table lookups that find nothing. Regaining the budget of one full search takes this long
+/// for each store request that the search makes. The total is clamped between `MIN_FRUITLESS_PAUSE` and `MAX_FRUITLESS_PAUSE`.
 const FRUITLESS_PAUSE: Duration = Duration::from_secs(2);
 const MIN_FRUITLESS_PAUSE: Duration = Duration::from_secs(10);
 const MAX_FRUITLESS_PAUSE: Duration = Duration::from_mins(10);
-/// The pause before a search is repeated after it failed to list the source's root, unless the freshness bound is shorter.
+/// The delay before table discovery is retried after it failed to list a source's root. If the source's listings expire sooner,
+/// that shorter time applies.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The tables by their names in the registry. All names are in lower case.
@@ -66,7 +69,7 @@ pub(crate) type Names = BTreeMap<String, Discovered>;
 pub(crate) struct Discovered {
     pub(crate) url: String,
     pub(crate) verdict: Verdict,
-    /// The URL of the other table that got the name that this table's path would give it, if any.
+    /// If this table lost its preferred name in a name collision, the URL of the table that got the name.
     pub(crate) beaten_by: Option<String>,
 }
 
@@ -103,7 +106,8 @@ pub struct JudgedPath {
     pub is_listed: bool,
     /// Why the path is, or is not, a table.
     pub reason: &'static str,
-    /// A warning if another path has taken this path's name, or if this path holds the folders of several runs.
+    /// A warning if another path has taken this path's name, or if this path holds the output folders of several runs of a batch
+    /// job.
     pub problem: Option<String>,
 }
 
@@ -125,28 +129,29 @@ struct Search {
     /// When the last search began.
     began: Instant,
     changes: Arc<ChangeLog>,
-    /// Whether an unknown name was refreshed. If so, the next search starts without a pause, and replaces any search in flight.
+    /// Whether a user has requested a refresh of an unknown table name. If so, the next search for tables starts immediately,
+    /// and replaces any search in progress.
     is_demanded: bool,
     /// When the search that produced `found` began.
     found_at: Option<Instant>,
     fruitless: FruitlessSearches,
-    /// Number of requests by fruitless lookups that are not yet charged to `fruitless`, because they are fewer than one search
-    /// makes.
+    /// Number of store requests made by lookups that found no table. Once they add up to the cost of one full search, they are
+    /// charged to the rate limiter `fruitless`.
     fruitless_requests: usize,
     /// The most recent unknown names, newest first.
     missed: VecDeque<String>,
     /// The last lookup. A lookup's task holds this lock until it ends or panics, and takes it before the lock of
     /// `Discovery::searches`.
     last_lookup: Arc<tokio::sync::Mutex<Option<lookup::LastLookup>>>,
-    /// The rate limit for refreshes of unknown names, which is reset when a search finds a change. It is a separate bucket, so
-    /// readers cannot exhaust it.
+    /// Limits how often refreshing an unknown table name can force a search. It is reset when a search finds a change. Queries
+    /// use a separate limiter, so they cannot exhaust this one.
     demands: FruitlessSearches,
     /// The search in flight: a token that is cancelled when the search ends, and the time until which requests wait for it.
     running: Option<(CancellationToken, Instant)>,
 }
 
-/// A token bucket that limits the fruitless searches caused by unknown names. It stores the time at which the bucket is full
-/// again.
+/// A token bucket that limits how often unknown table names may cause searches that find nothing. It stores the time at which
+/// the bucket is full again.
 #[derive(Debug)]
 struct FruitlessSearches(Instant);
 
@@ -166,17 +171,17 @@ impl FruitlessSearches {
 
 impl Search {
     fn is_due(&self, now: Instant, misses_name: bool) -> bool {
-        // An unknown name starts a search only after a change or an error. After an error, the table may exist but have been
-        // missed.
+        // An unknown table name triggers a full search only if the source has changed, or if the last search had an error and so
+        // may have missed the table.
         let has_paused = now - self.began >= self.pause()
             && (!misses_name || self.has_changed() || self.found.as_ref().is_none_or(|it| self.has_failed(it)));
-        // A refused search is retried without a pause, so that the first query after a fix works. It costs only one request, like
-        // a refused query of a URL.
+        // If the store rejected the last search, for example because of a wrong key, retry immediately, so that the first query
+        // after a fix works. Another rejection costs only one request, just like a rejected query of a URL.
         (has_paused || self.found.as_ref().is_some_and(|found| found.is_refused))
             && self.running.as_ref().is_none_or(|(ended, _)| ended.is_cancelled())
     }
 
-    /// Returns whether the log has a change in the source since the last search began.
+    /// Returns whether a change to the source's files has been recorded since the last search for tables began.
     fn has_changed(&self) -> bool {
         self.changes.overlapping(self.walk.root(), &[Demand::Check, Demand::Drop]) >= Some(self.began)
     }
@@ -324,8 +329,8 @@ impl Discovery {
         }
     }
 
-    /// Starts the searches that are due. Returns the end token and the deadline of each search in flight whose deadline has not
-    /// passed.
+    /// Starts table discovery in each source where it is due. For each running search that is still worth waiting for, returns a
+    /// token that is cancelled when the search ends, and the deadline for waiting.
     fn begin_due(self: &Arc<Self>, misses_name: bool, caller: &Caller) -> Vec<(CancellationToken, Instant)> {
         let Some(runtime) = self.runtime.get() else { return Vec::new() };
         let now = Instant::now();

@@ -76,9 +76,11 @@ fn name_of(root: &str, url: &str) -> (String, bool) {
 pub(super) fn may_lead_to(root: &str, url: &str, name: &str) -> bool {
     let letters = |name: &str| name.replace(['_', '/'], "");
     let leads = |url: &str| letters(name).starts_with(&letters(&name_of(root, url).0));
-    // A table has a suffix only if the lookup also sees the table that has won its name.
+    // A name with a hash suffix, such as `orders_1a2b3c`, results from a name collision. Also match the name without the suffix,
+    // because the suffix is assigned only if the lookup sees both tables.
     let is_wanted = |own: &str| own == name || name.rsplit_once('_').is_some_and(|(won, suffix)| won == own && suffix.len() == 6);
-    // A table's runs decide how the table is read, so all folders within its runs are listed.
+    // Also list everything below the table's job output folders, such as `trips/<uuid>/`, because their contents decide how the
+    // table is read.
     let is_in_run = |(end, _): (usize, &str)| {
         let (table, below) = url.split_at(end + 1);
         table.len() >= root.len()

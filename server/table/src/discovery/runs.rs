@@ -1,9 +1,9 @@
 //! Opens a table that lies in the folder of one *run* of a job, such as `trips/<uuid>/`, or a Delta or Iceberg table in
 //! `trips/2026-05-02/`.
 //!
-//! Each statement looks up the run, within the freshness bound of the source's listings. Searches are too infrequent for this,
-//! because an upload starts no search, and two runs must not be read as one table unless that table has its own part files next
-//! to them.
+//! Two runs must not be read as one table, unless the table also has its own data files next to them. Table discovery would
+//! notice a new run too late, because an upload does not trigger it. Each statement therefore looks up the run itself, from a
+//! listing within the source's maximum age.
 
 use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -20,8 +20,9 @@ pub(super) fn ambiguous(url: &str, runs: &[String]) -> Error {
 }
 
 impl Tables {
-    /// Opens the only run in the folder of `whole`. If the folder has its own files or partitions, the run is read as a part of
-    /// the whole folder. Several runs next to part files or partitions are read too, with a warning from the table's layout.
+    /// Opens a table whose data is in the output folder of a single job run, below the URL of `whole`. If the parent folder also
+    /// has its own data files or partitions, the whole parent is read instead. In that case several run folders are accepted
+    /// too, with a warning.
     pub(crate) async fn open_run(&self, whole: TableDefinition, caller: &Caller, footers: &dyn FooterReader) -> Result<Table> {
         let mut pending = vec![whole.url().to_owned()];
         let mut run: Option<(String, Result<Table>)> = None;

@@ -214,7 +214,8 @@ fn key() -> impl Strategy<Value = String> {
     let folders = vec!["t", "shop", "errors", "tmp", "dt=1", "dt=2", "2025", "05", "2026-05-02", "1001", "RUN1", "RUN2"];
     let files =
         vec!["a#", "t#", "part-0#", "000000_0", "vat#", "vat_v2#", "vat_2025#", "vat_2026#", "fx_2026#", "a.csv", "_SUCCESS"];
-    // A format's metadata does remove the names of the files around it, so each such table gets its own folder.
+    // Put each Delta log in a folder of its own. Unlike other files, a log removes the table names of the files next to it,
+    // which would break the tested property.
     let ends = [files, vec!["delta/_delta_log/0.json", "2024-01-01/_delta_log/0.json"]].concat();
     (vec(select(folders), 0..4), select(ends)).prop_map(|(folders, end)| [folders, vec![end]].concat().join("/"))
 }

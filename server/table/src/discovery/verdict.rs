@@ -24,12 +24,12 @@ pub(crate) enum Standing {
 pub(crate) struct Verdict {
     pub(crate) standing: Standing,
     pub(crate) reason: &'static str,
-    /// Set if the table is one of the folder's subfolders, which each statement looks up (`runs.rs`). Holds the runs that the
-    /// search has seen, and is empty if they are read together with the folder's own parts.
+    /// Set if the table's data is in the output folder of one job run, which each statement looks up again (`runs.rs`). Holds
+    /// the run folders that discovery has seen. It is empty if they are read together with the parent folder's own data files.
     pub(crate) runs: Option<Vec<String>>,
 }
 
-/// Verdicts by URL. The URL of a folder ends in `/`.
+/// The decision of table discovery for each file and folder, by URL. The URL of a folder ends in `/`.
 pub(super) type Verdicts = BTreeMap<String, Verdict>;
 
 impl Verdict {
@@ -42,7 +42,7 @@ impl Verdict {
     }
 }
 
-/// Returns the verdicts for the folder at `url`, and for everything that was listed below it.
+/// Decides which paths are tables, for the folder at `url` and for everything that was listed below it.
 pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>) -> Verdicts {
     let only = |standing, reason| Verdicts::from([(url.to_owned(), Verdict::new(standing, reason))]);
     let folder = match folders.get(url) {
@@ -56,7 +56,7 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
     let has = |verdicts: &Verdicts, least| verdicts.values().any(|verdict| verdict.standing >= least);
     let runs = children.iter().filter(|(kind, _, verdicts)| *kind == Subfolder::Run && has(verdicts, Standing::Doubtful));
     let mut runs: Vec<String> = runs.map(|(_, name, _)| format!("{url}{name}/")).collect();
-    // A run that contains several tables is not a table itself.
+    // The output folder of a job run is not a table itself if it contains several tables.
     let is_table = |run: &String| {
         folders[run].files.len() == 1 || children.iter().any(|(.., verdicts)| verdicts.get(run).is_some_and(Verdict::is_listed))
     };
@@ -71,8 +71,8 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
     let names: BTreeSet<&str> = globs.iter().map(|glob| stem(glob.trim_start_matches(ANY_DATE))).collect();
     let has_one_name = names.len() == 1 && !names.iter().any(|name| name.ends_with('/'));
     let evidence = folder.evidence().max(if has_one_name { Evidence::Numbered } else { Evidence::None });
-    // A folder that mixes its own data with other tables is listed only on strong evidence. A folder does not count as mixed if
-    // its partitions get no names of their own.
+    // A folder that holds both its own data and other tables appears in table lists only if there is strong evidence that it is
+    // a table. This does not apply if its partition folders get no table names of their own.
     let is_mixed = (has_neighbours || has_named_files) && (folder.enters_partitions() || folder.count(Subfolder::is_number) == 0);
     let is_strong = evidence == Evidence::Keyed || !is_root && (has_run || evidence >= Evidence::Parts);
     let is_listed = is_strong || !is_mixed && (has_run || evidence >= Evidence::Numbered);
@@ -99,7 +99,8 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
         } else {
             Verdict::new(Standing::Doubtful, "it is a part of its folder's table")
         };
-        // Part files need no names if their folder contains nothing else.
+        // Files with generated names, such as `part-0.parquet`, get no table names of their own if their folder contains nothing
+        // else.
         if verdict.is_listed() || is_root || has_named_files || !folder.folders.is_empty() || !has_digit(name) {
             verdicts.insert(format!("{url}{name}"), verdict);
         }
@@ -116,13 +117,15 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
             _ => (is_listed || !globs.is_empty()).then_some("it lies in a partition of a table"),
         };
         for (path, verdict) in below.iter_mut().filter(|(_, verdict)| verdict.is_listed()) {
-            // A Delta or Iceberg table in a numbered folder stays listed, because no glob can read it.
+            // A Delta or Iceberg table in a numbered folder still appears in table lists, because it cannot be read through a
+            // glob over the parent folder.
             let is_apart = kind.is_number() && !has_run && folders.get(path).is_some_and(|folder| folder.is_versioned);
             if let Some(reason) = reason.filter(|_| !is_apart) {
                 (verdict.standing, verdict.reason) = (Standing::Unlisted, reason);
             }
         }
-        // A partition that was not searched also gets a name, because it had that name while there were only a few partitions.
+        // Give a table name even to a partition folder that was not searched. It was searched and named while there were few
+        // partitions, and adding files must not remove a name.
         if below.is_empty() && kind.is_number() && folder.has_others() && folder.partitions.evidence > Evidence::None {
             below.insert(format!("{url}{name}/"), Verdict::new(Standing::Unlisted, "it is a partition of a table"));
         }

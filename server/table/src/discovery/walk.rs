@@ -31,7 +31,8 @@ const MAX_PAGES: usize = 20;
 const MAX_PARTITION_PAGES: usize = 10;
 /// Maximum depth of a search for tables, in folders below the source's root.
 const MAX_DEPTH: usize = 6;
-/// Maximum number of listed tables that a search keeps. `MAX_UNLISTED` limits all other paths.
+/// Maximum number of discovered tables that appear in table lists, per search. `MAX_UNLISTED` limits all other paths that the
+/// search keeps.
 const MAX_TABLES: usize = 10_000;
 const MAX_UNLISTED: usize = 50_000;
 const FOLDERS_AT_A_TIME: usize = 16;
@@ -103,7 +104,8 @@ pub(super) async fn search(store: &impl Store, root: &str, excluded: &[String], 
     let search = Search { store, root, excluded, requests: AtomicUsize::new(0) };
     let mut found = Found::default();
     let mut folders = BTreeMap::new();
-    // A folder's rank is the product of the numbers of subfolders on its path.
+    // Folders are searched in ascending order of rank, so that folders with few siblings come first. The rank is the product of
+    // the subfolder counts of a folder's ancestors.
     let mut queue = BTreeSet::from([(1_usize, root.to_owned())]);
     while !queue.is_empty() {
         let next: Vec<_> = std::iter::from_fn(|| queue.pop_first()).take(FOLDERS_AT_A_TIME).collect();
@@ -204,7 +206,8 @@ impl<S: Store> Search<'_, S> {
         Ok(false)
     }
 
-    /// Lists the keys in a folder's partitions, until a page shows the parts of a table and nothing else.
+    /// Lists the objects in a folder's partition subfolders. Stops early once a page of results contains only the data files of
+    /// one table.
     async fn list_partitions(&self, url: &str, folder: &mut Folder) -> Result<()> {
         let names: Vec<&String> = folder.folders.iter().filter(|(_, kind)| kind.is_partition()).map(|(name, _)| name).collect();
         // Partitions with the same key, or with the same first digit, share a prefix and are listed together.
@@ -284,7 +287,7 @@ impl std::fmt::Debug for Walk {
 }
 
 impl Found {
-    /// Stores as many verdicts as the limits allow, and prefers folders to files.
+    /// Stores the classifications of the discovered paths, up to the limits on their number. Folders take priority over files.
     fn keep(&mut self, verdicts: Verdicts) {
         let mut verdicts = Vec::from_iter(verdicts);
         verdicts.sort_by_key(|(url, _)| !url.ends_with('/'));

@@ -39,9 +39,11 @@ const HINT: &str = "version-hint.text";
 const FEW_KEYS: usize = PAGE_KEYS - 1;
 /// Maximum number of keys that are listed at once in a store that cannot list a range of names.
 const MAX_UNORDERED_KEYS: usize = 500_000;
-/// Number of keys that are listed after the last known number, in each naming scheme. They span about 200 numbers or more.
+/// Number of keys to list beyond the last known metadata version, in each file naming scheme, to detect commits after a gap in
+/// the version numbers. They span about 200 versions or more.
 const KEYS_AHEAD: usize = 25;
-/// Maximum number of remembered files that have the numbers 0 to 9.
+/// Maximum number of metadata files with the versions 0 to 9 that are remembered. A new file of that kind may mean that the
+/// table was recreated.
 const MAX_FIRST_FILES: usize = 100;
 /// Number of metadata versions that one listing request covers. Their numbers differ only in the last two digits.
 const WINDOW: u64 = 100;
@@ -51,10 +53,11 @@ const MAX_WINDOWS: usize = 32;
 const MAX_WINDOW_KEYS: usize = 999;
 /// Maximum number of metadata files that are held while a whole folder is listed. At this number, irrelevant files are discarded.
 const MAX_HELD_FILES: usize = 4_096;
-/// The common prefix of the numbers 0 to 9 in the naming scheme of catalogs.
+/// The file name prefix of the metadata versions 0 to 9, as catalogs name them (`00007-….metadata.json`).
 const FIRST_NUMBERS: &str = "0000";
-/// Maximum time without commits for which a search without a hint is trusted. After that, new commits may lie beyond a gap in the
-/// numbers, as in a copy of a table that is updated only occasionally.
+/// Maximum time without new commits for which the incremental search for the newest metadata file is trusted, if there is no
+/// `version-hint.text`. After that, new commits may be hidden beyond a gap in the version numbers, as in a copy of a table that
+/// is updated only occasionally.
 const MAX_QUIET: Duration = Duration::from_mins(10);
 
 pub(super) struct Head {
@@ -69,8 +72,8 @@ enum Seen {
     /// A hash of the complete listing of the metadata files and `version-hint.text`. While this hash is unchanged, so is the
     /// newest file.
     All(u64),
-    /// For a long history, the `hint`, and the `first` files with the numbers 0 to 9 that were already considered. `began_at` is
-    /// when the last search without a known file began.
+    /// The folder has too many files to list each time. `hint` is the content of `version-hint.text`, and `first` holds the
+    /// files of the versions 0 to 9 that were already considered. `began_at` is when the last search from scratch began.
     Part { hint: Option<String>, first: Vec<ListedName>, began_at: Instant },
 }
 
@@ -96,7 +99,8 @@ async fn find(reader: &MetadataReader, before: Option<&Head>) -> Result<Found> {
     if let Some(before) = before {
         match after_known(reader, before).await {
             Ok(Some(found)) => return Ok(found),
-            // An ambiguous choice or a missing file falls through to a full search, because only the whole folder can confirm it.
+            // If the incremental search finds an ambiguity or a missing file, fall back to a full search. Only a listing of the
+            // whole folder can confirm such an error.
             Err(error) if !matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::NotFound) => return Err(error),
             _ => {}
         }
@@ -123,7 +127,8 @@ async fn find(reader: &MetadataReader, before: Option<&Head>) -> Result<Found> {
     in_whole_folder(reader, hint).await
 }
 
-/// Searches a long history, starting at the last known file. Returns `None` if the result is uncertain.
+/// Searches incrementally for the table's newest metadata file, starting at the last known file. Returns `None` if the result is
+/// uncertain.
 async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Found>> {
     let (Some(known), Seen::Part { hint: known_hint, first: known_first, began_at }) = (&before.newest, &before.seen) else {
         return Ok(None);
@@ -135,8 +140,8 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
         return Ok(None);
     }
     let later = windows(reader, start, !known.is_hinted && reader.source().lists_ranges());
-    // A job may try to create its table at each run, which leaves as many files of number 0 as commits. These files are then
-    // skipped.
+    // Skip the metadata files of version 0 if there are too many. A job that tries to create its table on every run leaves one
+    // such file for each commit.
     let after = if known_first.len() > MAX_FIRST_FILES { "00001" } else { "" };
     let first =
         async { if known.is_hinted { Ok(Some(Vec::new())) } else { list(reader, FIRST_NUMBERS, after, MAX_WINDOW_KEYS).await } };
@@ -150,8 +155,8 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
     files.extend_from_slice(&first);
     first.extend_from_slice(known_first);
     let followed = match &hint {
-        // The unchanged hint may name a file before the window. If the hint led to the known file before, continue from that
-        // file.
+        // `version-hint.text` is unchanged, but may name an older version than those just listed. If it previously led to the
+        // last known file, continue from that file.
         Some(text) if hint == *known_hint && number(text) != Some(start) => known.is_hinted.then(|| start.to_string()),
         Some(_) if hint == *known_hint && !known.is_hinted => None,
         hint => hint.clone(),
@@ -174,13 +179,13 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
     Ok(Some((newest, Seen::Part { hint, first, began_at: *began_at })))
 }
 
-/// Returns the metadata files from the number `start` on, and the last number before the first gap. Returns `None` if there are
-/// too many files.
+/// Lists the metadata files from version `start` on. Returns them with the last version before the first gap in the numbering,
+/// or `None` if there are too many files.
 async fn windows(reader: &MetadataReader, start: u64, looks_ahead: bool) -> Result<Option<(Vec<ListedName>, u64)>> {
     let mut files = Vec::new();
     let mut numbers = HashSet::new();
     let mut last = start;
-    // The numbers in `start..end` have been listed.
+    // The metadata versions in `start..end` have been listed so far.
     let mut end = start;
     for _ in 0..MAX_WINDOWS {
         let from = end;
@@ -199,7 +204,8 @@ async fn windows(reader: &MetadataReader, start: u64, looks_ahead: bool) -> Resu
         while numbers.contains(&last) && numbers.contains(&(last + 1)) {
             last += 1;
         }
-        // `v1000` sorts before `v999`, so looking ahead misses it, and the next window has to be listed.
+        // When the version number gains a digit, the next range needs its own listing. `v1000` sorts before `v999`, so listing
+        // the keys after `v999` would miss it.
         let gains_digit = looks_ahead && from >= WINDOW && end.ilog10() > from.ilog10();
         if !numbers.contains(&last) || last + 1 < end && !gains_digit {
             return Ok(Some((files, last)));
@@ -212,7 +218,7 @@ async fn windows(reader: &MetadataReader, start: u64, looks_ahead: bool) -> Resu
 /// also returns later files.
 async fn window(reader: &MetadataReader, name: &str, looks_ahead: bool) -> Result<Option<Vec<ListedName>>> {
     let beginning = &name[..name.len() - 2];
-    // The first window is listed from the start of all names that begin with `v`, because `v10` sorts before `v9`.
+    // For versions below 100, list all names that begin with `v` from the start, because `v10` sorts before `v9`.
     if !looks_ahead || beginning == "v" {
         return list(reader, beginning, if beginning == "v" { "" } else { name }, MAX_WINDOW_KEYS).await;
     }
@@ -242,7 +248,8 @@ async fn in_whole_folder(reader: &MetadataReader, hint: Option<String>) -> Resul
     };
     reader.visit(FOLDER, NameRange { limit: usize::MAX, ..NameRange::default() }, visit).await?;
     files.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    // Discarding files leaves artificial gaps at which a hint would stop, so the hint is used only with a complete listing.
+    // Use `version-hint.text` only if no listed files were discarded. The search from the hinted version stops at the first
+    // missing number, and discarding files creates false gaps.
     let newest = choose(reader, &files, hint.as_deref().filter(|_| is_whole)).await?;
     Ok((newest, Seen::Part { hint, first, began_at: Instant::now() }))
 }
@@ -265,12 +272,12 @@ fn is_commit(file: &ListedName) -> bool {
 /// Returns the version number or file name in `version-hint.text`, or `None` if there is none.
 async fn read_hint(reader: &MetadataReader) -> Result<Option<String>> {
     let hint = match reader.read(&reader.object(&format!("{}{FOLDER}/{HINT}", reader.location()))?).await {
-        // Hadoop's writer deletes the hint before it writes the next.
+        // `version-hint.text` may be missing briefly, because Hadoop's writer deletes the file before it writes the new one.
         Err(error) if error.kind == ErrorKind::NotFound => return Ok(None),
         hint => hint?,
     };
     let text = String::from_utf8_lossy(&hint.bytes);
     let name = text.trim_start_matches('\u{FEFF}').trim().rsplit('/').next();
-    // Limit the length, because the cached head keeps this name and no file has a longer name.
+    // Ignore an overlong name, because it would be kept in the cache and cannot be the name of a real file.
     Ok(name.filter(|name| name.len() <= 1_024).map(str::to_owned))
 }

@@ -68,7 +68,7 @@ pub(super) enum DeleteKind {
     },
 }
 
-/// The files of a manifest as containers to prune.
+/// Exposes the column ranges of a manifest's files for pruning.
 pub(super) struct FileRanges<'a> {
     pub(super) manifest: &'a Manifest,
     pub(super) spec: &'a [PartitionField],

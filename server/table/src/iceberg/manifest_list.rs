@@ -41,7 +41,7 @@ pub(super) struct PartitionBounds {
     pub(super) may_omit_nan: bool,
 }
 
-/// Manifests as containers to prune.
+/// Exposes the partition value ranges of manifests for pruning.
 pub(super) struct ManifestRanges<'a> {
     pub(super) manifests: &'a [ListedManifest],
     pub(super) specs: &'a HashMap<i32, Vec<PartitionField>>,
@@ -161,7 +161,8 @@ pub(super) fn bucket_hashes<'a>(
     values.iter().map(|value| bucket_hash(value, column.data_type())).collect()
 }
 
-/// Returns whether the partition `bounds` exclude the buckets of all `hashes` of the column with this `id`.
+/// Returns whether bucket partitioning rules out all searched values of the column `id`. That is the case if none of the values'
+/// `hashes` falls into a bucket within `bounds`.
 pub(super) fn lacks_buckets(spec: &[PartitionField], bounds: &[PartitionBounds], id: i32, hashes: &[u32]) -> bool {
     spec.iter().zip(bounds).filter(|(field, _)| field.source_id == Some(id) && spec.len() == bounds.len()).any(
         |(field, bounds)| {

@@ -145,7 +145,8 @@ impl MetadataFile {
             .await
     }
 
-    /// Returns the file as the store had it no earlier than `since`, or within its source's freshness bound if `since` is `None`.
+    /// Returns the parsed metadata file. A cached copy is used only if it was requested from the store at or after `since`. If
+    /// `since` is `None`, the source's maximum age applies.
     pub(super) async fn fresh(reader: &MetadataReader, object: &ObjectRef, since: Option<Instant>) -> Result<Cached<Self>> {
         let file = object.clone();
         let load = move |reader: MetadataReader, stale: Option<Cached<Self>>| Self::load(reader, file, stale);

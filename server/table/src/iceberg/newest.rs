@@ -16,8 +16,8 @@ use super::FORMAT;
 use super::metadata::{MetadataFile, TableMetadata};
 use crate::versioned::{Cached, MetadataReader};
 
-/// Maximum number of files outside the newest file's history that are read to check whether they belong to another table or to a
-/// later commit.
+/// Maximum number of metadata files that are read although the newest file's metadata log does not mention them. They are read
+/// to check whether they belong to another table or to a later commit.
 const MAX_DOUBTS: usize = 8;
 /// Number of files that [`shorten`] keeps for each of its sort orders.
 const KEPT_FILES: usize = 256;
@@ -49,8 +49,8 @@ pub(super) async fn choose(reader: &MetadataReader, files: &[ListedName], hint: 
     Ok(Some(Newest { listed: chosen.clone(), object, hash: file.metadata.hash, is_hinted: hinted.is_some() }))
 }
 
-/// Reduces `files` to those that [`choose`] inspects without a hint: the files with no number or with the highest numbers, the
-/// most recently written commits, and the last and the first attempts to create the table.
+/// Discards the metadata files that [`choose`] would not inspect in a table without `version-hint.text`. Keeps the files without
+/// a version number, the highest versions, the most recently written commits, and the oldest and newest files of version 0.
 pub(super) fn shorten(files: &mut Vec<ListedName>) {
     type Order = fn(&ListedName) -> (bool, i128);
     let orders: [Order; 4] = [
@@ -66,8 +66,9 @@ pub(super) fn shorten(files: &mut Vec<ListedName>) {
     }
 }
 
-/// Returns the original file of number 0 of a table without later commits, among the files of later attempts to create the table.
-/// A file with snapshots is preferred, because a table may be created with rows.
+/// Chooses among several metadata files of version 0, for a table without later commits. Returns the file that created the
+/// table, as opposed to those left by later attempts to create it. A file with snapshots is preferred, because a table may be
+/// created with rows.
 async fn first_created<'a>(reader: &MetadataReader, files: &[&'a ListedName]) -> Result<Option<&'a ListedName>> {
     let mut created: Vec<&ListedName> = files.iter().copied().filter(|file| is_of_creation(file)).collect();
     created.sort_by_key(|file| file.modified_ms);
@@ -86,8 +87,9 @@ async fn read(reader: &MetadataReader, listed: &ListedName, may_be_cached: bool)
     Ok((object, file))
 }
 
-/// Returns the file that `hint`, the content of `version-hint.text`, leads to. Returns `None` if the hint does not match
-/// exactly one file, or if two files have the same following number.
+/// Returns the newest metadata file, by starting at the file that `hint` (the content of `version-hint.text`) names and
+/// following consecutive version numbers. Returns `None` if the hint does not match exactly one file, or if two files share one
+/// of the later versions.
 pub(super) fn hinted<'a>(hint: &str, files: &'a [ListedName]) -> Option<&'a ListedName> {
     let matching = |is_it: &dyn Fn(&str) -> bool| files.iter().filter(|file| is_it(&file.name)).collect::<Vec<_>>();
     let mut found = match hint.parse::<u64>() {
@@ -128,12 +130,12 @@ async fn check_unambiguous(
     if let Some(other) = strays.iter().find(is_rival) {
         return Err(ambiguous(other));
     }
-    // The history lists only recent files, so most strays are simply older commits. Only the most recently written could
-    // conflict.
+    // The metadata log lists only recent files, so most files that are missing from it are just older commits. Only the most
+    // recently written of them could conflict.
     strays.sort_by_key(|file| std::cmp::Reverse(file.modified_ms));
     let is_doubt = |(at, file): &(usize, &ListedName)| *at == 0 || file.modified_ms >= highest.modified_ms;
-    // A job may try to create its table at each run. Its files of number 0 are counted separately, so they cannot crowd out
-    // commits.
+    // Limit the metadata files of version 0 separately, so that they cannot crowd out real commits. A job that tries to create
+    // its table on every run leaves many such files.
     let (created, committed): (Vec<_>, Vec<_>) = strays.into_iter().partition(|file| is_of_creation(file));
     let mut doubts = Vec::new();
     for strays in [committed, created] {

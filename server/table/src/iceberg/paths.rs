@@ -46,7 +46,8 @@ impl Paths {
         }
     }
 
-    /// Returns a string that differs between two ways of resolving the paths of the same metadata.
+    /// Returns a string for cache keys that identifies how paths are resolved. The same metadata gives different URLs if its
+    /// table is treated as moved.
     pub(super) fn key(&self) -> String {
         format!("{} {:?}", self.location, self.moved_from)
     }

@@ -24,14 +24,14 @@ pub(super) struct CachingPruner<'a> {
     pub(super) reader: &'a MetadataReader,
 }
 
-/// Manifests or files, with the ranges that the file at `origin` states for them.
+/// The manifests or data files to prune, with the column ranges that the metadata file at `origin` records for them.
 struct Stated<'a> {
     cache: CachingPruner<'a>,
     origin: Origin<'a>,
     containers: &'a dyn Containers,
 }
 
-/// Manifests, each with its cached covering range.
+/// The manifests to prune, using cached column ranges that each summarize all files of one manifest.
 struct Covered<'a> {
     cache: CachingPruner<'a>,
     origins: &'a [Origin<'a>],
@@ -43,13 +43,14 @@ impl CachingPruner<'_> {
         Pruner::kept(self.pruner, &Stated { cache: self, origin, containers })
     }
 
-    /// Returns the indexes of the manifests that their cached covering ranges do not prune.
+    /// Returns the indexes of the manifests that may have matching rows, judged by the cached minimum and maximum over each
+    /// manifest's files.
     pub(super) fn kept_manifests(self, origins: &[Origin<'_>]) -> Vec<usize> {
         Pruner::kept(self.pruner.filter(|_| origins.len() > 1), &Covered { cache: self, origins })
     }
 
-    /// Returns whether the table has a name mapping. If so, a file without a column of a mapped name yields the default or NULL,
-    /// regardless of the statistics in its manifest.
+    /// Returns whether the table has an Iceberg name mapping. If so, a field reads as its default or NULL in a file that has
+    /// none of the field's mapped names, whatever the manifest's statistics say.
     fn is_mapped(self) -> bool {
         matches!(self.rules.by_name, FieldNames::Mapped(_))
     }
@@ -58,8 +59,8 @@ impl CachingPruner<'_> {
         self.is_mapped() && path.iter().filter_map(|field| field_id(field)).any(|id| self.rules.defaults.contains_key(id))
     }
 
-    /// Returns the part of a cache key that covers everything a field's ranges depend on, except their origin. Returns `None` if
-    /// the ranges are unusable.
+    /// Returns the cache key suffix for the value ranges of the field at `path`. It covers everything that the ranges depend on,
+    /// except for the metadata file that they come from. Returns `None` if the ranges cannot be used for pruning.
     fn key(self, path: &[&Field]) -> Option<String> {
         let field = path.last().filter(|_| !self.may_be_default(path))?;
         Some(format!("{} {} {} {}", field_id(field)?, field.data_type(), path.len(), self.is_mapped()))

@@ -30,7 +30,8 @@ const FIELD_BYTES: u64 = 512;
 pub(super) struct IcebergState {
     header: StateHeader,
     metadata: Arc<TableMetadata>,
-    /// The source fields of identity partitions by field id, each with its name in a file's partition values.
+    /// The fields by which the table is partitioned with the identity transform, by field id. Each is paired with the name under
+    /// which its value appears in a file's partition values.
     identities: HashMap<i32, (String, FieldRef)>,
     data: Vec<ListedManifest>,
     deletes: Arc<[ListedManifest]>,

@@ -65,8 +65,8 @@ impl Transform {
         if matches!(self, Self::Void | Self::Unknown(_)) {
             return ValueRange::default();
         }
-        // Truncating the smallest integers wraps around to a large integer, which is not a multiple of the width and bounds
-        // nothing.
+        // The `truncate` transform overflows for the smallest integers, and gives a large value that is not a multiple of the
+        // width. Such a value cannot be used as a bound.
         if let Self::Truncate(width) = self
             && source.is_integer()
             && upper.and_then(values::integer).is_none_or(|upper| upper % i64::from(*width) != 0)

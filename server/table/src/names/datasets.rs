@@ -15,8 +15,8 @@ use super::super::catalogs::CatalogTableName;
 /// stalls while joining must not delay statements for long.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
-/// Returns whether a dataset with this name is exposed as a table. A name that could mean a catalog's table or time travel is not
-/// exposed, so that it cannot hide that meaning. Such a dataset is read by its URL.
+/// Returns whether a dataset with this name is exposed as a table. It is not exposed if the name could be mistaken for a table
+/// in an external catalog or for a time travel reference, which it would shadow. Such a dataset can still be read by its URL.
 pub fn is_table_name(name: &str, caller: &Caller) -> bool {
     is_plain_name(caller.split_schema(name).map_or(name, |(_, table)| table))
 }
@@ -25,8 +25,8 @@ fn is_plain_name(name: &str) -> bool {
     !name.contains('/') && !CatalogTableName::is_name(name) && time_travel::split_name(name).1.is_none()
 }
 
-/// The datasets of the scratch store. Lookups are exempt from the statement guard, so that a statement cannot be stopped while it
-/// holds the locks of the scratch store.
+/// The datasets of the scratch store. Lookups are exempt from a statement's resource limits, so that a statement cannot be
+/// stopped while it holds the locks of the scratch store.
 #[derive(Default)]
 pub(super) struct Datasets(pub(super) Option<Arc<Scratch>>);
 

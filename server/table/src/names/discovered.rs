@@ -91,8 +91,8 @@ impl TableRegistry {
         name.split_once('/').filter(|(schema, table)| !table.contains('/') && self.has_schema(schema, caller))
     }
 
-    /// Returns the URL and a message for each discovered path whose name clashes or that holds several runs. A path is omitted
-    /// unless the caller may read every URL that its message mentions.
+    /// Returns the URL and a message for each discovered path that has a name collision, or that holds the outputs of several
+    /// job runs. A path is omitted unless the caller may read every URL that its message mentions.
     #[doc(hidden)]
     pub fn ambiguous_names(&self, caller: &Caller) -> Vec<(String, String)> {
         let names = self.discovery.names();

@@ -40,8 +40,8 @@ pub(super) const MAX_TOMBSTONES: usize = 10_000;
 /// Maximum number of records that hold a view's grants and revocations. Each view has such a record, and so do some dropped
 /// views.
 const MAX_LEDGERS: usize = 2 * MAX_REPLICATED;
-/// Minimum time in milliseconds between a view's record and its next change. Each correction of the view's grants advances the
-/// record by 1 ms, so a change wins over this many concurrent corrections.
+/// Minimum step in milliseconds by which a user's change advances the timestamp of a view's last-writer-wins record. Automatic
+/// updates of the record's grants advance it by only 1 ms, so the user's change wins over this many concurrent updates.
 const VIEW_STEP_MS: u64 = 100;
 /// Exclusive upper bound on the time of a record, which ensures that JSON numbers represent times exactly.
 const MAX_AT: u64 = 1 << 53;
@@ -64,8 +64,8 @@ pub(super) struct Records {
     count: usize,
     /// Number of live records that hold a view's grants and revocations.
     ledgers: usize,
-    /// The time of the latest evicted tombstone. It is `None` until the first merge, because a node that has never met another
-    /// node lacks the cluster's tables without having dropped them.
+    /// The time of the latest evicted tombstone. An older record that this node lacks is assumed to have been dropped. The value
+    /// is `None` until the first merge with another node, because until then a missing record may just not have arrived.
     horizon: Option<u64>,
     /// The latest time of any record.
     latest: u64,
@@ -105,8 +105,8 @@ impl Records {
         self.by_name.keys()
     }
 
-    /// Returns the names and definitions of tables and views. Tombstones, warm rules, erasures and records of grants are
-    /// skipped.
+    /// Returns the names and definitions of tables and views. Tombstones and all other kinds of records (cache warming rules,
+    /// erase requests and grants) are skipped.
     pub(super) fn tables(&self) -> impl Iterator<Item = (&String, &String)> {
         self.live().filter(|(name, _)| is_table(name))
     }
@@ -143,7 +143,7 @@ impl Records {
     /// Applies the records that are newer than the known records of the same name. If any record is invalid, none is applied.
     pub(super) fn take(&mut self, tables: &[NamedTable]) -> Result<()> {
         check(tables)?;
-        // Tombstones come first, since they make room.
+        // Apply the tombstones first, so that dropped tables make room for new ones within the limit on the number of tables.
         let tombstones = tables.iter().filter(|table| table.url.is_none());
         let mut taken = Vec::new();
         for table in tombstones.chain(tables.iter().filter(|table| table.url.is_some())) {
@@ -172,7 +172,8 @@ impl Records {
         Ok(())
     }
 
-    /// Applies another node's records, and removes the local records whose tombstones that node has evicted.
+    /// Applies another node's records. Also removes the local records of tables that the other node dropped so long ago that it
+    /// no longer has their tombstones.
     pub(super) fn merge(&mut self, other: &History) -> Result<()> {
         let horizon = other.horizon.unwrap_or_default();
         check_time(horizon)?;

@@ -11,7 +11,8 @@ use super::super::definition::TableDefinition;
 use super::super::view::{Grants, ViewDefinition};
 use super::{NameKind, Origin, TableRegistry};
 
-/// Returns the registry's name for a table or view in a writer's schema. This is also the name of the table's dataset.
+/// Returns the name under which a table or view in a writable schema is registered, such as `etl/orders`. The scratch dataset
+/// that stores such a table has the same name.
 pub fn name_in_schema(schema: &str, table: &str) -> String {
     format!("{schema}/{table}")
 }
@@ -53,8 +54,8 @@ impl TableRegistry {
         self.urls_except(text, &needs_no_urls).is_ok_and(|urls| urls.iter().all(|url| TableDefinition::may_read(url, caller)))
     }
 
-    /// Returns the URLs that a definition reads, through views at any depth. A name that no longer exists contributes its former
-    /// URLs, so a broken view keeps its readers and gains no new readers. Performs no I/O.
+    /// Returns the URLs that a definition reads, through views at any depth. For a table that no longer exists, its former URLs
+    /// are returned, so that dropping a table does not change who may see a view of it. Performs no I/O.
     pub fn urls_of(&self, text: &str) -> Result<BTreeSet<String>> {
         self.urls_except(text, &|_, _| false)
     }

@@ -168,7 +168,7 @@ fn a_table_stays_dropped_after_its_tombstone_is_evicted() {
     assert_eq!(stayed.history().horizon, Some(7));
     away.write("made_meanwhile", Some(B));
 
-    // The horizon survives a restart, and the replacement of the node.
+    // The time of the latest evicted tombstone survives a restart, and is passed on to a node that replaces this one.
     new.merge(&Records::restore(&stayed.history()).unwrap().history()).unwrap();
     new.take(&away.since(0)).unwrap();
     new.merge(&away.history()).unwrap();

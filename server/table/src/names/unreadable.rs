@@ -22,8 +22,8 @@ impl Tables {
     #[doc(hidden)]
     pub fn unreadable_url(&self, table: &str, caller: &Caller, error: &Error) -> Option<String> {
         let url = self.url_of_latest(table, caller)?;
-        // A URL without a registered name may be mistyped. SQL passes a named table as its definition's text, so texts are
-        // compared.
+        // Check whether the table has a registered name, because an error for any other URL may just be a typing mistake. SQL
+        // passes a table's serialized definition instead of its name, so compare the definitions.
         let is_named = || {
             !table.contains("://")
                 || self.names.configured().values().any(|text| text == table)
@@ -32,7 +32,8 @@ impl Tables {
         };
         let is_unreadable = match error.kind {
             ErrorKind::Corrupt | ErrorKind::Unsupported => true,
-            // A recorded refusal means that this server denied the caller. Otherwise, the store denied this server.
+            // If the audit trail records a denial, this server denied the caller, and the table itself is fine. Otherwise, the
+            // object store denied this server.
             ErrorKind::Denied if caller.trail(|trail| trail.refusal.is_some()) == Some(true) => false,
             ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::InvalidRequest | ErrorKind::Unavailable => {
                 url.contains("://") && is_named()

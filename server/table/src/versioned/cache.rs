@@ -139,8 +139,8 @@ impl MetadataCache {
                 }
             };
             drop((group, stale));
-            // The first load that a request joins may have begun before the request arrived, so its error is ignored. Any later
-            // load began after the request arrived.
+            // If this request joins a load that is already running, ignore that load's error, because it may have begun before
+            // the request arrived. Any later load began after the arrival, so its error is returned.
             match joined.wait().await {
                 Ok(entry) if is_usable(&entry) => break entry,
                 Err(error) if has_waited => return Err(error.or_abandoned(abandoned)),
@@ -185,8 +185,8 @@ impl MetadataCache {
         self.known().contains(location)
     }
 
-    /// Records the identity of the table at `location`, and also its format if `is_of_directory` is set. Returns whether the
-    /// table has replaced a table with another identity.
+    /// Records the unique id (`identity`) of the table at `location`, and also its format if `is_of_directory` is set. Returns
+    /// whether another id was recorded before, which means that the table was recreated.
     pub(crate) fn note(&self, location: &str, format: Format, identity: u64, is_of_directory: bool) -> bool {
         let mut known = self.known();
         let table = known.get_or_insert_mut(location.to_owned(), KnownTable::default);

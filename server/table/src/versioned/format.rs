@@ -6,8 +6,8 @@ use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 
-/// A table format. If a directory has both formats, the greater variant is read, because Delta's `UniForm` also writes Iceberg
-/// metadata, which may be outdated.
+/// A table format. If a directory has both formats, it is read as Delta, which sorts last, because Delta's `UniForm` also writes
+/// Iceberg metadata, which may be outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Format {
     Iceberg,

@@ -49,7 +49,7 @@ pub(super) struct StateHeader {
     pub(super) rules: MappingRules,
     /// The names of the partition columns, whose values the metadata may state for each file.
     pub(super) partitions: Vec<String>,
-    /// The part of the `info` output that does not depend on the files.
+    /// The table summary that the `info` command shows, without the values that are computed from data files.
     pub(super) summary: TableSummary,
 }
 

@@ -52,7 +52,7 @@ pub(crate) trait Containers {
     }
 }
 
-/// The minimums, maximums and NULL counts of one field. Each container counts as a single row, so a NULL count is 0 or 1.
+/// The minimums, maximums and NULL counts of one field. Each file or manifest counts as a single row, so a NULL count is 0 or 1.
 #[derive(Clone)]
 pub(crate) struct RangeColumn(pub(crate) [ArrayRef; 3]);
 
@@ -203,7 +203,8 @@ mod tests {
 
     use super::*;
 
-    /// In container `n`, any field has the value `n` times the length of its path.
+    /// Fake statistics for tests. In the file with index `n`, every field has the value `n` times the number of fields in its
+    /// path.
     struct Multiples;
 
     impl Containers for Multiples {

@@ -223,7 +223,8 @@ impl MetadataReader {
         tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(self.format.damaged(url, "parsing it panicked")))
     }
 
-    /// Returns the table's head, which identifies its newest metadata. `load` works as in [`MetadataReader::cached_if`].
+    /// Returns the pointer to the table's newest metadata, from the cache if it is fresh. `load` works as in
+    /// [`MetadataReader::cached_if`].
     pub(crate) async fn head<T, F>(
         &self,
         asked_at: fn(&T) -> Instant,
@@ -236,8 +237,8 @@ impl MetadataReader {
         self.revalidated(MetadataCache::head_key(&self.location), None, asked_at, load).await
     }
 
-    /// Returns a value derived from `url` that can become stale. If `since` is set, the value was requested no earlier than
-    /// `since`. Otherwise, the value meets the source's freshness bound.
+    /// Returns a value that is derived from `url` and can become stale. A cached value is used only if it was requested from the
+    /// store at or after `since`. If `since` is `None`, the source's maximum age applies.
     pub(crate) async fn fresh<T, F>(
         &self,
         url: &str,

@@ -27,7 +27,8 @@ pub(crate) trait Selection: Send {
 /// Collects the files of a scan.
 pub(super) struct ScannedFiles {
     pub(super) files: Vec<DataFile>,
-    /// Number of rows that are still needed to reach the scan's limit, if any rows can satisfy that limit.
+    /// Number of rows that are still needed to reach the scan's row limit. It is set only if it does not matter which rows are
+    /// returned.
     pub(super) missing_rows: Option<u64>,
 }
 

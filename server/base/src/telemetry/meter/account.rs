@@ -22,7 +22,8 @@ fn current() -> Option<Arc<Account>> {
 /// The store usage of one meter. Work that outlives the meter keeps the account alive.
 #[derive(Debug)]
 pub(super) struct Account {
-    /// The payer of the task that created the meter. It pays if the meter has no bill of its own.
+    /// The user who was being charged in the task that created this account. That user pays unless the account is assigned its
+    /// own payer.
     inherited: Option<Arc<Bill>>,
     payer: OnceLock<Arc<Bill>>,
     /// Total number of store requests, for the meter's statistics.
@@ -44,7 +45,7 @@ impl Account {
     }
 }
 
-/// Use that is still unsettled when the account is dropped is attributed to no table.
+/// Adds any remaining usage to the user's totals, without attributing it to a table.
 impl Drop for Account {
     fn drop(&mut self) {
         if let Some(bill) = self.payer.get() {
@@ -53,8 +54,8 @@ impl Drop for Account {
     }
 }
 
-/// Charges `used` to the current task's account. Returns whether there is an account with a payer, so that the usage will reach
-/// the ledger.
+/// Charges the object store usage `used` to the user that the current task works for. Returns `false` if the task has no such
+/// user.
 pub(in super::super) fn charge_current(used: StoreUse) -> bool {
     let Some(account) = current() else { return false };
     account.requests.fetch_add(used.requests(), Ordering::Relaxed);

@@ -21,7 +21,7 @@ const MAX_TRACED: usize = 1 << 16;
 #[derive(Clone, Debug, Default)]
 pub struct RequestDemand {
     /// The store reads needed without a cache, by table URL. The key `None` holds reads whose table is not known here, such as
-    /// those of a stage on another node.
+    /// those that another node made for a distributed statement.
     by_table: BTreeMap<Option<Arc<str>>, StoreReads>,
     /// The reads on this node, kept while an access trace is recorded. They are type-erased because only the engine knows their
     /// type.
@@ -73,12 +73,13 @@ impl ScanMeter {
         *self.account.unsettled() += StoreUse::of_needed(needed, saved_bytes);
     }
 
-    /// Raises the request's demand to that of a reused result, and counts the difference as saved. Returns the difference, and
-    /// the traced reads that were added.
+    /// Accounts for reusing a cached result. `answer` holds the result's *demand*: the object store reads that computing it
+    /// would take without a cache. This request's demand is raised to that level, and the increase is counted as saved. Returns
+    /// the increase, and the reads that were added for the access trace.
     ///
-    /// A cached result stores the demand of its whole request up to that point. Raising the demand, instead of adding to it,
-    /// counts a subquery only once, even though both its value and the final result include it, and however often either is
-    /// looked up.
+    /// A cached result stores the demand of its whole request so far, so a subquery's reads are included both in the subquery's
+    /// cached value and in the final result. Raising the demand, instead of adding to it, counts those reads only once, however
+    /// often either result is looked up.
     pub fn raise_demand(self: &Arc<Self>, answer: &RequestDemand) -> (StoreReads, Vec<Arc<dyn Any + Send + Sync>>) {
         let own = self.demand();
         let saved = answer.total().saturating_sub(own.total());

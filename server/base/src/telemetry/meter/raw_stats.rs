@@ -1,5 +1,5 @@
-//! Statistics that include hidden rows. They could reveal what a granted view hides, so only `telemetry` can read them. It
-//! passes them to the log, the ledger, spans and other nodes.
+//! Request statistics that also count the rows which a view hides from the caller. They could leak information about those rows,
+//! so only `telemetry` can read them. It passes them to the log, the ledger, spans and other nodes.
 
 use flightcache_proto::ScanStats;
 use flightcache_proto::action::NodeScanStats;
@@ -12,7 +12,8 @@ pub struct RawStats(pub(in super::super) ScanStats);
 
 #[doc(hidden)]
 impl ScanMeter {
-    /// Adds what this part has counted since the snapshot `added` to the whole request's meter, and updates `added`.
+    /// Propagates this sub-meter's new counts to the meter of the whole request. `added` holds the counts that were already
+    /// propagated, and is updated.
     pub fn add_to_request(&self, added: &mut RawStats) {
         let before = std::mem::replace(added, self.raw());
         self.whole.iter().for_each(|whole| whole.add_since(&added.0, &before.0));

@@ -1,4 +1,4 @@
-//! The warnings of a request. Every port sends them with its response.
+//! The warnings of a request. Every protocol sends them to the client with the response.
 
 use flightcache_guard::exempt;
 use flightcache_proto::Warning;
@@ -15,8 +15,8 @@ pub const LEFT_OUT: &str = "left_out";
 #[doc(hidden)]
 pub const OFF_SHAPE: &str = "off_shape";
 
-/// Returns the warning to show to the reader of a granted view. It is built from `code` alone, because the original message may
-/// name what the view hides.
+/// Returns a generic warning for a caller who may read a view but not its tables. The warning is built from `code` alone,
+/// because the original message may name data that the view hides.
 fn concealed(code: &str) -> Warning {
     let what = match code {
         LEFT_OUT => "a table has data files that are copies, links or not Parquet, and their rows are left out".to_owned(),
@@ -50,7 +50,7 @@ impl ScanMeter {
         self.table_problems().inspect(|problems| problems.add(table, code, subject, message));
     }
 
-    /// Returns this node's table problems, or `None` if the request is not charged to any user.
+    /// Returns this node's record of recent errors and warnings on tables, or `None` if the request is not charged to any user.
     pub fn table_problems(&self) -> Option<&TableProblems> {
         Some(self.own_or_inherited_bill()?.ledger.table_problems())
     }

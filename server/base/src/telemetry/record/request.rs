@@ -64,7 +64,8 @@ pub(super) struct LineBatch {
 pub(super) struct RequestLines {
     number: u64,
     waiting: VecDeque<TraceLine>,
-    /// Number of lines already removed from `waiting`, which is also the number of its first line.
+    /// Number of lines that were already sent to the writer. Lines are numbered from zero, so this is also the line number of
+    /// the first entry in `waiting`.
     handed_on: u64,
     /// Total size in bytes of the finished lines in `waiting`.
     finished_bytes: u64,

@@ -173,7 +173,8 @@ async fn a_stuck_writer_drops_requests_whole_and_stops_nobody() {
     assert_eq!(dropped.get(), 2);
     drop(open);
     until(taken);
-    // The queue has room again, but a request that has lost a batch stays dropped.
+    // The queue has room again, but this request has already lost a batch of trace lines, so its later lines are not recorded
+    // either.
     look_up(&row_group(&long, 4, &names), &[(0, 8, true)]);
     look_up(&row_group(&long, 5, &names), &[(0, 8, true)]);
     drop(long);

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::Queue;
 use super::request::{LineBatch, TraceLine};
 
-/// Operators filter the log by this name, so it does not follow the module's path.
+/// The log target. It is fixed instead of following the module's path, because administrators filter logs by it.
 const LOG_TARGET: &str = "flightcache_server::record::writer";
 
 /// Number of buffered bytes at which the text is written, even if the flush interval has not passed.

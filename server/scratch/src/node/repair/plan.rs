@@ -50,7 +50,8 @@ pub(super) fn need(part: &Part, me: &str, members: &Members, is_overdue: impl Fn
         members.can_serve(&shards[*at]) && shards[..*at].iter().any(|other| !other.is_lost && other.holder == shards[*at].holder)
     };
     let indexes: Vec<usize> = (0..shards.len()).filter(is_gone).chain((0..shards.len()).filter(shares_node)).collect();
-    // Re-encoding every part with more shards whenever the cluster grows is not worth the cost. Replacing plain copies is.
+    // When the cluster grows, re-encode only the data that is stored as plain copies. Spreading erasure-coded data over more
+    // shards is not worth the cost.
     let has_outgrown_copies =
         layout.redundancy.is_copies() && active > shards.len() && (shards.len() == 1 || part.size_bytes > TINY_BYTES);
     if !indexes.is_empty() || part.is_adaptive && has_outgrown_copies {

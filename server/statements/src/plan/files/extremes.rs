@@ -32,7 +32,8 @@ pub(super) async fn fold(plan: LogicalPlan, tables: &Tables, collector: &mut Nee
     with_constants(plan, &known)
 }
 
-/// Replaces the `min` and `max` aggregates of partition columns by constants, for the tables that are not described yet.
+/// Replaces the `min` and `max` aggregates of partition columns by constants, for tables whose file metadata has not been loaded
+/// yet.
 pub(crate) async fn fold_undescribed(plan: LogicalPlan, scope: &StatementScope) -> Result<LogicalPlan> {
     let mut all_tables = scope.all_tables();
     all_tables.retain(|tables| !tables.has_all_objects());
@@ -48,7 +49,8 @@ pub(crate) async fn fold_undescribed(plan: LogicalPlan, scope: &StatementScope) 
     with_constants(plan, &known)
 }
 
-/// Returns the value of each call, if all are known and their table is not described yet.
+/// Returns the value of each `min` or `max` in `aggregate`, if all values can be derived from partition directories. Applies
+/// only to tables whose file metadata has not been loaded yet.
 async fn undescribed_values_of(aggregate: &Aggregate, all_tables: &[Arc<Tables>]) -> Result<Option<Vec<Expr>>> {
     let mut values = Vec::new();
     for (call, result) in aggregate.aggr_expr.iter().zip(aggregate.schema.fields()) {
@@ -128,7 +130,8 @@ fn origin(plan: &LogicalPlan, at: usize) -> Option<(&TableScan, &str)> {
     }
 }
 
-/// Returns the value of each call in `aggregate`, if all values are known. Adds the files that they need to `collector`.
+/// Returns the value of each `min` or `max` in `aggregate`, if all values can be derived from partition directories. Adds the
+/// files of the partitions with these values to `collector`.
 async fn values_of(aggregate: &Aggregate, tables: &Tables, collector: &mut NeedCollector<'_>) -> Result<Option<Vec<Expr>>> {
     let mut values = Vec::new();
     for (call, result) in aggregate.aggr_expr.iter().zip(aggregate.schema.fields()) {

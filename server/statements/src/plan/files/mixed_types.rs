@@ -1,7 +1,8 @@
 //! Warns if a statement uses a column whose type differs between files, or prints a partition key that has lost its
 //! leading zeros.
 //!
-//! Each request has the descriptions of its tables, so a cached plan or a cached result gives the same warnings as the first run.
+//! The warnings come from table metadata that every request loads, so a cached plan or a cached result gives the same warnings
+//! as the first run.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use crate::plan::analysed::AnalysedStatement;
 use crate::plan::scope::StatementScope;
 use crate::plan::walk::{for_each_expr, for_each_node, for_each_part};
 
-/// Adds the type warnings for the tables that `scope` has listed and described so far.
+/// Adds warnings about column types, such as types that differ between files. Covers the tables whose metadata the statement has
+/// loaded so far.
 pub(crate) fn warn_of_types(analysed: &AnalysedStatement, scope: &StatementScope) {
     warn_of_mixed_types(&analysed.plan, scope);
     warn_of_leading_zeros(analysed, scope);

@@ -66,7 +66,8 @@ use crate::resolve::{FileChoice, Need, Needs, OpenDirectory, OpenFiles, STAND_IN
 pub(super) struct NeedsKey {
     /// The hash of the definitions that the statement's names refer to.
     names: u64,
-    /// The hash of the same definitions, and of the values of the statement's time-dependent constants and caller functions.
+    /// A hash of the statement's table and view definitions, together with the values of expressions that depend on the time or
+    /// the user.
     ///
     /// `None` if no other request can have the same values.
     run: Option<u64>,
@@ -78,7 +79,7 @@ pub(super) struct FileSearch<'a> {
     pub(super) text: &'a Text,
     pub(super) context: String,
     pub(super) now: DateTime<Utc>,
-    /// The scope with the files that were opened last.
+    /// The statement's open tables, with the most recent selection of files.
     pub(super) scope: Arc<StatementScope>,
     /// Whether the optimizer has refused the statement's plan, as it does for text that is compared with a numeric key.
     pub(super) has_invalid_plan: bool,
@@ -101,8 +102,8 @@ impl FileSearch<'_> {
         Ok((found?, self.scope))
     }
 
-    /// Gives a large directory the partition key types of its full listing, if the statement cannot be planned with the sample's
-    /// types, or reads a file that does not fit them.
+    /// Corrects the partition column types of large directories, which are first inferred from a sample of paths. The types are
+    /// inferred again from all paths if the statement failed to plan, or if it reads a file whose partition values do not fit.
     ///
     /// Returns whether a type has changed.
     async fn fit_key_types(&self, analysed: Option<&AnalysedStatement>) -> Result<bool> {
@@ -149,8 +150,8 @@ impl FileSearch<'_> {
         Ok(statement.keep(self.request, &self.context, &self.scope))
     }
 
-    /// Gives the large directories the partition keys of their full listings.
-    /// Returns whether a sample had other partition columns.
+    /// Infers the partition columns of each large directory from all its paths, instead of from a sample. Returns whether any
+    /// partition columns changed.
     async fn list_all_keys(&self, with_types: bool) -> Result<bool> {
         let mut is_corrected = false;
         for OpenDirectory { open, .. } in self.files().directories().into_values() {
@@ -161,8 +162,8 @@ impl FileSearch<'_> {
 
     /// Analyses a statement again with the columns and types of the files that it reads.
     ///
-    /// This is needed for a directory that is too large to open in full, which otherwise has only the columns of its sample.
-    /// Returns `None` if the statement has no such directory, or if its plan does not determine the files.
+    /// This is needed for a directory that is too large to open in full, which otherwise has only the columns of a few sampled
+    /// files. Returns `None` if the statement has no such directory, or if its plan does not determine the files.
     async fn with_columns_of_read_files(&mut self, statement: &CachedStatement) -> Result<Option<Arc<AnalysedStatement>>> {
         let mut sampled = BTreeSet::new();
         for (id, OpenDirectory { open, .. }) in self.files().directories() {
@@ -184,7 +185,8 @@ impl FileSearch<'_> {
             Some(needs)
         };
         let Some(mut needs) = needs_in(statement, &self.scope).await else { return Ok(None) };
-        // A name may have resolved to an alias instead of a column that the sample lacks, so that the plan dropped the scan.
+        // If the sampled files lack a column, its name may have resolved to an alias instead, and the optimizer may then have
+        // removed the scan. In that case, guess the needed files from the `WHERE` clauses.
         if sampled.iter().any(|id| needs.get(id) == Some(&Need::ALL))
             && let Some(guess) = where_clauses(&self.parsed()?).filter(|_| !statement.analysed.aliases.is_empty())
         {
@@ -270,7 +272,8 @@ impl FileSearch<'_> {
             return Ok(None);
         }
         let mut stand_ins = BTreeSet::new();
-        // Only a new analysis or a new listing calls for stand-ins.
+        // Placeholder columns detect whether the statement could refer to a column that only unopened files have. This check is
+        // needed only if the statement was just analysed, or a directory listing has changed.
         if is_new || self.files().has_undecided() {
             stand_ins = statement.analysed.outer_names(&self.scope);
             stand_ins.extend(repeated_words(&statement.analysed.aliases, &texts));
@@ -278,7 +281,8 @@ impl FileSearch<'_> {
                 statement.files.syntax.filter(|syntax| syntax.has_wildcard && !syntax.has_limit).map(|_| STAND_IN.to_owned()),
             );
         }
-        // A statement that names the hidden `folder_time` opens no further files for their columns, not even for `*`.
+        // If the statement uses the hidden column `folder_time`, do not open more files just to discover their columns, not even
+        // for `SELECT *`.
         if !self.scope.tables.dated_pairs().is_empty() {
             stand_ins.retain(|name| name != FOLDER_TIME && name != STAND_IN);
         }
@@ -286,7 +290,8 @@ impl FileSearch<'_> {
             needs_for(Use::RowsOrSchema, &statement.analysed, &self.scope, self.now).await
         } else {
             let mut scope = self.scope.with_files(FileChoice { stand_ins, ..statement.files.clone() });
-            // A stand-in is an integer, which not every column can be compared with.
+            // This analysis may fail for a valid statement: the placeholders for columns of unopened files are integers, which
+            // cannot be compared with every type.
             match self.analyse(&mut scope).await {
                 Err(error) if matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Internal) => return Ok(None),
                 statement => needs_for(Use::RowsOrSchema, &statement?.analysed, &scope, self.now).await,
@@ -302,7 +307,8 @@ impl FileSearch<'_> {
             Ok(needs) => needs,
         };
         let open = self.files().needs(None);
-        // A stand-in may be why a directory has all its files.
+        // A directory that is already open with all its files stays that way. An earlier analysis may have found that the
+        // statement could use columns of any file.
         needs.extend(open.clone().into_iter().filter(|(_, need)| *need == Need::ALL));
         statement.files.needs = needs;
         statement.needs_key = Some(self.needs_key(statement)?).filter(|_| !is_for_one_request);
@@ -315,7 +321,7 @@ impl FileSearch<'_> {
         let mut hasher = HASHES.build_hasher();
         identify_names(&self.scope, &mut hasher);
         let names = hasher.finish();
-        // With unbound parameters, a statement's needs depend on its shape alone.
+        // If parameters are unbound, the needed files depend only on the statement's structure, so no values have to be hashed.
         let is_known = statement.analysed.check_bound().is_err()
             || statement.analysed.identify(&self.scope, self.now, &self.scope.options()?, &mut hasher).is_some();
         Ok(NeedsKey { names, run: is_known.then(|| hasher.finish()) })
@@ -402,7 +408,8 @@ async fn needs_for(
     let has_wildcard = files.choice.syntax.is_none_or(|syntax| syntax.has_wildcard);
     let mut collector = NeedCollector::new(&state, &analysed.type_uses, has_wildcard, &directories);
     collector.add_type_uses(&plan);
-    // If a table is open both with and without `folder_time`, one of the two may have no scan.
+    // A table may be open twice, with and without the column `folder_time`, and only one copy may be scanned. Start both with no
+    // needed files, because a table without any entry would be opened in full.
     for name in scope.tables.dated_pairs().into_iter().map(Into::into) {
         let named = directories.iter().filter(|directory| directory.names.contains(&name));
         named.for_each(|directory| collector.add(directory, Need::NONE));

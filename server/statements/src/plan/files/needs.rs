@@ -37,9 +37,11 @@ pub(super) struct NeedCollector<'a> {
     has_wildcard: bool,
     directories: &'a [Directory],
     needs: Needs,
-    /// The directories whose other files matter for their columns and types, though not for their rows.
+    /// The directories that should be opened with all their files. The statement reads rows from only some files, but depends on
+    /// the columns and types of the others.
     pub(super) wanted_whole: BTreeSet<DirectoryId>,
-    /// Whether the needs are valid for this request only, because they depend on folders that no directory id covers.
+    /// Whether the file selection must not be reused by other requests. This is set if it depends on subfolders of a large
+    /// directory, which can change without changing the directory's listing id.
     pub(super) is_for_one_request: bool,
 }
 
@@ -88,7 +90,8 @@ impl<'a> NeedCollector<'a> {
         }
     }
 
-    /// Returns the needs of all directories. A directory without a scan is used only for its columns, and so needs all files.
+    /// Returns which files the statement needs from each directory. A directory that is never scanned is used only for its
+    /// schema, and so needs all files.
     pub(super) fn finish(mut self) -> Needs {
         self.needs.retain(|id, _| !self.wanted_whole.contains(id));
         self.directories.iter().map(|Directory { id, .. }| (id.clone(), self.needs.remove(id).unwrap_or(Need::ALL))).collect()
@@ -113,8 +116,8 @@ impl<'a> NeedCollector<'a> {
         Some(Need::Files(NeededFiles::Matching([FileFilter::Predicate(predicate.to_bytes())].into())))
     }
 
-    /// Marks a directory as needing all files if a wider type could change a value, or if the result has a column that the open
-    /// files leave untyped.
+    /// Marks a directory as needing all its files if unopened files could affect column types that matter. That is the case if a
+    /// wider type could change a computed value, or if the open files give no type for a result column.
     pub(super) fn add_type_uses(&mut self, analysed: &LogicalPlan) {
         let TypeUses { by_values, by_result, .. } = self.types;
         let matters = |field: &FieldRef| {
@@ -165,7 +168,8 @@ impl<'a> NeedCollector<'a> {
         }
         let has_subquery = |part: Expr| has_part(&part, |expr| matches!(expr, Expr::ScalarSubquery(_)));
         let awaits_subquery = above.iter().filter_map(|part| on_partitions(part, directory)).any(has_subquery);
-        // The result's columns are announced before the subquery runs.
+        // The result's schema is sent to the client before the subquery runs. The subquery may therefore choose the files only
+        // if that schema does not depend on them.
         if awaits_subquery
             && !self.has_wildcard
             && !has_file_column(scan, directory, &|field| self.types.by_result.contains(field.name()))
@@ -175,8 +179,8 @@ impl<'a> NeedCollector<'a> {
         self.matching(scan, scan.filters.iter().filter_map(|filter| on_partitions(filter, directory))).unwrap_or(Need::ALL)
     }
 
-    /// Adds the scans of a statement with unbound parameters.
-    /// Such a statement only reports its columns, which should match the columns of its later runs.
+    /// Records the files that a statement with unbound parameters needs. Such a statement is planned only to report its result
+    /// columns, which should match the columns that it returns when it is executed.
     pub(super) fn add_open_scans(&mut self, analysed: &LogicalPlan) {
         let mut scans = Vec::new();
         let mut conditions = Vec::new();
@@ -193,7 +197,8 @@ impl<'a> NeedCollector<'a> {
                 LogicalPlan::Limit(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
             );
         });
-        // Each run of `*` without a limit has the columns of all files. The result has a stand-in for each scan that `*` covers.
+        // `SELECT *` without a limit returns the columns of all files. Detect it by counting placeholder columns: the result has
+        // one for each scan that `*` covers.
         let stand_ins = analysed.schema().fields().iter().filter(|field| field.name().starts_with(STAND_IN));
         let has_all_columns = stand_ins.count() >= scans.len();
         for directory in scans {

@@ -1,4 +1,4 @@
-//! The facts about a statement's needed files that only its syntax shows, and not its plan.
+//! Inspects a statement's syntax for features that affect which files it needs, but that are not visible in its plan.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
@@ -12,7 +12,8 @@ use flightcache_dialect::walk::{visit, visit_expressions_mut};
 use crate::resolve::Syntax;
 
 impl Syntax {
-    /// Returns the facts about the outermost query, or `None` unless the statement is a query or an `EXPLAIN` of a query.
+    /// Returns the syntactic features of the outermost query, such as a `*` or a `LIMIT`. Returns `None` unless the statement is
+    /// a query or an `EXPLAIN` of a query.
     pub(super) fn of(parsed: &Parsed) -> Option<Self> {
         let query = query_of(parsed)?;
         let has_limit = query.fetch.is_some()
@@ -35,7 +36,8 @@ impl Syntax {
     }
 }
 
-/// Returns whether a query has a word that makes it need all files, for a reason that its plan does not show.
+/// Returns whether a query contains a keyword that makes it depend on the schemas of all files. The plan does not show such a
+/// dependency.
 ///
 /// A natural join compares whichever columns its tables have in common, a pivot keeps all columns that it does not name, and
 /// `typeof` turns the name of a type into a constant.

@@ -130,7 +130,8 @@ fn add_origins(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
     });
 }
 
-/// Returns whether a type is one that no other file can widen.
+/// Returns whether a column of this type keeps its type when the schemas of more files are merged in, because no wider type
+/// exists.
 fn is_widest(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Boolean | DataType::Float64)
 }

@@ -33,16 +33,17 @@ use super::sessions::{Spilling, StatementState};
 use super::walk::{for_each_expr, for_each_part};
 use crate::lock;
 
-/// Maximum number of rows or aggregate states that the scan of a *small* run returns.
-/// One thread then needs only milliseconds for the rest of the plan.
+/// Maximum number of rows or partial aggregates that a scan may return for its execution to count as *small*. Small executions
+/// can use a cached single-threaded plan, because one thread processes this many rows in milliseconds.
 const MAX_SMALL_ROWS: usize = 32 << 10;
-/// A statement is planned for its specific values, instead of reusing its generic plan, if its files are at least this many
-/// times as large as in any earlier execution whose scan returned few rows.
+/// Growth factor of the input at which a statement is planned afresh instead of reusing its cached physical plan. The size of
+/// its files is compared with the largest input of any earlier execution that returned few rows from its scan.
 const MAX_GROWTH: u64 = 8;
-/// Number of row groups, as read by recent runs, for which a scan gets one partition.
-/// The cache reads eight row groups of a partition in parallel.
+/// Number of row groups per scan partition. The scan's number of row groups is estimated from recent executions. Within a
+/// partition, the cache reads eight row groups in parallel.
 const ROW_GROUPS_PER_PARTITION: u64 = 16;
-/// Number of executions with small scan results that must follow a large one before a statement's generic plan is used again.
+/// After a statement's scan has returned many rows, its cached physical plan is not used until this many executions have
+/// returned few rows.
 const RUNS_AFTER_LARGE: u32 = 8;
 
 pub(super) type GenericPlans = PlanCache<Key, Arc<Mutex<Entry>>>;
@@ -57,12 +58,14 @@ pub(super) struct Key {
     context: String,
 }
 
-/// An entry holds the history and the generic plan of one key. Its lock guards only these fields, and is taken within `exempt`.
+/// A cache entry for statements that differ only in filter constants: their execution history and their reusable physical plan.
+/// The entry's lock guards only these fields, and is taken within `exempt`.
 #[derive(Clone, Default)]
 pub(super) struct Entry {
     history: History,
     plan: Option<Arc<GenericPlan>>,
-    /// Whether a generic plan was tried and rejected, because it would be worse than a specific plan or cannot be copied.
+    /// Whether building a reusable physical plan was tried and given up, because the plan cannot be copied or would be slower
+    /// than planning for the actual constants.
     is_refused: bool,
 }
 
@@ -72,7 +75,8 @@ struct History {
     /// execution.
     small_bytes: u64,
     runs_to_wait: u32,
-    /// The largest number of row groups that a run has read. The number is halved with each later run.
+    /// A decaying maximum of the number of row groups that an execution reads. The previous value is halved after each
+    /// execution.
     row_groups: u64,
     reads_states: bool,
 }
@@ -92,20 +96,21 @@ impl History {
     }
 }
 
-/// Records the outcome of a run in the history of its key.
-/// A run that fails or is cancelled drops the report, and records nothing.
+/// A handle for recording an execution's statistics in the plan cache, where they decide whether a plan is reused. A failed or
+/// cancelled execution drops the handle, and records nothing.
 pub(crate) struct RunReport {
     entry: Arc<Mutex<Entry>>,
     file_bytes: u64,
 }
 
 impl RunReport {
-    /// Adds the file size of the only scan in `plan` to the report. `plan` holds a run's operators before their files are packed.
+    /// Returns this report with the total size of the files that `plan` scans, or `None` unless the plan has exactly one scan.
+    /// Call this before the scan's files are grouped for execution.
     pub(super) fn of(self, plan: &Arc<dyn ExecutionPlan>) -> Option<Self> {
         Some(Self { file_bytes: OnlyScan::of(plan)?.file_bytes(), ..self })
     }
 
-    /// Reports a run that has ended on this node.
+    /// Records the statistics of an execution that has completed on this node in the plan cache.
     pub(crate) fn finish(self, scan: &OnlyScan, meter: &ScanMeter) {
         let output_rows = scan.output_rows();
         exempt(|| {
@@ -118,9 +123,10 @@ impl RunReport {
 }
 
 impl PlannedStatement {
-    /// Returns the operators for a bound plan from its generic plan, if a generic plan suits this run.
+    /// Builds the physical plan from a *generic plan*, which is cached for all statements that differ only in filter constants,
+    /// if such a plan suits this execution.
     ///
-    /// Also returns the run's report, which is `None` if the statement can never have a generic plan.
+    /// Also returns a handle for recording the execution's statistics, or `None` if the statement can never have a generic plan.
     pub(super) async fn generic_operators(
         &self,
         plan: &LogicalPlan,
@@ -136,7 +142,8 @@ impl PlannedStatement {
         };
         if generic.is_none() {
             let planned = Box::pin(self.plan_hiding(&split.rest, table, &filters)).await?;
-            // The plan has no scan left. Other values may leave files to scan, so the entry is not marked as refused.
+            // These filter constants pruned the whole scan, so this plan cannot be reused. Other constants may leave files to
+            // scan, so a later execution may try again.
             if planned.as_ref().is_some_and(|planned| OnlyScan::of(planned).is_none()) {
                 return Ok((None, report));
             }
@@ -167,14 +174,16 @@ impl PlannedStatement {
         let plans = &self.scope.planner.generic_plans;
         Ok(plans.get(&key).unwrap_or_else(|| {
             let entry = Arc::default();
-            // The operators take about as much as their key.
+            // Estimate the entry's size as twice that of the logical plan in its key, because the physical plan takes about as
+            // much memory.
             plans.put(key, Arc::clone(&entry), 2 * plan_bytes(&split.rest));
             entry
         }))
     }
 
-    /// Plans the `rest` of a statement over the rows that match `filters`.
-    /// Returns `None` if planning fails for a cause other than the table.
+    /// Builds a single-partition physical plan for `rest`, a logical plan from which `filters` were removed. The filters select
+    /// the files on which size estimates are based. Errors from reading the table are returned, and any other planning failure
+    /// gives `None`.
     async fn plan_hiding(
         &self,
         rest: &LogicalPlan,

@@ -27,7 +27,7 @@ use crate::plan::walk::{for_each_expr, has_node, has_part, scanned};
 const MAX_NODES: usize = 64;
 
 pub(super) struct Split {
-    /// The plan without the comparisons. Its scan holds only the table's schema.
+    /// The plan without its comparisons of columns with constants. Its scan holds only the table's schema, not the open table.
     pub(super) rest: LogicalPlan,
     pub(super) table: Arc<dyn TableProvider>,
     scan: LogicalPlan,
@@ -36,7 +36,7 @@ pub(super) struct Split {
 }
 
 impl Split {
-    /// Splits a plan.
+    /// Splits a plan into its comparisons of columns with constants, and the remaining plan.
     ///
     /// Returns `None` unless the plan is a chain of nodes above one scan, has a comparison that can be pushed to the scan, and
     /// otherwise calls only immutable functions.
@@ -93,7 +93,8 @@ impl Split {
         if let Some(others) = conjunction(others) {
             let filter = LogicalPlan::Filter(Filter::try_new(others, Arc::new(self.scan.clone())).ok()?);
             let LogicalPlan::Filter(filter) = state.optimizer().optimize(filter, state, |_, _| {}).ok()? else { return None };
-            // These comparisons have passed the barriers of granted views, so they must be unable to fail.
+            // Accept only comparisons that cannot fail. They were pushed below the security barriers of views, where an error
+            // could reveal a hidden row.
             (matches!(*filter.input, LogicalPlan::TableScan(_)) && only_compares(&filter.predicate, schema)).then_some(())?;
             filters.push(filter.predicate);
         }
@@ -112,7 +113,8 @@ fn is_comparing(condition: &Expr, schema: &DFSchema) -> bool {
             Expr::BinaryExpr(binary) if binary.op.is_logic_operator() => pending.extend([&*binary.left, &*binary.right]),
             Expr::IsNull(operand) if matches!(**operand, Expr::Column(_)) || value_of(operand).is_some() => {}
             _ if Comparison::of(term, schema).is_some() => {}
-            // A local time is converted for its comparison with `now()`, and the optimizer converts the constant instead.
+            // Also accept a comparison of a local timestamp column with `now()`. The column is wrapped in a time zone
+            // conversion, but the optimizer moves that conversion to the constant.
             _ if has_part(term, |part| volatility(part) == Volatility::Stable)
                 && !has_part(term, |part| !matches!(part, Expr::Column(_)) && !may_be_in_constant(part)) => {}
             _ => return false,
@@ -152,9 +154,10 @@ fn scanned_column(column: &Column, mut input: &LogicalPlan) -> Option<Expr> {
     }
 }
 
-/// Rewrites a comparison to one of the bare column with literals of the column's type, if that needs no computation.
+/// Rewrites a comparison so that the column is not cast, and the literals have the column's type. Returns `None` if that would
+/// require evaluating an expression.
 ///
-/// This lets most runs skip the optimizer.
+/// This lets most executions skip the optimizer.
 fn in_column_type(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let comparison = Comparison::of(expr, schema)?;
     let column = Expr::Column(comparison.column.clone());
@@ -199,7 +202,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the rest of a statement's plan, and its filters as text.
+    /// Plans `sql`, and extracts its comparisons with constants. Returns the remaining plan, and the comparisons as text.
     async fn split(sql: &str) -> Option<(LogicalPlan, String)> {
         let context = SessionContext::new();
         context.sql("CREATE TABLE t (a INT, b INT, s VARCHAR)").await.unwrap();

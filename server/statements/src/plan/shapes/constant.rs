@@ -78,8 +78,8 @@ impl Constant {
         Some(Self { value: ScalarValue::from(text).cast_to(&self.value.data_type()).ok()?, ..self.clone() })
     }
 
-    /// Returns whether a comparison with a column of this type is analysed in the same way for all values of the
-    /// constant's class.
+    /// Returns whether a cached plan can be reused when this constant is compared with a column of this type. That requires the
+    /// comparison to be analysed in the same way for all constants of the same kind.
     pub(super) fn suits(&self, column: &DataType) -> bool {
         match (&self.class, column) {
             (_, DataType::Dictionary(_, values)) => self.suits(values),
@@ -137,7 +137,7 @@ fn class_of(text: &str) -> Option<Class> {
 
 /// Splits a date like `2031-04-05`, or a timestamp like `2031-04-05 12:00:00.123456+02:00`, into its local part and its offset.
 fn split_time(text: &str) -> Option<(&str, &str)> {
-    // Each digit is the greatest that may stand in its place.
+    // A template for timestamps, in which each digit is the highest digit allowed at that position.
     const FORM: &[u8] = b"9999-19-39 29:59:59.999999";
     let fits = |&(byte, &form): &(u8, &u8)| match form {
         b'0'..=b'9' => (b'0'..=form).contains(&byte),

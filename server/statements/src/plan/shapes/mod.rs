@@ -51,14 +51,15 @@ struct TemplateKey {
     shape: Arc<[u8]>,
     /// For each constant, its value if that value is part of the key, or `None` if the value may vary.
     fixed: Vec<Option<ScalarValue>>,
-    /// The stand-in columns. One request may analyse its statement several times, each time with different columns.
+    /// The placeholder columns that represent columns of unopened files. They are part of the key because one request may
+    /// analyse its statement several times with different placeholders.
     stand_ins: BTreeSet<String>,
     has_samples: bool,
 }
 
 #[derive(Clone)]
 enum Progress {
-    /// A statement was analysed with these values.
+    /// The statement has been seen with these constants, but has no reusable plan template yet.
     Seen(Arc<[ScalarValue]>),
     Ready(Arc<Template>),
     Refused,
@@ -72,8 +73,8 @@ struct Template {
 }
 
 impl StatementShapes {
-    /// Returns the syntax of the statements that match `shape` apart from their filter constants, or `None` unless they are
-    /// known to be queries.
+    /// Returns the cached syntactic features of an earlier query that differs from `shape` only in filter constants, or `None`
+    /// if no such query is known.
     pub(super) fn syntax(&self, shape: &StatementShape) -> Option<Syntax> {
         Some(self.known.get(&shape.key)?.0)
     }
@@ -89,8 +90,8 @@ pub(super) struct ShapedAnalysis<'a> {
 }
 
 impl ShapedAnalysis<'_> {
-    /// Builds the statement from a cached plan template, and opens its tables in `scope`. If the result is `None`, `scope` has
-    /// resolved no name.
+    /// Builds the statement from a cached plan template, and opens its tables in `scope`. Returns `None` if no template applies,
+    /// in which case `scope` is left without any resolved names.
     pub(super) async fn reuse(&self, scope: &mut Arc<StatementScope>) -> Result<Option<CachedStatement>> {
         let key = self.key(scope);
         let Some(Progress::Ready(template)) = scope.planner.shapes.templates.get(&key) else { return Ok(None) };
@@ -108,8 +109,8 @@ impl ShapedAnalysis<'_> {
         Ok(Some(CachedStatement { analysed, ..template.statement.clone() }))
     }
 
-    /// Takes the next step towards a plan template for statements that differ from `real` only in filter constants. `real` was
-    /// analysed in `scope`.
+    /// Records the statement `real`, which was analysed in `scope`. Once the same statement has been seen with different filter
+    /// constants, tries to build a reusable plan template for it.
     pub(super) async fn learn(&self, real: &CachedStatement, scope: &Arc<StatementScope>) {
         if !real.is_shared_in(scope) || scope.tables.cache.files().lacks_files() {
             return;
@@ -148,7 +149,8 @@ impl ShapedAnalysis<'_> {
                 has_all = false;
             }
         }
-        // A value that equals its marker proves nothing.
+        // The template is verified by substituting the real constants for its placeholder values. That proves nothing if a real
+        // constant happens to equal its placeholder.
         let is_marker = |(literal, at): &(ScalarValue, usize)| self.literal(*at, literal).as_ref() == Some(literal);
         let Some(plan) = self.plan_from(&template).filter(|_| has_all && !template.markers.iter().any(is_marker)) else {
             return Some(self.seen());
@@ -159,8 +161,8 @@ impl ShapedAnalysis<'_> {
         is_same.then(|| Progress::Ready(Arc::new(template)))
     }
 
-    /// Returns a template's plan with this statement's values, or `None` if a value has no exact literal of its placeholder's
-    /// type.
+    /// Substitutes this statement's constants for the placeholders in a cached plan template. Returns `None` if a constant
+    /// cannot be converted exactly to its placeholder's type.
     fn plan_from(&self, template: &Template) -> Option<LogicalPlan> {
         let literals = template.markers.iter().map(|(marker, at)| Some((marker, self.literal(*at, marker)?)));
         let literals: Vec<(&ScalarValue, ScalarValue)> = literals.collect::<Option<_>>()?;
@@ -216,8 +218,8 @@ impl ShapedAnalysis<'_> {
     }
 }
 
-/// Returns the placeholder values among the literals that a plan's filters compare with columns, each with its index in
-/// `markers`.
+/// Finds the placeholder constants `markers` in a plan's filters, where they are compared with columns. Returns each literal
+/// found, with its index in `markers`.
 fn find_markers(plan: &LogicalPlan, markers: &[Option<Constant>], is_in_utc: bool) -> Vec<(ScalarValue, usize)> {
     let mut found = Vec::new();
     for_each_node(plan, |node| {

@@ -1,6 +1,7 @@
-//! A statement's shape: its tokens and the types of its parameters, without the constants that a `WHERE` seems to compare.
+//! A statement's *shape* is its key in the cache of plan templates. It consists of the tokens and the parameter types, without
+//! the constants that appear to be compared in a `WHERE` clause.
 //!
-//! Tokens only suggest those constants. The analysed plan decides which of them may change.
+//! The tokens identify only candidates. The analysed plan decides which constants may really vary.
 
 use std::hash::Hash as _;
 use std::sync::Arc;
@@ -21,8 +22,8 @@ use crate::request::{Handle, Parameters};
 /// constants.
 const MAX_BYTES: usize = 32 << 10;
 const MAX_CONSTANTS: usize = 256;
-/// A constant may be cast to one of these types, none of which cuts a value silently.
-/// Casts within one list may follow each other. The narrowest type of a list comes first.
+/// The types to which a constant may be cast without preventing the reuse of its plan. None of these casts silently truncates a
+/// value. Each inner list holds the types whose casts may be chained, narrowest type first.
 const TYPE_NAMES: [&[&str]; 6] = [
     &["int2", "smallint", "int4", "int", "integer", "int8", "bigint"],
     &["text", "varchar"],
@@ -34,7 +35,7 @@ const TYPE_NAMES: [&[&str]; 6] = [
 
 pub(crate) struct StatementShape {
     pub(super) key: Arc<[u8]>,
-    /// The parameters come first, and then the constants of the text.
+    /// The statement's constants: first the parameter values, and then the literals in the text.
     pub(super) constants: Vec<Constant>,
     /// The token index of each constant that comes from the text.
     tokens: Vec<usize>,
@@ -72,7 +73,8 @@ impl StatementShape {
                 Token::Placeholder(name) => {
                     let name = if name == "?" { question_marks.next()?.to_string() } else { name.get(1..)?.to_owned() };
                     let parameter = &mut constants[names.iter().position(|known| *known == name)?];
-                    // Each use of a date or timestamp parameter could cast it to a different type.
+                    // If a date or timestamp parameter is cast, reuse the plan only for the same value, because each use of the
+                    // parameter could cast it to a different type.
                     parameter.class.take_if(|class| match operand().map(|operand| operand.type_name) {
                         Some(None) => false,
                         Some(name) => {

@@ -21,7 +21,8 @@ use self::pool::StatementPool;
 use self::spill::SpillDirectory;
 use crate::SqlConfig;
 
-/// Bytes of statement memory for each spill file that a sort may merge at once.
+/// Bytes of SQL memory per spill file in a merge. The total SQL memory divided by this number limits how many files a sort
+/// merges at once.
 ///
 /// Without this bound, the first sort that merges would take the memory that all other sorts need.
 /// TPC-H's query 21 has twenty concurrent sorts.

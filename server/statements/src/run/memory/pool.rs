@@ -15,9 +15,11 @@ use flightcache_guard::{Declared, Guard, exempt};
 
 use crate::lock;
 
-/// The last `1 / FAIR_PART` of the pool is granted in fair shares only, so that operators which start late can still work.
+/// Once only `1 / FAIR_PART` of the memory pool is free, each operator is limited to an equal share, so that operators which
+/// start late still get memory.
 const FAIR_PART: usize = 4;
-/// Minimum bytes of the part of the pool that is granted in fair shares only. A smaller pool has fair shares from the start.
+/// Minimum size in bytes of the pool's reserve, from which an operator gets memory only up to an equal share. In a pool smaller
+/// than this, operators are always limited to equal shares.
 const MIN_FAIR_BYTES: usize = 256 << 20;
 
 /// The memory pool of all statements. Its errors name no other consumer, which would reveal one user's statement to another user.
@@ -33,13 +35,14 @@ struct Usage {
     all: Budget,
     /// The budget of each user whose role limits memory. An entry exists while the user has consumers.
     users: HashMap<Arc<str>, Budget>,
-    /// The job of each consumer, by the consumer's id.
+    /// The statement execution that each memory consumer belongs to, by the consumer's id.
     jobs: HashMap<usize, ConsumerJob>,
 }
 
 #[derive(Debug)]
 struct ConsumerJob {
-    /// The job's count of memory that the pool has granted. The guard first stops the jobs that use memory beyond that.
+    /// The amount of memory that the statement has reserved from the pool. When memory runs out, statements that have allocated
+    /// more than they reserved are stopped first.
     declared: Declared,
     /// The job's user and that user's memory limit in bytes, if the user has a limit.
     limited: Option<(Arc<str>, usize)>,
@@ -73,8 +76,8 @@ impl Budget {
         let fair_bytes = share_bytes.saturating_sub(reservation.size());
         // As long as the total stays within this many bytes, any reservation may grow beyond its share.
         let open_bytes = limit_bytes.saturating_sub((limit_bytes / FAIR_PART).max(MIN_FAIR_BYTES));
-        // If no consumer can exceed its share, a share is always granted, because a sort that holds nothing cannot
-        // spill to make room.
+        // In a small pool, where all consumers are limited to their fair share, grant that share even if the pool is full. A
+        // sort that holds no memory yet cannot spill to make room.
         if open_bytes == 0 {
             return fair_bytes;
         }
@@ -83,8 +86,8 @@ impl Budget {
 }
 
 impl Usage {
-    /// Applies `change` to the pool's budget and to the budget of the consumer's user.
-    /// Returns the declared memory of the consumer's job.
+    /// Applies `change` to the pool's budget and to the budget of the consumer's user. Returns the counter of memory that the
+    /// consumer's statement has reserved.
     fn change(&mut self, consumer: &MemoryConsumer, change: impl Fn(&mut Budget)) -> Option<&Declared> {
         change(&mut self.all);
         let job = self.jobs.get(&consumer.id())?;
@@ -204,7 +207,7 @@ mod tests {
         spilling[0].try_grow(3_072 * MIB).unwrap();
         let refused = spilling[0].try_grow(1).unwrap_err();
         assert_eq!(from_datafusion(&refused).cause, Some(Cause::OperatorMemory));
-        // The others still get their shares, until the pool is full.
+        // The other consumers still get their fair shares of memory, until the pool is full.
         for other in &spilling[1..9] {
             assert!(other.try_grow(129 * MIB).is_err());
             other.try_grow(128 * MIB).unwrap();

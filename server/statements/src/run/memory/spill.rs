@@ -89,7 +89,8 @@ impl Write for UnnamedFile {
         let count = bytes.len() as u64;
         let add = |used: u64| used.checked_add(count).filter(|used| *used <= quota.limit_bytes);
         if quota.used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
-            // The message begins as DataFusion's own does. An I/O error loses its type on the way from another node.
+            // Begin the message like DataFusion's own error for this limit. The error must be recognisable by its text, because
+            // it loses its type when it is sent between nodes.
             let limit = ByteSize(quota.limit_bytes);
             return Err(io::Error::other(format!("The used disk space during the spilling process exceeds sql_spill, {limit}")));
         }

@@ -72,7 +72,8 @@ impl Group {
         Ok(deleted)
     }
 
-    /// Returns a mapper that reads one root column for each key field, reduced to the structs that lead to that field.
+    /// Returns a mapper that reads the key fields of the equality deletes. Each key field is read as its top-level column, with
+    /// all unrelated struct fields removed.
     fn mapper(&self, metadata: &TableMetadata) -> Result<ColumnMapper> {
         let fields = self.ids.iter().map(|&id| metadata.key_field(id)).collect::<Result<Vec<_>>>()?;
         let (schema, rules) = metadata.to_arrow(&fields)?;

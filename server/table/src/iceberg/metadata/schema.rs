@@ -126,8 +126,8 @@ impl NestedField {
         Ok(with_field_id(field, (*id).into()))
     }
 
-    /// Returns this field reduced to the structs that lead to the field `id`, with all fields optional. Returns `None` unless
-    /// this field is or contains the field `id`.
+    /// Returns a copy of this field that keeps only the nested field `id` and its enclosing structs, all made optional. Returns
+    /// `None` unless this field is or contains the field `id`.
     fn leading_to(&self, id: i32) -> Option<Self> {
         let kind = match &self.kind {
             Type::Primitive(_) if self.id == id => self.kind.clone(),

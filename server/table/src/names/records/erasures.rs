@@ -1,5 +1,5 @@
-//! Stores erasures as records next to the tables, so that both are persisted and replicated together.
-//! `engine/src/engine/erase.rs` applies the erasures.
+//! Stores erasures (requests to wipe a table's cached data) as records next to the tables, so that both are persisted and
+//! replicated together. `engine/src/engine/erase.rs` applies the erasures.
 //!
 //! A record is named `erase://ID`, and its text begins with its format version:
 //! `{"erase":1,"id":7,"urls":["s3://lake/customers/"]}`. A release without erasures stores and replicates the text, but hides it
@@ -16,8 +16,8 @@ use super::{MAX_DEFINITION_BYTES, Record, Records, check_lengths};
 
 pub(super) const PREFIX: &str = "erase://";
 const VERSION: u64 = 1;
-/// Maximum number of erasure records. Beyond it, the oldest are dropped. Nodes of earlier releases count these records toward
-/// their limit of 1,000 tables.
+/// Maximum number of stored requests to erase cached data. Beyond it, the oldest are dropped. Nodes of earlier releases count
+/// these records toward their limit of 1,000 tables.
 pub const MAX_ERASURES: usize = 200;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,7 +40,8 @@ impl Records {
 }
 
 impl TableRegistry {
-    /// Returns the erasures whose format version this release can read, oldest first.
+    /// Returns the stored requests to erase cached data, oldest first. Skips records in a format version that this release
+    /// cannot read.
     #[doc(hidden)]
     pub fn erasures(&self) -> Vec<Erasure> {
         let parse = |record: &Record| Some(Erasure { at_ms: record.at, ..serde_json::from_str(record.text.as_ref()?).ok()? });
@@ -50,8 +51,8 @@ impl TableRegistry {
         erasures
     }
 
-    /// Stores an erasure, and returns its record. If the URLs do not fit one record, they are replaced by their parent
-    /// directories.
+    /// Stores a request to erase the cached data of `urls`, and returns its record. If the URLs do not fit one record, they are
+    /// replaced by their parent directories.
     #[doc(hidden)]
     pub async fn add_erasure(self: &Arc<Self>, id: u64, mut urls: Vec<String>) -> Result<NamedTable> {
         for _ in 0..urls.iter().map(|url| url.matches('/').count()).max().unwrap_or(0) {

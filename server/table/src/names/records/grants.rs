@@ -52,7 +52,8 @@ fn ledger_name(view: &str) -> String {
     format!("{}://{:032x}", &name[..name.floor_char_boundary(MAX_NAME_BYTES - 35)], xxh3_128(view.as_bytes()))
 }
 
-/// Returns a view's text without its trailing mark, or `None` if `text` is not a marked view.
+/// Strips the trailing marker from a view's serialized definition. The marker shows that the definition was written by a release
+/// that stores grants separately. Returns `None` if `text` is not a view with this marker.
 pub(super) fn unmarked(text: &str) -> Option<&str> {
     text.strip_suffix(MARK).filter(|text| ViewDefinition::is_view(text))
 }
@@ -75,8 +76,8 @@ impl Records {
         }
         let view = ViewDefinition::parse(text)?;
         let ledger = self.ledger(name);
-        // A writer may change an ownerless view in its schema. The new query must not get the rights of a concurrently assigned
-        // owner.
+        // Anyone with write access to a schema may replace an ownerless view in it. Revoke all grants in that case, so that the
+        // new query cannot run with the rights of an owner that another node assigns concurrently.
         if (self.text(name).is_none() && ledger.has_grants()) || (name.contains('/') && ledger.grants().is_none()) {
             self.revoke_all(name, Kind::Rewrite);
         }
@@ -95,8 +96,8 @@ impl Records {
         }
     }
 
-    /// Records the difference between a view's current grants and `wanted` in its replicated set of grants, plus a revocation
-    /// for each role in `revoked`.
+    /// Updates a view's replicated set of grants to match `wanted`. Also records an explicit revocation for each role in
+    /// `revoked`.
     pub(in super::super) fn set_grants(&mut self, name: &str, wanted: Option<&Grants>, revoked: &[String]) -> Result<()> {
         let (mut ledger, tag) = self.ledger_to_change(name);
         let known = ledger.grants();
@@ -121,9 +122,11 @@ impl Records {
         Ok(())
     }
 
-    /// Joins a ledger from another node with the local ledger, and returns the record to apply. That record is later than each
-    /// input that it differs from, so the other node accepts it. Returns `None` if `record` is not a ledger that differs from a
-    /// local record, or is older than the ledger's tombstone.
+    /// Merges another node's record of a view's grants with the local record, and returns the merged record. If the result
+    /// differs from either input, it gets a later timestamp than that input, so that both nodes accept it.
+    ///
+    /// Returns `None` if there is nothing to merge: `record` does not hold grants, does not conflict with a local record, or is
+    /// older than the local tombstone.
     pub(super) fn joined(&self, record: &NamedTable) -> Option<NamedTable> {
         let known = self.by_name.get(&record.name).filter(|known| is_ledger(&record.name) && known.text != record.url)?;
         let theirs = Ledger::parse(record.url.as_ref()?).filter(|_| known.text.is_some() || known.at < record.at)?;
@@ -132,8 +135,9 @@ impl Records {
         Some(NamedTable { name: record.name.clone(), url, at: at.min(MAX_AT - 1) })
     }
 
-    /// Reconciles the ledgers with the copies of the grants in the views' records, after records from another node were applied.
-    /// Each record in `taken` has a flag that says whether it replaced a marked view.
+    /// Reconciles each view's replicated set of grants with the copy in the view's definition, after the records `taken` from
+    /// another node were applied. A record's flag says whether the definition that it replaced was written by a release that
+    /// stores grants separately.
     pub(super) fn settle_taken(&mut self, taken: &[(&NamedTable, bool)]) {
         let mut views = BTreeSet::new();
         for (record, is_current) in taken {
@@ -179,7 +183,7 @@ impl Records {
         };
         let record = ledger_name(name);
         let known = self.by_name.get(&record).and_then(|known| known.text.clone());
-        // A superseded record does not start a ledger, because the later record determines the grants.
+        // Do not create a set of grants from an outdated view definition, because the newer definition determines the grants.
         if known.is_none() && (grants.is_none() || self.by_name.get(name).is_none_or(|current| current.at != at)) {
             return;
         }
@@ -191,8 +195,8 @@ impl Records {
         }
     }
 
-    /// Returns a view's replicated set of grants, or an empty set if there is none. If the set has expired, the empty set
-    /// counts all changes up to the time of its tombstone as seen.
+    /// Returns a view's replicated set of grants, or an empty set if there is none. If an earlier set was replaced by a
+    /// tombstone, the empty set treats all grants up to that time as removed, so that a merge cannot restore them.
     fn ledger(&self, view: &str) -> Ledger {
         let record = self.by_name.get(&ledger_name(view));
         let parsed = record.and_then(|record| Ledger::parse(record.text.as_ref()?)).filter(|ledger| ledger.of == view);
@@ -201,7 +205,8 @@ impl Records {
 
     fn ledger_to_change(&self, view: &str) -> (Ledger, Tag) {
         let mut ledger = self.ledger(view);
-        // The tombstone of an earlier ledger may have been evicted.
+        // The view may have had grants whose tombstone has since been evicted. Treat all grants from before the latest evicted
+        // tombstone as removed.
         if !self.by_name.contains_key(&ledger_name(view)) {
             ledger.floor = self.horizon.unwrap_or_default();
         }
@@ -219,7 +224,8 @@ impl Records {
         let in_use: HashSet<String> =
             self.tables().filter(|(_, text)| ViewDefinition::is_view(text)).map(|(name, _)| ledger_name(name)).collect();
         let unused = self.live().filter(|(name, _)| is_ledger(name) && !in_use.contains(*name));
-        // A ledger that has grants is kept, because it may have arrived before its view.
+        // Keep a record that still has grants even if its view is unknown, because replication may deliver the grants before the
+        // view.
         let dropped = unused.filter(|(_, text)| Ledger::parse(text).is_some_and(|ledger| !ledger.has_grants()));
         let mut dropped: Vec<(u64, String)> = dropped.map(|(name, _)| (self.by_name[name].at, name.clone())).collect();
         dropped.sort_unstable();

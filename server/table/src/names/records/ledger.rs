@@ -39,12 +39,13 @@ pub(super) enum Kind {
     Owner,
     /// A revocation of all grants, caused by `DROP VIEW`.
     Drop,
-    /// A revocation of all grants, caused by a new query that a writer may have supplied. Unlike `Drop`, it does not block
-    /// later grants from nodes of older releases.
+    /// A revocation of all grants, because the view got a new query that may come from a user who only has write access to its
+    /// schema. Unlike `Drop`, it does not block later grants from nodes of older releases.
     Rewrite,
 }
 
-/// A grant or a revocation, as its time, run, kind and role. The oldest entry sorts first.
+/// A grant or a revocation: its time, the id of the server process that made it, its kind, and the role. The oldest entry sorts
+/// first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Entry(u64, u64, Kind, String);
 
@@ -71,8 +72,8 @@ pub(super) struct Ledger {
     version: u64,
     /// The view's name.
     pub(super) of: String,
-    /// All changes up to this time count as seen, whichever process made them. This stands in for evicted per-process times,
-    /// and for an expired record of grants.
+    /// A lower bound for the version vector: all changes up to this time count as seen, whichever process made them. It replaces
+    /// the vector's evicted entries, and the history of an expired record of grants.
     pub(super) floor: u64,
     seen: BTreeMap<u64, u64>,
     granted: BTreeSet<Entry>,
@@ -98,8 +99,8 @@ impl Ledger {
         times.sort_unstable_by(|a, b| b.cmp(a));
         self.floor = self.floor.max(times.get(MAX_RUNS).copied().unwrap_or_default());
         self.seen.retain(|_, at| *at > self.floor);
-        // A revocation supersedes earlier equal revocations of the same run, because a ledger that has seen it has also seen
-        // those.
+        // Of identical revocations by one server process, keep only the latest. A replica that has seen the latest has also seen
+        // the earlier ones.
         let mut kept = BTreeSet::new();
         let latest = self.revoked.into_iter().rev().filter(|Entry(_, run, kind, role)| kept.insert((*run, *kind, role.clone())));
         self.revoked = latest.take(MAX_REVOCATIONS).collect();
@@ -157,14 +158,14 @@ impl Ledger {
         joined
     }
 
-    /// Applies the grants that a legacy node wrote into a view's record at the time `at`. The record does not show which changes
-    /// its writer had seen, so every ambiguity is resolved by denying access:
+    /// Applies the grants that a node of an older release wrote into a view's record at the time `at`. The record does not show
+    /// which changes its writer had seen, so every ambiguity is resolved by denying access:
     ///
     /// - Older grants that the record lacks are revoked. If `is_current` is set, all grants that the record lacks are revoked.
     /// - Only grants that were never revoked are added, because a new `GRANT` looks the same as a change by a node that has
     ///   missed the `REVOKE`.
     ///
-    /// All nodes derive the same tags, so each node can adopt the record independently.
+    /// All nodes derive the same entries from the record, so each node can import the record independently.
     pub(super) fn adopt(&mut self, grants: Option<&Grants>, at: u64, is_current: bool) {
         let tag = Tag { at, run: RELEASED };
         let is_new = !self.has_seen(at, RELEASED);
@@ -181,8 +182,8 @@ impl Ledger {
         self.revoke_where(tag, |grant| (grant.0 < at || (is_new && is_current)) && is_lacking(grant));
         if is_new {
             self.see(tag);
-            // Retag earlier adopted grants. A node that has adopted only this record counts their tags as seen, and would remove
-            // them.
+            // Give the grants that were imported earlier from older releases this record's timestamp. Otherwise, a node that has
+            // imported only this record would treat them as seen and revoked, and remove them in a merge.
             let renewed = |grant: Entry| if grant.1 == RELEASED { entry(grant.2, &grant.3) } else { grant };
             self.granted = std::mem::take(&mut self.granted).into_iter().map(renewed).chain(allowed).collect();
         }

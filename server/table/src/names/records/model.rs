@@ -65,8 +65,8 @@ impl Statement {
 #[derive(Default)]
 struct Node {
     records: Records,
-    /// Set for a node of an earlier release, which has no ledgers. It holds that node's records, where the later record wins as a
-    /// whole.
+    /// The node's records, if it simulates an older release. Such a release does not merge grants: the later record replaces the
+    /// earlier one completely.
     released: Option<BTreeMap<String, NamedTable>>,
     /// Indexes of the statements that this node knows.
     knows: BTreeSet<usize>,
@@ -114,8 +114,8 @@ struct Event {
     before: Option<Grants>,
 }
 
-/// Returns whether some `known` statement that satisfies `gives` had seen every known statement that satisfies `takes` or drops
-/// the view.
+/// Returns whether a grant is in effect according to the `known` statements. Some statement that grants it (`gives`) must have
+/// seen every statement that revokes it (`takes`) or drops the view.
 fn holds(events: &[Event], known: &BTreeSet<usize>, gives: impl Fn(&Event) -> bool, takes: impl Fn(&Event) -> bool) -> bool {
     let taken = known.iter().copied().filter(|&at| events[at].statement == Statement::Drop || takes(&events[at])).collect();
     known.iter().any(|&at| gives(&events[at]) && events[at].knew.is_superset(&taken))
@@ -142,7 +142,8 @@ fn check(node: &Node, events: &[Event], is_exact: bool, seed: u8) {
 fn send(nodes: &mut [Node], from: usize, to: usize) {
     let records = nodes[from].all();
     nodes[to].take(records);
-    // A node of an earlier release may replace a ledger with a concurrent one, so it does not reliably pass knowledge on.
+    // Propagate the set of known statements only between current nodes. A node of an older release overwrites concurrent grant
+    // records instead of merging them, and so may lose changes.
     if nodes[from].released.is_none() && nodes[to].released.is_none() {
         let knows = nodes[from].knows.clone();
         nodes[to].knows.extend(knows);
@@ -196,8 +197,8 @@ fn simulate(seed: u8, has_released: bool) {
                 continue;
             }
             choice if choice < 14 || nodes[at].text().is_none() => Statement::Replace(format!("SELECT {step}")),
-            // The node of the earlier release only replaces the view, with the grants that it knows. The tests below cover its
-            // own grants.
+            // In this model, the node of the older release only replaces the view, keeping the grants that it knows. Separate
+            // tests below cover grants made on such a node.
             _ if nodes[at].released.is_some() => continue,
             14 if step % 2 == 0 => Statement::Drop,
             14..19 => Statement::Grant(role),
@@ -210,7 +211,8 @@ fn simulate(seed: u8, has_released: bool) {
         if let Statement::Grant(role) = &statement {
             assert!(readers(&node.records, "v").contains(role), "seed {seed}: a GRANT holds on its node");
         }
-        // Through the node of the earlier release, a statement may have seen any earlier statement.
+        // The model does not track what a node of an older release passes on. If there is such a node, assume that a statement
+        // may have seen any earlier statement.
         let knew = if has_released { (0..events.len()).collect() } else { node.knows.clone() };
         node.knows.insert(events.len());
         events.push(Event { statement, knew, before });
