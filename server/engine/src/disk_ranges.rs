@@ -21,7 +21,8 @@ pub(crate) struct DiskRanges {
 impl DiskRanges {
     /// Returns a handle to the object's ranges on disk.
     ///
-    /// Create the handle before fetching the bytes to write. The handle writes nothing once a later invalidation has happened.
+    /// Create the handle before fetching the bytes to write. If the cache is invalidated after the handle was created, the
+    /// handle writes nothing.
     pub(crate) fn of(disk: &Arc<DiskCache>, object: Option<&Arc<ObjectId>>) -> Self {
         Self { disk: Arc::clone(disk), object: object.filter(|_| disk.is_enabled()).cloned(), forget_count: disk.forget_count() }
     }

@@ -1,4 +1,5 @@
-//! The entry point for a server's requests: a thin layer over a catalog, a store and a scanner, none of which depends on it.
+//! The entry point for a server's requests. The engine is a thin layer over the catalog, the chunk store and the scanner, which
+//! do not depend on the engine.
 
 mod catch_up;
 mod confirm;
@@ -83,7 +84,7 @@ pub struct EngineConfig {
     pub disk: DiskConfig,
     /// Fraction of the capacity that is reserved for chunks used more than once, so that one-off scans do not evict them.
     pub protected_share: f64,
-    /// Whether masks, states and small results are kept and reused.
+    /// Whether filter results, partial aggregates and small query results are cached and reused.
     pub reuse: bool,
     /// Maximum time that a load waits for memory.
     pub memory_wait: Duration,
@@ -131,14 +132,15 @@ pub struct Engine {
     erasures: erase::ErasureState,
     /// The log of changes that users requested, kept for nodes that missed them.
     shared_changes: ChangeLog,
-    /// The lock is never held across an await.
+    /// The peers that run a different release than this node. The lock is never held across an await.
     other_releases: std::sync::Mutex<witnesses::OtherReleases>,
     metrics: Arc<Metrics>,
     slow_requests: Arc<SlowRequests>,
     ledger: Arc<Ledger>,
     scan_history: Arc<ScanHistory>,
     started_at: std::time::Instant,
-    /// Past samples of the sizing curves. This lock is taken before that of the sizing models, so that both are reset together.
+    /// Earlier estimates of the object store traffic at other cache sizes. This lock is taken before the lock of the cache
+    /// simulations, so that the history and the simulations are reset together.
     sizing_history: std::sync::Mutex<sizing::SizingHistory>,
 }
 
@@ -222,7 +224,7 @@ impl Engine {
         &self.writer
     }
 
-    /// Returns the warmer, which keeps the tables of warm rules cached.
+    /// Returns the warmer, which preloads the tables that warm rules select, and keeps them cached.
     pub fn warmer(&self) -> &Arc<Warmer> {
         &self.warmer
     }
@@ -247,7 +249,8 @@ impl Engine {
         &self.ledger
     }
 
-    /// Returns the output sizes of recent SQL scans, by which a cluster decides whether to distribute a statement.
+    /// Returns the output sizes of recent SQL scans. They are used to decide whether to distribute a statement across the
+    /// cluster.
     #[doc(hidden)]
     pub fn scan_history(&self) -> &Arc<ScanHistory> {
         &self.scan_history
@@ -315,12 +318,14 @@ impl Engine {
     /// This never waits for a load in flight, because that load may itself be waiting for the caller.
     #[doc(hidden)]
     pub async fn cached_peer_footer(&self, request: &FooterRequest, caller: &Caller) -> Result<FooterAnswer> {
-        // The requesting node may have started after a refresh, so exclude footers that were confirmed before the refresh.
+        // The requesting node may have started after the table was refreshed, and so may not know of the refresh. Do not send
+        // it a footer that was last validated before the refresh.
         let refreshed_at = self.catalog.tables().refreshed_at(&request.url).filter(|_| request.version.is_none());
         let max_age_ms = request.max_age_ms.into_iter().chain(refreshed_at.map(|at| at.elapsed().as_millis() as u64)).min();
         let request = &FooterRequest { max_age_ms, ..request.clone() };
         let missing = match self.peer_footer(request, caller) {
-            // A footer on disk has no known confirmation time, so it can only serve a request without a maximum age.
+            // It is unknown when a footer on disk was last validated with the store, so use the disk only if the request sets
+            // no maximum age.
             Err(error) if error.kind == ErrorKind::NotFound && request.max_age_ms.is_none() => error,
             found => return found,
         };
@@ -335,7 +340,8 @@ impl Engine {
         caller.check_server()?;
         let catalog = Arc::clone(&self.catalog);
         let meter = Arc::clone(meter);
-        // A slow listing goes on when the peer stops waiting, so the next peer finds it cached.
+        // Spawn the listing, so that it finishes even if the peer stops waiting. The next request then finds the listing
+        // cached.
         let listing = tokio::spawn(async move { catalog.tables().listing_for_peer(&request, &meter).await });
         let listing = Bytes::from(listing.await.map_err(|e| Error::internal(format!("listing for a peer: {e}")))??);
         Ok(listing.chunks(MESSAGE_BYTES).map(|message| listing.slice_ref(message)).collect())
@@ -346,7 +352,8 @@ impl Engine {
         self.store.hand_over(before).await;
     }
 
-    /// Returns the footer and the resident bytes of each object that has resident chunks and that the caller may read.
+    /// Returns the footer and the number of cached bytes of each object with chunks in memory. Only objects that the caller may
+    /// read are included.
     ///
     /// Objects whose footers were evicted are omitted.
     pub fn resident_objects(&self, caller: &Caller) -> Vec<(Arc<PackedFooter>, u64)> {

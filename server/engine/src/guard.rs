@@ -1,6 +1,8 @@
-//! The server's use of `flightcache-guard`.
+//! Connects the server to `flightcache-guard`, which runs work as *jobs* that can be stopped if they use too much time or
+//! memory.
 //!
-//! Tasks that `DataFusion` spawns join their statement's job, and scans run open-ended expressions in jobs of their own.
+//! A task that `DataFusion` spawns belongs to the job of its statement. A scan evaluates expressions of unbounded cost in
+//! separate jobs.
 //!
 //! Statements are supervised in `statements/src/run/supervisor.rs`. docs/decisions/0031-statement-guard.md has the reasons.
 
@@ -21,8 +23,8 @@ use futures::future::BoxFuture;
 const MIN_HEADROOM_BYTES: u64 = 512 << 20;
 /// Bytes that the process may use in addition to the cache and the jobs.
 const OTHER_BYTES: u64 = 512 << 20;
-/// The part of `OTHER_BYTES` that is still free when the largest job is stopped. It covers the program's code, and what the job
-/// allocates until it has stopped.
+/// Safety margin in bytes: the largest query is stopped while this much of `OTHER_BYTES` is still free. The margin covers the
+/// program's code, and the memory that the query allocates before it stops.
 const LAST_BYTES: u64 = 128 << 20;
 /// Base limit on the CPU time for binding a scan's expressions. Each `BYTES_PER_SECOND` bytes of expressions add one second.
 const BINDING_TIME: Duration = Duration::from_secs(5);
@@ -131,10 +133,11 @@ pub(crate) async fn offload<T: Send + 'static>(
     job.run(async move { work() }.boxed()).await.map_err(|cause| stopped(what, cause))?
 }
 
-/// Runs `work`, which binds or evaluates `bytes` bytes of open-ended expressions, for a caller that cannot wait asynchronously.
+/// Runs `work` synchronously under resource limits. `work` binds or evaluates expressions of potentially unbounded cost, and
+/// `bytes` is the size of those expressions.
 ///
-/// On a statement's thread, the work is part of the statement's job. Elsewhere it has a time limit, and the runtime's other tasks
-/// move to another thread.
+/// On a thread that runs a SQL statement, the limits of that statement apply. On any other thread, the work gets its own time
+/// limit, and the runtime's other tasks move to another thread.
 pub(crate) fn confine<T>(what: &str, bytes: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let time = BINDING_TIME + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
     flightcache_base::cores::block_in_place(|| flightcache_guard::confine(time, work).map_err(|cause| stopped(what, cause))?)
@@ -148,7 +151,7 @@ mod tests {
     fn the_headroom_fits_the_host() {
         let limit_mib = |sql: u64, host: Option<u64>| limit_bytes(sql << 20, 1_024 << 20, host.map(|mib| mib << 20)) >> 20;
         assert_eq!([limit_mib(64, None), limit_mib(512, Some(1)), limit_mib(8_192, Some(32_768))], [576, 1_024, 12_288]);
-        // A container with the cache, `sql_memory` and one GiB.
+        // This container has room for the cache, for `sql_memory`, and for only 1 GiB more.
         assert_eq!(limit_mib(8_192, Some(10_240)), 8_704);
     }
 }

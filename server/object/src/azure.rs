@@ -100,7 +100,8 @@ fn options(source: &SourceConfig<'_>, authority: &str, variables: &HashMap<Strin
                     abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/"
             .to_owned());
     }
-    // Sovereign clouds and Fabric have hosts of their own.
+    // Derive the endpoint from the URL's host, because Azure's sovereign clouds and Microsoft Fabric do not use the default
+    // domain.
     if let Some(host) = host.filter(|host| host.contains('.')) {
         options.inherited_default(Key::Endpoint, &format!("https://{}", host.replacen(".dfs.", ".blob.", 1)));
     }

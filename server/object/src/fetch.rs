@@ -23,7 +23,8 @@ use super::backend::Backend;
 use super::source::ObjectRef;
 use super::transport::{Failure, Progress, describe};
 
-/// A user with fewer than this many reads in flight may exceed the server's limit. A small cache miss needs a few ranges.
+/// Number of concurrent store reads that each user may have even when the server-wide limit is reached. This is enough for a
+/// small cache miss, which reads a few ranges.
 const SPARE_REQUESTS_FOR_EACH: usize = 4;
 
 /// The concurrency limit and the metrics of object reads, shared by the whole server.

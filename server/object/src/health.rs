@@ -113,7 +113,7 @@ impl SourceRegistry {
     }
 }
 
-/// The log target of these events. It keeps its released name, because operators filter the log by it.
+/// The log target of these events. It must not change between releases, because operators filter logs by it.
 const WATCH_TARGET: &str = "flightcache_server::check::sources";
 
 async fn watch(source: Arc<Source>) {

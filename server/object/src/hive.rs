@@ -17,7 +17,8 @@ pub struct HiveColumns {
     columns: Vec<(String, Option<Readings>)>,
 }
 
-/// The types that every value of a column can be parsed as, without two distinct values becoming equal.
+/// The candidate types of a partition column. A type qualifies if every value parses as that type, and distinct values stay
+/// distinct.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Readings {
     /// Whether every value is an integer in canonical form: `7`, but not `07` or `+7`.

@@ -71,7 +71,8 @@ impl LocalFiles {
         self.metas(locations.try_flatten())
     }
 
-    /// Yields the URLs of the links that [`Self::list_beginning`] skips: those in `directory`, then those in each one below it.
+    /// Yields the URLs of the symbolic links that [`Self::list_beginning`] skips, first for `directory` and then for each of
+    /// its subdirectories.
     pub(super) fn skipped_links(&self, directory: &Path, name: &str) -> BoxStream<'static, Result<Vec<String>>> {
         let urls = |entries: Entries| entries.skipped_links.iter().map(|link| format!("file://{}", link.display())).collect();
         self.walk(directory, name).map_ok(urls).boxed()

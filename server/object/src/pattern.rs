@@ -30,12 +30,13 @@ struct Glob {
     hidden: Vec<GlobMatcher>,
 }
 
-/// How a key matches a pattern, in order of precedence. A pattern selects only the keys of the first kind that has any match.
+/// The ways in which a key can match a pattern, in order of precedence. If keys match in different ways, only those with the
+/// highest precedence are selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyMatch {
-    /// The key is the pattern's text, wildcard characters included.
+    /// The key equals the pattern, with any wildcard characters taken literally.
     Exact,
-    /// The key lies in the directory that the pattern's text names.
+    /// The key is inside the directory that the pattern names when taken literally.
     InDirectory,
     /// The glob matches the key.
     Glob,

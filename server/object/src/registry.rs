@@ -163,7 +163,7 @@ impl SourceRegistry {
         window: Option<Duration>,
         tables: TableOptions,
     ) -> Self {
-        // The scheme and the bucket, which is empty for files.
+        // Keep the scheme and the bucket. The bucket is empty in a `file:///` URL.
         let base = root.split_inclusive('/').take(3).collect();
         let mut source = Source {
             root,
@@ -183,7 +183,7 @@ impl SourceRegistry {
             Arc::make_mut(other).note_within(&source);
         }
         self.sources.push(Arc::new(source));
-        // The longest root wins, so that a part of a bucket can have a freshness of its own.
+        // Match the longest root first, so that a source nested in another source can have its own freshness setting.
         self.sources.sort_by_key(|source| std::cmp::Reverse(source.root.len()));
         self
     }
@@ -260,8 +260,8 @@ impl SourceRegistry {
 
     /// Returns the source of a validated URL, after checking that the caller may read the URL.
     ///
-    /// Sources and roles contain no wildcard characters, so they cover a key with such characters exactly if they cover its
-    /// scope, which is the directory before the first wildcard.
+    /// Source roots and permissions never contain wildcards. For a URL with wildcard characters, it is therefore enough to
+    /// check the directory before the first wildcard.
     fn source_of(&self, url: &str, caller: &Caller) -> Result<&Arc<Source>> {
         let scope = scope_of(url);
         caller.check_read(scope)?;

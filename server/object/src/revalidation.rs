@@ -1,4 +1,5 @@
-//! Decides whether what a store said earlier may still be used. `changes.rs` has the log of changes, and `validity.rs` the rule.
+//! Decides whether cached responses from an object store may still be used. `changes.rs` holds the log of changes, and
+//! `validity.rs` applies the freshness rules.
 //!
 //! This file serves stale values while a store is down, which implements `--stale-if-error`. [`Validity::read`] calls
 //! [`Revalidation::serve`] for a value that is past its freshness bound but still within the stale window:

@@ -73,7 +73,8 @@ impl Source {
         self.freshness
     }
 
-    /// Returns whether the store lists keys in order from a given key on. Other stores read the whole directory for any listing.
+    /// Returns whether the store can list keys in order, starting from a given key. Other stores have to read the whole
+    /// directory for any listing.
     #[doc(hidden)]
     pub fn lists_ranges(&self) -> bool {
         matches!(&self.backend, Backend::Remote(remote) if !remote.is_directory_bucket)

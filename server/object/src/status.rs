@@ -20,7 +20,8 @@ pub enum SourceStatus {
 pub(super) struct Health {
     /// The result of the last check or successful read. The lock is held only to read or replace the value.
     status: Mutex<SourceStatus>,
-    /// The URL of the last object whose response crawled. The lock is held only to take or replace the value.
+    /// The URL of the most recent object whose download was abnormally slow. The lock is held only to take or replace the
+    /// value.
     crawling: Mutex<Option<Arc<str>>>,
     /// The admission control that tracks the store's outages. `None` if the store does not use HTTP.
     pub(super) admission: Option<Arc<Admission>>,

@@ -72,7 +72,8 @@ impl NamePatterns {
         Ok(Self { globs, mistyped, id: xxh3_64(text.as_bytes()) })
     }
 
-    /// Returns a pattern that is valid, but matches no name that people give a folder.
+    /// Returns the first pattern that is valid but looks like a typing mistake, because no realistic folder name would match
+    /// it.
     pub fn mistyped(&self) -> Option<&str> {
         self.mistyped.as_deref()
     }

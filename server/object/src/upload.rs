@@ -53,8 +53,8 @@ pub enum IfExists {
     Overwrite,
     /// The commit fails with `Changed`.
     Fail,
-    /// The commit fails with `Changed` if the store can check the condition, and overwrites the object otherwise. This is for
-    /// an existing object that would have the same rows.
+    /// The commit fails with `Changed` if the store supports conditional writes, and overwrites the object otherwise. Use this
+    /// if any existing object would contain the same rows, so that overwriting it is harmless.
     PreferToFail,
 }
 
@@ -71,7 +71,8 @@ pub struct Upload {
     id: String,
     /// The temporary file that receives all bytes, if the source is a local directory.
     file: Option<Arc<StagedFile>>,
-    /// The memory budget, in bytes, that all uploads share for buffers beyond one part each.
+    /// A memory budget in bytes that all uploads share. Each upload may buffer one part for free, and takes any further buffers
+    /// from this budget.
     shared_bytes: Arc<Semaphore>,
     unsent: Vec<Bytes>,
     unsent_bytes: usize,
@@ -186,8 +187,8 @@ impl Upload {
                 let mut error = self.error(&error);
                 match self.object.head().await {
                     Ok(Some(head)) if head.put_id.as_ref() == Some(&self.id) => head.version,
-                    // Report any such error as a conflict: when one upload to a key is committed, Azure discards the blocks of
-                    // the others.
+                    // The commit failed and another writer's object exists, so report a conflict whatever the error was. When
+                    // one upload to a key commits, Azure discards the blocks of competing uploads.
                     Ok(Some(_)) if must_be_new && error.kind != ErrorKind::Denied => {
                         return Err(Error { kind: ErrorKind::Changed, ..error });
                     }

@@ -17,7 +17,7 @@ use crate::transport::Failure;
 /// its table is loaded again.
 const MAX_PREFIXES: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 
-/// A store that takes vended credentials.
+/// An object store that can read with temporary credentials issued by a table catalog.
 pub(crate) trait Vend: Send + Sync {
     /// Makes the store read the keys below `prefix` with these credentials from now on.
     fn vend(&self, prefix: &str, credentials: &ExpiringKeys, renewer: Renewer);

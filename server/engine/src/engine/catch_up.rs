@@ -31,15 +31,15 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The time between two attempts to reach a node that has missed a change.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns the time to record for a change that happened before this process started. Only footers on disk are older still, as
-/// they count as confirmed [`LONG_AGO`].
+/// Returns the timestamp to record for a change that happened before this process started. The timestamp is older than all
+/// cached data except the footers on disk, which are treated as validated [`LONG_AGO`].
 fn before_start() -> Instant {
     Instant::now().checked_sub(LONG_AGO / 2).unwrap_or_else(Instant::now)
 }
 
 impl Engine {
-    /// Logs a user-requested change for the nodes that miss its notice. Scratch datasets are skipped, as each read revalidates
-    /// them.
+    /// Logs a change that a user requested, so that it can be resent to nodes that missed the notification. Changes to scratch
+    /// datasets are not logged, because every read revalidates those datasets anyway.
     pub(super) fn share(&self, url: &str, demand: Demand) {
         if !url.starts_with(SCRATCH_ROOT) {
             self.shared_changes.record(url, demand);
@@ -50,7 +50,8 @@ impl Engine {
     pub(super) fn record_missed(&self, url: &str, at: Option<Instant>) {
         let since_start = at.filter(|at| at.into_std() >= self.started_at);
         self.catalog.tables().changes().record_at(url, Demand::Check, since_start.unwrap_or_else(before_start));
-        // A node that was unreachable may have started before this process, so the shared log needs the real time.
+        // Record the real time in the log that is sent to peers, because a peer that missed the change may have been running
+        // for longer than this process.
         self.shared_changes.record_at(url, Demand::Check, at.unwrap_or_else(before_start));
     }
 
@@ -75,7 +76,7 @@ impl Engine {
         }
         let arrived_at = Instant::now();
         for (url, age_us) in &changes {
-            // The sender's clock may run a little faster than this one.
+            // Reduce the reported age slightly, because the sender's clock may run faster than this node's clock.
             self.record_missed(url, arrived_at.checked_sub(Duration::from_micros(age_us - age_us / 1_000)));
         }
         if !changes.is_empty() {
@@ -84,8 +85,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Sends a notice to `node`, and records the changes in the response. A node of an earlier release refuses the notice, which
-    /// is not an error.
+    /// Sends `notice` to `node`, and records the changes that the node reports in its response. Nodes of earlier releases
+    /// reject the notice, which is not treated as an error.
     pub(super) async fn exchange_changes(&self, node: &Node, map: &SlotMap, notice: Notice) -> Result<()> {
         let internal = |error: serde_json::Error| Error::internal(error.to_string());
         match self.peers.act_on(node, map, action::WRITTEN, serde_json::to_vec(&notice).map_err(internal)?, PATIENCE).await {
@@ -122,7 +123,8 @@ impl Engine {
             let mut behind: Vec<&Node> = map.nodes().iter().filter(|node| node.id != self.cluster().node_id()).collect();
             self.peers.keep_informed(behind.iter().copied());
             informed.mark_unchanged();
-            // Mark a node as informed before the log is read, so that a notice that fails in the meantime clears the mark again.
+            // Mark the nodes as up to date before reading the log. If a notification to a node fails in the meantime, that
+            // failure clears the mark, and the log is sent again.
             self.peers.informed.send_if_modified(|informed| {
                 behind.retain(|node| informed.insert(node.id.clone(), node.incarnation) != Some(node.incarnation));
                 false

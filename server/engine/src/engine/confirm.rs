@@ -1,9 +1,9 @@
 //! Confirms object versions with the store before a scan sends its first row.
 //!
-//! A scan whose chunks or states are all cached responds from the version that it was planned on, within the source's freshness
-//! bound. A scan that has to read from the store would fail if an object was overwritten since planning, perhaps after rows were
-//! sent. Such a scan therefore confirms its versions first. With a stale-if-error window, it waits no longer for the confirmation
-//! than for any other revalidation.
+//! A scan that is served entirely from the cache returns the object versions that it was planned on, which are within the
+//! source's freshness bound. A scan that reads from the store would fail if an object was overwritten since planning, perhaps
+//! after rows were sent. Such a scan therefore confirms its versions first. If `--stale-if-error` is set, the confirmation has
+//! the same time limit as any other revalidation.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,11 +22,13 @@ use super::Engine;
 use crate::plan::{Described, Purpose, RowGroupPlan, ScanPlan, TableParts, restart_on_change};
 use crate::scan::PlannedUnit;
 
-/// Maximum time to wait for an owner to report what it has cached. Beyond that, confirming with the store is faster.
+/// Maximum time to wait for another node to report whether it has cached the data of a scan. Rather than waiting longer, it is
+/// faster to check the object versions with the store.
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Engine {
-    /// Plans a scan whose rows are about to be read. A share's versions were confirmed when its scan was planned.
+    /// Plans a scan that is about to run, and checks its object versions with the store if necessary. A ticket for one part of
+    /// a larger scan skips the check, which was done when the larger scan was planned.
     pub async fn plan_to_read(
         &self,
         purpose: Purpose,
@@ -41,8 +43,8 @@ impl Engine {
             |(engine, ticket, caller, meter)| {
                 async move {
                     let plan = engine.catalog.plan_for(purpose, ticket, caller, meter).await?;
-                    // A single unit, or a lookup of single rows, is loaded before any row is sent, so such a scan can still
-                    // restart.
+                    // A scan of one row group, or a lookup by row number, loads all its data before it sends a row. Such a scan
+                    // can restart if an object was overwritten, so its versions need no check in advance.
                     let is_at_risk =
                         plan.row_groups().nth(1).is_some() && plan.request.rows.is_none() || purpose != Purpose::Read;
                     if is_at_risk && matches!(ticket, Ticket::Scan(_)) {
@@ -57,7 +59,8 @@ impl Engine {
         plan.await
     }
 
-    /// Describes a table for a client's planner. The client's statements cannot restart, so a scan's versions are confirmed here.
+    /// Describes a table for a client's query planner. A query that runs in the client cannot restart if an object is
+    /// overwritten, so the object versions are checked with the store now.
     pub async fn describe(
         &self,
         request: TableRequest,
@@ -99,9 +102,10 @@ impl Engine {
     ///
     /// Versions that were confirmed after `since` are not checked again. Fails with `Changed` if the store has other versions.
     ///
-    /// A filtered scan never reads the output columns of row groups without a match. Those chunks count as needed only the first
-    /// time that a plan is used; otherwise each repeated scan would query the store. If the scan `may_skip` row groups by filters
-    /// that the plan lacks, the same applies to all chunks.
+    /// A filtered scan never reads the output columns of a row group without matching rows, so those chunks may never be
+    /// cached. They count as needed only on the first use of a plan, or else every repeated scan would query the store. Set
+    /// `may_skip` if the scan may skip row groups by filters that are not in the plan. All chunks then count as needed only on
+    /// the first use.
     pub async fn confirm(&self, plan: &Arc<ScanPlan>, may_skip: bool, since: Instant, meter: &Arc<ScanMeter>) -> Result<()> {
         let needs_output = match (plan.was_confirmed.load(Ordering::Relaxed), &plan.predicate) {
             (true, _) if may_skip || plan.request.limit.is_some() => return Ok(()),
@@ -119,7 +123,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Requests the store to confirm a plan's versions.
+    /// Checks with the object store that the object versions in `plan` are still current.
     async fn ask_store(&self, plan: &Arc<ScanPlan>, since: Instant, meter: &Arc<ScanMeter>) -> Outcome<()> {
         let revalidation = plan.objects.first().map(|object| object.footer.object.source().revalidation());
         let Some(revalidation) = revalidation.filter(|revalidation| revalidation.is_on()) else {
@@ -141,7 +145,8 @@ impl Engine {
         for object in &plan.objects {
             let Some(id) = &object.footer.id else { continue };
             let lookups = self.scanner.lookups_in(plan, object);
-            // The columns of proven conjuncts are not read, so row groups differ in what they need.
+            // A filter condition is not evaluated where statistics prove it true for all rows, so different row groups may need
+            // different columns.
             for row_groups in object.row_groups.chunk_by(|a, b| a.proven == b.proven) {
                 let first = PlannedUnit { plan, object, row_group: &row_groups[0] };
                 let of_filter = first.conjuncts().flat_map(|conjunct| conjunct.columns());
@@ -176,8 +181,8 @@ impl Engine {
         chunks.row_groups.iter().copied().filter(lacks_one).collect()
     }
 
-    /// Returns whether the preferred owners have cached all these chunks. Other servers read through the preferred owners, so
-    /// they need not be checked.
+    /// Returns whether each of these chunks is cached on the node that is its preferred owner. Other nodes fetch chunks through
+    /// that owner, so their caches need not be checked.
     async fn have_owners_cached(&self, objects: Vec<ObjectChunks>) -> bool {
         let map = self.peers.serving_map();
         let mut requests: HashMap<&str, (&Node, CachedRequest)> = HashMap::new();

@@ -1,4 +1,4 @@
-//! Scratch datasets in the statistics and the metrics.
+//! Reports scratch datasets in the server's statistics and metrics.
 
 use std::cmp::Reverse;
 
@@ -9,7 +9,7 @@ use flightcache_proto::write::{DatasetHealth, ScratchStats};
 use super::Engine;
 
 impl Engine {
-    /// [`Engine::stats`], with this node's scratch space and the datasets that the caller may read.
+    /// Like [`Engine::stats`], but also reports this node's scratch space and the scratch datasets that the caller may read.
     pub fn stats_for(&self, caller: &Caller) -> Stats {
         Stats { scratch: self.scratch_stats(caller), ..self.stats() }
     }

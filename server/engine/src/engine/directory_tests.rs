@@ -1,5 +1,5 @@
-//! The rows, types, warnings and list requests of directories, over a store in memory and with a paused clock.
-//! `ci/tests/test_large_directories.py` and `ci/tests/test_layouts.py` cover SQL and the protocol of S3.
+//! Tests the rows, column types, warnings and list requests of directory tables, using an in-memory store and a paused clock.
+//! `ci/tests/test_large_directories.py` and `ci/tests/test_layouts.py` cover SQL and the S3 protocol.
 
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
@@ -60,7 +60,8 @@ async fn each_level_is_pruned_before_it_is_entered() {
         values(&lake, filter).await;
         lake.take_pages();
         assert_eq!(values(&lake, filter).await, files.collect::<Vec<_>>(), "{filter}");
-        // The sample takes the root, and two levels toward each end.
+        // Sampling the table takes five list requests: one for the root, and two each to descend to the first and the last
+        // partition.
         assert_eq!(lake.take_pages(), 5 + listings, "{filter}");
     }
 }
@@ -117,8 +118,8 @@ async fn a_table_that_shrinks_or_changes_its_format_is_seen_as_a_new_node_sees_i
 
 #[tokio::test(start_paused = true)]
 async fn types_follow_from_the_sample_whatever_was_requested_before() {
-    // The estimate of the table's size comes from five evenly spread months. With 900 files in each of those, 1,001 months seem
-    // to have more files than a request may open.
+    // The table's size is estimated from five evenly spaced months. Putting 900 files in each of those months makes the whole
+    // table of 1,001 months appear to exceed the limit on files per request.
     let lake = lake_of(Freshness::Always, |number| hourly(60 * number), 1_001, 0..0).await;
     let bytes = file(&[0]);
     for (month, at) in [1_000, 1_250, 1_500, 1_750, 2_000].into_iter().flat_map(|month| (0..900).map(move |at| (month, at))) {
@@ -133,7 +134,7 @@ async fn types_follow_from_the_sample_whatever_was_requested_before() {
     assert_eq!(values(&lake, "month = 1030").await, [-1, 1]);
     let declared = json!({"url": TABLE, "partitioned_by": ["month INT", "hour VARCHAR"]}).to_string();
     assert_eq!(select(&lake, &declared, "a", "month = 1031 AND hour = '007'").await.unwrap().values, [2]);
-    // Every name of the first level is in the sample.
+    // Type inference sees all top-level folder names, so one non-numeric month stops `month` from being an integer.
     lake.put("t/month=1900b/hour=1/a.parquet", bytes).await;
     assert!(!are_integers(&lake, 1_050).await.unwrap()[0]);
 }

@@ -16,7 +16,7 @@ async fn discover(lake: &Lake) {
     tables.names().finish_discovery().await;
 }
 
-/// Returns a lake that has been searched. Each of its files has the one value 1.
+/// Returns a test lake in which table discovery has already run. Each file has a single row with the value 1.
 async fn searched(freshness: Freshness, keys: &str) -> Lake {
     let lake = Lake::empty(freshness).await;
     for key in keys.split_whitespace() {
@@ -116,13 +116,15 @@ async fn tables_come_and_go_and_an_outage_drops_none() {
 #[tokio::test(start_paused = true)]
 async fn lists_and_refreshes_of_unknown_names_begin_few_searches() {
     let lake = searched(HOURLY, "").await;
-    // A search of an empty bucket is one request, and a list within the freshness bound makes none.
+    // Discovering the tables of an empty bucket takes one list request. Listing the tables again within the freshness bound
+    // takes no further request.
     assert_eq!((listed(&lake).await.len(), lake.take_pages()), (0, 1));
     for number in 0..20 {
         let refreshed =
             Box::pin(lake.engine.refresh(&[format!("missing{number}")], &Caller::everybody(), &ScanMeter::default())).await;
         assert!(refreshed.unwrap_err().message.contains("no such table"));
     }
-    // Refreshes may begin three searches in a row, and so may any unknown name.
+    // Table discovery is rate-limited: refreshes may trigger three searches in a row, and so may lookups of unknown table
+    // names.
     assert!(lake.take_pages() <= 8);
 }

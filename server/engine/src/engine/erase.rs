@@ -42,7 +42,8 @@ type Locations = BTreeMap<String, String>;
 pub(super) struct ErasureState {
     /// The ids of the applied erasures. The lock is held across awaits, for as long as erasures are being applied.
     applied: tokio::sync::Mutex<HashSet<u64>>,
-    /// The id and the location of each node that has left the slot map, and when it did. The oldest is first.
+    /// The nodes that have left the cluster, oldest first. Each entry holds the node's id, its address, and the time at which
+    /// it left.
     lost: Mutex<Vec<(String, String, Instant)>>,
 }
 
@@ -56,7 +57,7 @@ impl Engine {
             UrlTarget::Object(object) => object.url().to_owned(),
             UrlTarget::Many(pattern) => pattern.url().to_owned(),
         });
-        // JSON numbers hold 53 bits exactly.
+        // Limit the id to 53 bits, which a JSON number can represent exactly.
         let record = self.catalog.tables().names().add_erasure(rand::random::<u64>() >> 11, urls.collect()).await?;
         caller.audit("erase", table, 0, 0, "ok");
         let internal = |error: serde_json::Error| Error::internal(error.to_string());
@@ -87,14 +88,14 @@ impl Engine {
                 Err(error) => failed.push(format!("{}: {error}", node.id)),
             }
         }
-        // A node without a data directory returns under a new id.
+        // Also compare addresses, because a node without a data directory gets a new id when it restarts.
         lost.retain(|id, uri| !map.nodes().iter().any(|node| node.id == *id || node.uri.as_ref() == Some(uri)));
         erased.down.extend(lost.iter().map(|(id, uri)| format!("{id} ({uri})")));
         if failed.is_empty() {
             return Ok(erased);
         }
         failed.extend(erased.warning());
-        // Clients do not retry this kind. Each retry would store another erasure.
+        // Use an error kind that clients do not retry, because each retry would store another erasure record.
         Err(Error::new(ErrorKind::Unsupported, format!("{table}: erased, but not on {}", failed.join("; "))))
     }
 
@@ -108,15 +109,15 @@ impl Engine {
         }
     }
 
-    /// Applies the known erasures after a start, and lets the disks be read.
+    /// Applies all known erasure requests at startup, and then unblocks reads from the disk cache.
     pub async fn release_disks(&self) {
         // A failure is already logged, and the matching objects are evicted regardless.
         let _failed = self.apply_erasures().await;
         self.store.disk().release();
     }
 
-    /// Applies the erasures that arrive with the table definitions, and records the nodes that leave. Runs for as long as it is
-    /// polled.
+    /// Applies the erasure requests that other nodes replicate along with the table definitions, and records which nodes leave
+    /// the cluster. Runs for as long as it is polled.
     pub async fn follow_erasures(&self) {
         let applying = async {
             let names = self.catalog.tables().names();
@@ -159,8 +160,8 @@ impl Engine {
         let all = known.iter().flat_map(|erasure| &erasure.urls);
         self.peers.set_erased(ErasedUrls::new(all.map(String::as_str), sources), digest(&known));
 
-        // A node that started empty has no data that an earlier erasure covers. This relies on wall clocks, so it applies only
-        // until the node is ready.
+        // A node that started with an empty disk can skip the erasures that were requested before it started. That comparison
+        // relies on wall clocks, so it is used only until the node is ready.
         let started_ms = now_ms().saturating_sub(self.started_at.elapsed().as_millis() as u64);
         let is_before_start = |erasure: &Erasure| disk.is_held() && erasure.at_ms < started_ms;
         let is_new = |erasure: &Erasure| !applied.contains(&erasure.id) && disk.was_erased(erasure.id) != Some(true);

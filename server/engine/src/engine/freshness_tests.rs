@@ -34,7 +34,8 @@ fn partition_of(value: i64) -> i64 {
     if value % 4 == 0 { value } else { 0 }
 }
 
-/// Returns the values of `due` that `answer` neither contains nor has replaced by a later value of the same partition.
+/// Returns the expected values (`due`) that are missing from `answer`. A value does not count as missing if `answer` has a
+/// later value of the same partition.
 fn missing(due: &[i64], answer: &[i64]) -> Vec<i64> {
     let is_shown = |value: i64| answer.iter().any(|&shown| partition_of(shown) == partition_of(value) && shown >= value);
     due.iter().copied().filter(|&value| !is_shown(value)).collect()

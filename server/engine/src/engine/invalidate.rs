@@ -1,4 +1,4 @@
-//! Invalidation on this node and on the others: by an eviction, or because an object was overwritten.
+//! Invalidates cached data on this node and on its peers, after an eviction request or after an object was overwritten.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -11,7 +11,7 @@ use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
 use super::Engine;
 use crate::store::peers::STALL;
 
-/// The log target of this module's events. It stays as released, because operators filter the log by it.
+/// The log target of this module's events. It must not change between releases, because operators filter logs by it.
 const LOG_TARGET: &str = "flightcache_server::engine";
 
 impl Engine {
@@ -21,7 +21,7 @@ impl Engine {
     pub async fn evict(&self, url: &str, caller: &Caller) -> Result<Evicted> {
         caller.check_manage()?;
         let found = match self.catalog.targets_of(url, false, caller).await {
-            // Only other servers have this source, so nothing of it is cached here.
+            // The URL belongs to a source that is configured only on other servers, so this server has nothing to evict.
             Err(error) if error.kind == ErrorKind::Unavailable => None,
             found => Some(found?),
         };
@@ -38,8 +38,8 @@ impl Engine {
         self.drop_urls(&urls, &|url| targets.iter().any(|target| target.matches(url))).await
     }
 
-    /// Logs `urls` as dropped, and removes the objects under them that satisfy `matches` from every cache. An error means that
-    /// the objects may reappear from a disk after a restart.
+    /// Records in the change log that `urls` are invalid, and removes the matching objects under those URLs from every cache.
+    /// An error means that the objects may reappear from disk after a restart.
     pub(super) async fn drop_urls(&self, urls: &[&str], matches: &(dyn Fn(&str) -> bool + Sync)) -> Result<Evicted> {
         let footers = self.catalog.drop_urls(urls, matches);
         let ((chunks, bytes), stored) = self.drop_versions(None, |object| matches(&object.url), matches).await;
@@ -89,7 +89,8 @@ impl Engine {
         };
         let mut responses = self.peers.act_on_all(action::EVICT, &body, STALL).await;
         self.peers.keep_informed(responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| node));
-        // A chunk may have moved from a node that had not evicted it yet to one that had.
+        // If chunks were being rebalanced, a node may have received a chunk just after its eviction, from a node that had not
+        // evicted the chunk yet.
         if was_moving || self.cluster().is_moving() {
             let again = self.peers.act_on_all(action::EVICT, &body, STALL).await;
             responses.extend(again.into_iter().filter(|(_, response)| response.is_ok()));

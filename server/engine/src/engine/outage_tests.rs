@@ -55,15 +55,16 @@ pub(super) struct Flaky {
     listings: Arc<AtomicUsize>,
     /// Number of requests that S3 would need for the listings, with and without a delimiter.
     pages: Arc<AtomicUsize>,
-    /// The keys whose next response is to be held.
+    /// The object keys for which the mock store delays its next response until the test releases it.
     holds: Arc<Mutex<HashMap<Path, oneshot::Sender<HeldResponse>>>>,
     pub(super) network: Network,
 }
 
-/// Keeps a response in flight until it is dropped.
+/// A guard that delays a response of the mock store. Dropping the guard releases the response.
 type HeldResponse = oneshot::Sender<()>;
 
-/// Delays each message by a seeded time, so that messages overtake each other. The default delays none.
+/// A simulated network that delays each message by a seeded random time, so that messages arrive out of order. The default
+/// value adds no delay.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Network {
     pub(super) max_delay_ms: u64,
@@ -75,7 +76,7 @@ impl Network {
         xxh3_64(&self.seed.fetch_add(1, Ordering::Relaxed).to_le_bytes()) % bound
     }
 
-    /// Delays a request on its way, and then its response.
+    /// Runs `request`, adding a simulated network delay both before and after it.
     pub(super) async fn carry<T>(&self, request: impl Future<Output = T>) -> T {
         let delay = async || {
             if self.max_delay_ms > 0 {
@@ -259,7 +260,8 @@ impl Lake {
         }
     }
 
-    /// Holds the response to the next read of `key`. It has what the store had when the request arrived.
+    /// Delays the response to the next read of `key` until the test releases it. The response contains the object as it was
+    /// when the request arrived.
     pub(super) fn hold(&self, key: &str) -> oneshot::Receiver<HeldResponse> {
         let (hold, held) = oneshot::channel();
         self.store.holds.lock().unwrap().insert(key.into(), hold);
@@ -283,7 +285,8 @@ impl Lake {
         Ok((response.values, meter.snapshot().stale))
     }
 
-    /// Runs a scan a moment after all earlier requests, so that [`Freshness::Always`] accepts nothing that they have cached.
+    /// Advances the clock slightly, and then runs a scan. With [`Freshness::Always`], the scan must therefore revalidate
+    /// everything that earlier requests have cached.
     pub(super) async fn respond(&self, request: ScanRequest) -> Result<Response> {
         advance(Duration::from_millis(1)).await;
         Box::pin(self.execute(request, &Arc::default())).await
@@ -316,7 +319,7 @@ async fn what_is_cached_is_served_until_the_window_ends() {
         lake.after_ttl(Mode::Refuses).await;
         lake.expect_all(&Ok((vec![1], true))).await;
         assert_eq!(lake.engine.stats().stale_responses, URLS.len() as u64);
-        // By now the format of the Delta table has expired too.
+        // After this sleep, the cached fact that the table is in the Delta format has expired too.
         tokio::time::sleep_until(cached_at + bound + WINDOW - Duration::from_secs(10)).await;
         lake.expect_all(&Ok((vec![1], true))).await;
         advance(Duration::from_secs(10)).await;
@@ -332,7 +335,7 @@ async fn a_listing_in_use_is_refreshed_while_requests_go_on() {
         let lake = Lake::warm(Freshness::Ttl(TTL), Duration::ZERO, &EngineConfig::default()).await;
         let listings = || lake.store.listings.swap(0, Ordering::Relaxed);
         let is_listed = async || {
-            // The paused clock moves only once the refresh is done.
+            // This sleep waits for the refresh, because the paused clock advances only after the refresh has finished.
             sleep(Duration::from_millis(1)).await;
             listings() > 0
         };

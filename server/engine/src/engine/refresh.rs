@@ -1,7 +1,7 @@
 //! Refreshes a table on all nodes. `table/src/refresh.rs` describes what a refresh does on a single node.
 //!
-//! The nodes may be notified in any order, because a notified node accepts no older metadata from a node that is not yet
-//! notified.
+//! The nodes may be notified in any order. Once a node has been notified, it rejects metadata from before the refresh, even if
+//! a peer still offers it.
 //!
 //! Tests: `ci/tests/test_refresh.py`.
 
@@ -19,8 +19,8 @@ use crate::store::peers::STALL;
 impl Engine {
     /// Refreshes a table on all nodes. The table is the first of the names or URLs in `candidates` that resolves.
     ///
-    /// An error names the nodes that could not be notified. The other nodes see the change. A warning names the
-    /// lost nodes that may not catch up.
+    /// If some nodes cannot be notified, the error names them, and the refresh still takes effect on the other nodes. A warning
+    /// names any disconnected nodes that may not learn of the refresh when they return.
     #[doc(hidden)]
     pub async fn refresh(&self, candidates: &[String], caller: &Caller, meter: &ScanMeter) -> Result<()> {
         let refresh = self.catalog.tables().find_refresh(candidates, caller).await?;
@@ -53,7 +53,8 @@ impl Engine {
         self.peers.keep_informed(responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| node));
         let failures = responses.into_iter().map(|(node, response)| async move {
             let response = match response {
-                // A node of an earlier release lacks the action. It sees the change by evicting the table.
+                // Nodes of earlier releases do not support the refresh action. Evict the table on such a node instead, so that
+                // it sees the change.
                 Err(error) if error.kind == ErrorKind::InvalidRequest => {
                     self.peers.act_on(&node, map, action::EVICT, eviction.clone(), STALL).await
                 }

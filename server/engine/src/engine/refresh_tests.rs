@@ -8,7 +8,8 @@ use super::outage_tests::{Lake, delta_commit, file};
 use super::*;
 
 const TABLE: &str = "s3://lake/t/";
-/// Bounds under which only a refresh reveals a change during a test.
+/// Freshness settings under which nothing expires during a test, so that a change becomes visible only through an explicit
+/// refresh.
 const LONG_BOUNDS: [Freshness; 2] = [Freshness::Ttl(Duration::from_hours(1)), Freshness::Immutable];
 
 fn commit_key(version: i64) -> String {
@@ -22,7 +23,7 @@ async fn commit(lake: &Lake, version: i64) {
     lake.put(&commit_key(version), actions.into()).await;
 }
 
-/// Refreshes `url` a moment after all earlier events, and a moment before all later events.
+/// Refreshes `url`. The clock advances before and after the refresh, so that no other event has the same timestamp.
 async fn refresh(lake: &Lake, url: &str) {
     advance(Duration::from_millis(1)).await;
     Box::pin(lake.engine.refresh(&[url.to_owned()], &Caller::everybody(), &ScanMeter::default())).await.unwrap();

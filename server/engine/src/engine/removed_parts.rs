@@ -7,13 +7,14 @@ use tokio::sync::mpsc;
 
 use super::Engine;
 
-/// Time between two evictions. An eviction walks many cached chunks, so removed parts are batched.
+/// Interval at which the files of removed scratch datasets are evicted from the cache. Evictions are batched, because each one
+/// iterates over many cached chunks.
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Engine {
-    /// Evicts the parts whose URLs arrive on `removed`, for as long as it is polled.
+    /// Evicts the files of scratch datasets from the cache as their URLs arrive on `removed`. Runs for as long as it is polled.
     ///
-    /// This only frees space, since each read of a dataset revalidates its parts.
+    /// This only frees space. It is not needed for correctness, because each read of a dataset revalidates its files.
     pub async fn evict_removed_parts(&self, mut removed: mpsc::Receiver<String>) {
         let mut urls = Vec::new();
         while removed.recv_many(&mut urls, MAX_RENEWED).await > 0 {

@@ -1,4 +1,5 @@
-//! This module estimates the node's reads from the store at other capacities, since its start and in the last hour.
+//! Estimates how much this node would have read from the object store with a smaller or larger cache, both since startup and in
+//! the last hour.
 
 use std::collections::VecDeque;
 use std::sync::{MutexGuard, PoisonError};
@@ -16,7 +17,8 @@ const RECENT: Duration = Duration::from_hours(1);
 /// Estimated bytes read from the store at each of the [`SCALES`] of the memory's capacity, and of the disk's capacity.
 type Curves = [[f64; 6]; 2];
 
-/// Earlier counts, which are the baselines of the curve's two periods: since the capacity was set, and the last hour.
+/// Earlier values of the object store traffic counters. They are subtracted from the current values to get the traffic since
+/// the cache was last resized, and in the last hour.
 #[derive(Debug, Default)]
 pub(super) struct SizingHistory {
     before_resizing: StoreUse,
@@ -47,14 +49,16 @@ impl Engine {
         (used, [extra.memory, extra.disk].map(|extra| extra.map(|bytes| used.bytes as f64 + bytes)))
     }
 
-    /// Resets the curve. This is needed when the capacity changes, since the curve's sizes are multiples of the capacity.
+    /// Resets the estimates of object store traffic at other cache sizes. Call this when the capacity changes, because the
+    /// simulated sizes are multiples of the capacity.
     pub(super) fn restart_sizing(&self) {
         let mut history = self.sizing_history();
         self.store.sizing().restart(self.store.memory());
         *history = SizingHistory { before_resizing: self.ledger.store_use(&self.metrics), ..SizingHistory::default() };
     }
 
-    /// Records a sample of the curve, from which the last hour's reads are later computed. Must be called regularly.
+    /// Saves the current estimates of object store traffic at other cache sizes, so that the traffic of the last hour can be
+    /// computed later. Must be called regularly.
     #[doc(hidden)]
     pub fn sample_sizing(&self) {
         let mut history = self.sizing_history();
@@ -62,7 +66,8 @@ impl Engine {
         history.add(Instant::now(), curves);
     }
 
-    /// Returns this node's sizing curve for the time since it started or its capacity was changed.
+    /// Returns the estimated object store traffic at several cache sizes, for the period since this node started or was last
+    /// resized.
     #[doc(hidden)]
     pub fn sizing(&self) -> Vec<SizingPoint> {
         let history = self.sizing_history();

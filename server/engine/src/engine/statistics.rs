@@ -80,7 +80,7 @@ impl Engine {
         }
     }
 
-    /// Adds what this node has saved to its statistics.
+    /// Extends `stats` with the object store traffic that this node's cache has avoided.
     #[doc(hidden)]
     pub fn with_savings(&self, stats: Stats) -> WithSavings<Stats> {
         WithSavings {

@@ -24,7 +24,7 @@ use crate::store::PinnedChunk;
 
 const URL: &str = "s3://lake/t.parquet";
 
-/// An engine over a disk, and over a store of one object, which is one chunk.
+/// A test engine with a disk cache. Its object store holds a single object with a single column chunk.
 struct TieredEngine {
     engine: Arc<Engine>,
     group: RowGroupRef,
@@ -58,7 +58,7 @@ fn engine_over(store: InMemory, config: &EngineConfig) -> Arc<Engine> {
 }
 
 impl TieredEngine {
-    /// The chunk takes 8 bytes a row.
+    /// Creates the test engine. Its only column chunk has `rows` rows of 8 bytes each.
     async fn new(rows: i64, capacity: ByteSize) -> Self {
         let store = InMemory::new();
         store.put(&Path::from("t.parquet"), file(rows)).await.unwrap();
@@ -151,7 +151,8 @@ async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_
     let chunks = reading.await;
     evicting.await.unwrap();
     assert_eq!(engine.metrics.disk_chunks.get(), 1, "who waits for it gets it");
-    // The chunk does not return in encoded form either: the queued encoding finds it in neither tier.
+    // Let the queued encoding task run. It must not bring the evicted chunk back, because the chunk is no longer in memory or
+    // on disk.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -209,7 +210,7 @@ async fn what_memory_has_no_room_for_is_read_from_disk_the_next_time() {
 async fn what_is_read_for_one_reader_alone_is_counted_once() {
     // The chunk has 1.6 MB, so memory has room for two copies but not for three.
     let tiers = TieredEngine::new(200_000, ByteSize::mib(2)).await;
-    // A record read from disk would take memory in addition to the chunk that is built from it.
+    // Keep the chunk off the disk, because reading it from disk would need memory for both the raw record and the parsed chunk.
     tiers.load_into_memory_only().await;
     let _resident = tiers.read(1).await;
     let _again = tiers.engine.store.uncached(&tiers.group, &[0]).await.unwrap();
@@ -280,7 +281,7 @@ async fn a_plan_of_many_objects_holds_none_of_their_footers() {
 
 #[tokio::test(start_paused = true)]
 async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reader() {
-    // This equals the number of rows in one batch of a lookup of single rows.
+    // Make each row group exactly as long as one output batch of a lookup by row number.
     const GROUP_ROWS: i64 = 8_192;
     const GROUPS: i64 = 16;
     let store = InMemory::new();
@@ -312,7 +313,7 @@ async fn a_paused_reader_loses_its_lease_before_others_lose_their_chunks() {
     let lease = memory.lease();
     lease.put(memory.charge(6 << 20));
     tokio::time::advance(Duration::from_secs(1)).await;
-    // Evicting the chunk would make room as well.
+    // Evicting the chunk would also make room for this reservation, but the paused reader's memory must be reclaimed instead.
     let _load = memory.reserve((2 << 20) - 100_000).await.unwrap();
     assert!(lease.take().is_none());
     assert_eq!(tiers.engine.stats().resident_chunks, 1);

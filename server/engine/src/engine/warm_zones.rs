@@ -1,5 +1,5 @@
-//! Warms all zones. The node that receives the request warms its own zone, and delegates each other zone to one of that zone's
-//! nodes.
+//! Warms the cache in all availability zones. The node that receives the request warms its own zone, and forwards the request
+//! to one node in each other zone.
 //!
 //! Dropping the stream cancels the calls, and with them the work in the other zones.
 //!
@@ -17,12 +17,13 @@ use futures::{Stream, TryStreamExt as _};
 
 use super::Engine;
 
-/// Maximum time to wait for another zone, which depends on the store's speed. The call ends earlier if the cluster loses the
-/// node.
+/// Maximum time to wait for another zone to warm its cache. It is long because warming depends on the speed of the object
+/// store. The wait ends early if the remote node leaves the cluster.
 const PATIENCE: Duration = Duration::from_hours(24);
 
 impl Engine {
-    /// Like [`Engine::warm`], for one zone after the other. This zone comes first, because its plan checks the caller's rights.
+    /// Like [`Engine::warm`], but warms every zone in sequence. The local zone comes first, because planning its scan checks
+    /// the caller's permissions.
     #[doc(hidden)]
     pub fn warm_all_zones(
         self: &Arc<Self>,
@@ -53,7 +54,7 @@ impl Engine {
         }
     }
 
-    /// Requests the zone's nodes in turn to warm the zone, until an available node is found.
+    /// Sends a warm request to a node of `zone`, trying the zone's nodes in order until one is available.
     async fn warm_zone(&self, zones: &Zones, zone: Option<&str>, request: &ScanRequest) -> Result<WarmProgress> {
         let internal = |error: serde_json::Error| Error::internal(error.to_string());
         let body = serde_json::to_vec(request).map_err(internal)?;

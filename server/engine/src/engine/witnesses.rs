@@ -1,11 +1,13 @@
-//! Detects changes that catching up (`catch_up.rs`) cannot deliver.
+//! Detects when this node may have missed changes that no peer can resend (see `catch_up.rs`).
 //!
-//! The log of changes lives in memory, and each process passes it on to the processes that start later. If all peers restart
-//! while this node is paused or cut off, their log is lost. So a node remembers its *witnesses*: the peer processes that it has
-//! known without a gap. When a new process appears, a witness must still respond, or the node checks everything again.
+//! The log of changes is kept only in memory, and is copied to each node that starts. If all peers restart while this node is
+//! paused or disconnected, their log is lost. A node therefore remembers its *witnesses*: the peer processes that it has known
+//! without interruption. When a new process joins, at least one witness must still be running. Otherwise the node revalidates
+//! all its cached data.
 //!
-//! A peer that drains is forgotten, because this node was in contact with it until its end. Nodes that were away
-//! together are each other's witnesses, because checking everything after each crash of a peer would cost too many requests.
+//! A peer that shuts down gracefully is dropped from the witnesses, because this node was in contact with it until it stopped.
+//! Nodes that were disconnected together still count as witnesses for each other, because revalidating everything after each
+//! crash of a peer would cost too many requests.
 //!
 //! Tests: `ci/tests/test_missed_changes.py`.
 
@@ -20,15 +22,17 @@ use tokio::time::Instant;
 use super::Engine;
 use crate::write::Notice;
 
-/// How long a refresh names a lost node of another release. Gossip tries to reach a lost node for just as long.
+/// How long table refreshes keep warning about a disconnected node that runs a different release. This equals the time for
+/// which gossip keeps trying to reach a disconnected node.
 const NAMED_FOR: Duration = Duration::from_hours(1);
 
-/// The peers of other releases by their ids, each with the time at which it was lost, if it is not in the slot map.
+/// The peers that run a different release, keyed by node id. The value is the time at which the peer left the cluster, or
+/// `None` while it is a member.
 pub(super) type OtherReleases = BTreeMap<String, Option<Instant>>;
 
 impl Engine {
-    /// Updates the set of peer processes that this node has known without interruption, whenever the nodes change. Runs for as
-    /// long as it is polled.
+    /// Tracks which peer processes this node has known without interruption, and revalidates the cache if all of them were
+    /// replaced. Runs for as long as it is polled.
     pub(super) async fn follow_witnesses(&self) {
         let process = |node: &Node| (node.id.clone(), node.incarnation);
         let mut witnesses = HashSet::new();
@@ -44,7 +48,8 @@ impl Engine {
                     _ => new.push(node),
                 }
             }
-            // After a pause, the map may still list dead witnesses. The decision then waits until gossip has removed them.
+            // If this process was paused, the slot map may still list peers that have died. If no known peer responds, postpone
+            // the decision until gossip has removed the dead peers.
             if !new.is_empty() && (known.is_empty() || self.is_any_running(&known, &map).await) {
                 if known.is_empty() && !witnesses.is_empty() {
                     self.catalog.tables().changes().record("", Demand::Check);
@@ -55,7 +60,7 @@ impl Engine {
         }
     }
 
-    /// Returns whether one of `nodes` still runs in the incarnation that `map` lists.
+    /// Returns whether any of `nodes` is still running, and has not restarted since `map` was built.
     async fn is_any_running(&self, nodes: &[&Node], map: &SlotMap) -> bool {
         for node in nodes {
             if self.exchange_changes(node, map, Notice::IsRunning { incarnation: node.incarnation }).await.is_ok() {
@@ -83,7 +88,8 @@ impl Engine {
         }
     }
 
-    /// Returns the ids of the recently lost nodes that run another release, and so may not catch up when they return.
+    /// Returns the ids of recently disconnected nodes that run a different release. Such nodes may not receive the changes that
+    /// they missed when they reconnect.
     pub(super) fn lost_nodes_of_other_releases(&self) -> Vec<String> {
         self.note_other_releases(&self.cluster().all_zones_map());
         self.other_releases().iter().filter(|(_, lost_at)| lost_at.is_some()).map(|(id, _)| id.clone()).collect()

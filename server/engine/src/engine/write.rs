@@ -142,8 +142,8 @@ impl Engine {
 
     /// Invalidates an object's other versions, or everything below a prefix, including loads in flight.
     ///
-    /// Cached plans, descriptions and results are looked up through listings and footers, so those of an old version become
-    /// unreachable.
+    /// Cached plans, table descriptions and results need no invalidation. They are looked up through listings and footers, so
+    /// the entries for an old version can no longer be found.
     async fn invalidate_written(&self, url: &str, version: Option<String>) {
         if !url.ends_with('/') {
             return self.invalidate_objects(vec![OverwrittenObject { url: url.to_owned(), version }]).await;

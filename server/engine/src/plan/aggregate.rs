@@ -28,11 +28,11 @@ const SHALLOW_BYTES: usize = 4 << 10;
 
 const MAX_CACHED: usize = 256;
 
-/// Maximum number of columns of an aggregate whose partial states similar aggregates can reuse. The limit keeps the cached
-/// descriptions of those columns small.
+/// Maximum number of columns that an aggregate may have for similar queries to reuse its partial results. The limit keeps the
+/// cached column descriptions small.
 const MAX_LAYOUT_COLUMNS: usize = 64;
 
-/// The description of the columns of an aggregate's partial states, and the formula of each group key.
+/// A description of the columns of a partial aggregate, paired with the expression that computes each group key.
 type LaidOut = (Arc<StateLayout>, Vec<Option<KeyFormula>>);
 
 /// A partial aggregate over a scan's columns.
@@ -70,7 +70,8 @@ impl AggregateCache {
             return Ok(known);
         }
         let aggregate = Arc::new(Aggregate::read(bytes, &Arc::new(Schema::new(fields.clone())))?);
-        // An open-ended expression may have been folded into a constant of any size, so its aggregate is not cached.
+        // Do not cache an aggregate with an expression of unbounded cost, because constant folding may have turned that
+        // expression into a very large literal.
         if let Some(key) = key.filter(|_| !aggregate.is_open_ended && aggregate.plan.is_immutable()) {
             let mut entries = entries();
             if entries.put(key, Arc::clone(&aggregate)).is_none() && entries.len() > MAX_CACHED {
@@ -117,8 +118,8 @@ impl Aggregate {
         self.canonical.get_or_init(|| self.plan.is_immutable().then(|| canonical(&self.aggregation, &self.columns))?).as_deref()
     }
 
-    /// Returns the description of the columns of the partial states, or `None` if they cannot be compared with the states of
-    /// other aggregates.
+    /// Returns a description of this aggregate's partial result columns, which is used to match it with similar aggregates.
+    /// Returns `None` if the aggregate cannot be matched.
     pub(crate) fn layout(&self) -> Option<&LaidOut> {
         let lay_out = || {
             let fields = self.columns.fields();
@@ -155,8 +156,8 @@ impl Aggregate {
 }
 
 fn canonical(aggregation: &Aggregation, columns: &Schema) -> Option<Vec<u8>> {
-    // The types of the states follow from the rest of the aggregation, so the `state` field is reused for the types of the
-    // columns.
+    // Store the types of the input columns in the `state` field. Its original contents are redundant, because the rest of the
+    // aggregation determines the state types.
     let types = columns.fields().iter().map(|field| Field::new("", field.data_type().clone(), true));
     let state = flightcache_datafusion::schema::write(&Schema::new(types.collect::<Vec<_>>()));
     let mut aggregation = Aggregation { state, ..aggregation.clone() };

@@ -75,7 +75,7 @@ async fn may_match(
     match filters.get(footer, ranges, meter).await {
         Ok(found) => Ok(probes.iter().zip(found).all(|(probe, filter)| may_contain(&filter, &probe.values))),
         Err(error) if error.kind == ErrorKind::Changed => Err(error),
-        // Without Bloom filters, the scan only reads more.
+        // Ignore the error. Bloom filters are only an optimization, and without them the scan just reads more row groups.
         Err(error) => {
             tracing::warn!(target: "flightcache_server::catalog::prune", cause = %error, "Bloom filters cannot be read");
             Ok(true)

@@ -14,16 +14,16 @@ use flightcache_table::ColumnSource;
 use super::of_expression;
 use crate::guard;
 
-/// The calls of a path, bound to the server's functions.
+/// The nested function calls that compute a virtual column from a text column, bound to the server's SQL functions.
 pub(super) struct BoundCalls {
-    /// The column or field that the first call takes.
+    /// The column or nested field that is the input of the innermost function call.
     pub(super) text: Field,
     /// The nested calls, as an expression over a schema that has only `text`.
     expr: Arc<dyn PhysicalExpr>,
 }
 
 impl BoundCalls {
-    /// Binds the calls of `path`. Returns `None` if the path has no calls.
+    /// Binds the function calls that `path` applies to its column. Returns `None` if `path` applies no functions.
     pub(super) fn of(path: &FieldPath, table: &Fields, functions: &SessionState) -> Result<Option<Self>> {
         if path.calls.is_empty() {
             return Ok(None);
@@ -48,7 +48,7 @@ impl BoundCalls {
     pub(super) fn source(&self, path: &FieldPath, text: &ColumnSource, result: &Field) -> ColumnSource {
         let identity = format!("{:?}", path.calls.iter().map(Call::written).collect::<Vec<_>>());
         let computed = || Ok(text.computed(self.text.data_type(), &self.expr, &identity, result.data_type()));
-        // For a constant, the calls are evaluated right here, so they need a guard.
+        // If the input is a constant, the functions are evaluated immediately, so run them under resource limits.
         let is_constant = matches!(text, ColumnSource::Constant(_));
         let source = if is_constant { guard::confine("the expression", 0, computed) } else { computed() };
         source.unwrap_or_else(|error| ColumnSource::Unreadable(None, error))

@@ -1,4 +1,5 @@
-//! The row groups that a filter is tested against, of one file or of many, with their statistics as one array for each column.
+//! Collects the row groups that are candidates for pruning, from one or more files. Their statistics are stored as one array
+//! per column.
 //!
 //! Evaluating a filter on an array costs about the same for one row group as for a hundred. The small files of one request are
 //! therefore tested together.
@@ -39,7 +40,7 @@ pub(super) struct FileCandidates<'a> {
     pub(super) row_groups: &'a [u32],
     /// Where the table's columns are in the file.
     pub(super) sources: &'a [ColumnSource],
-    /// The cached statistics for this footer and these sources, if there are any.
+    /// The cached column statistics of this file, if any were built for the same footer and column mapping.
     pub(super) cached: Option<&'a FileFacts>,
 }
 

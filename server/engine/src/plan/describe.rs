@@ -29,8 +29,8 @@ use super::plan_cache::PlanKind;
 use super::scan_plan::{ObjectPlan, OpenTable, ScanPlan, fingerprint};
 use super::{Catalog, statistics};
 
-/// Limit in bytes on the estimated size of a part's objects, and separately on its statistics. Together they stay well below 4
-/// MiB, the largest message that clients accept by default.
+/// Maximum estimated size in bytes of the object list in one message of a table description. The same limit applies separately
+/// to the message's statistics. A message thus stays well below 4 MiB, the most that clients accept by default.
 const PART_BYTES: usize = 1 << 20;
 
 /// How much of a table is described.
@@ -40,12 +40,14 @@ pub enum Described {
     Schema,
     /// All objects or, with a limit, only enough objects to hold that number of rows.
     Objects(Option<u64>),
-    /// The objects, except for some that this `flightcache.v1.Predicate` over the partition columns rules out.
+    /// The objects that may match this serialized `flightcache.v1.Predicate` on the partition columns. Some objects that do not
+    /// match may be included too.
     Matching(Vec<u8>),
 }
 
 impl Described {
-    /// Returns what to describe for a planner's request. `limit` is set if any `limit` rows of the table satisfy the statement.
+    /// Decides how much of a table to describe to a query planner. `limit` is set if the query needs only that many rows, and
+    /// it does not matter which rows.
     pub fn of(part: Option<TablePart>, limit: Option<u64>, open: &OpenTable) -> Self {
         match part {
             Some(TablePart::Open) if open.table().is_versioned() => Self::Schema,
@@ -98,7 +100,8 @@ impl Catalog {
     pub(crate) async fn invalidate_url(&self, table: &str, caller: &Caller) -> Result<()> {
         let (url, target) = self.tables.locate(table, caller).await?;
         self.tables.invalidate(&url);
-        // The URL may be a folder without its closing slash, whose footers on disk must stay usable.
+        // The URL may really name a folder, written without its trailing slash. In that case the footers on disk of the
+        // folder's files must not be invalidated.
         if matches!(target, UrlTarget::Object(_)) {
             self.tables.changes().record(&url, flightcache_object::Demand::Check);
             if self.footers.resident_of(&url).is_some() {
@@ -118,7 +121,7 @@ impl Catalog {
         self.describe_for(None, open, what, meter).await
     }
 
-    /// Describes a table, and warns of mixed types in the columns that a client's `scan` reads.
+    /// Describes a table. Adds a warning if `scan` reads a column whose type differs between the table's files.
     pub(crate) async fn describe_for(
         self: &Arc<Self>,
         scan: Option<&ScanPlan>,
@@ -150,8 +153,8 @@ impl Catalog {
                 return self.plan_sampled(open, ScanRequest { predicate: Some(predicate), ..all }).await;
             }
             Described::Matching(predicate) => {
-                // Prefer one description of all objects, which serves every filter, unless that would open files needlessly or
-                // fail.
+                // Prefer to describe all objects, because that description can be reused for any filter. Describe only the
+                // matching objects if the full description would open files needlessly, or would fail.
                 if !open.table().definition().is_declared()
                     && !open.table().is_versioned()
                     && let Ok(plan) = self.plan_table_as(open, &Ticket::Scan(all.clone()), PlanKind::Objects).await
@@ -227,7 +230,8 @@ impl Catalog {
         }
         let write = |statistics: &[Statistics]| write_statistics(&plan.request.url, &plan.snapshot.schema, statistics);
         let mut written = write(&statistics)?;
-        // Bounds of strings may be longer than estimated.
+        // Halve the number of objects until the message fits, because the minimum and maximum of string columns may be longer
+        // than estimated.
         while written.len() > PART_BYTES && objects.len() > 1 {
             objects.truncate(objects.len() / 2);
             written = write(&statistics[..objects.len()])?;
@@ -349,7 +353,8 @@ impl<'a> ObjectDescription<'a> {
                 };
                 match before.partial_cmp(&after)? {
                     Ordering::Less => {}
-                    // Two row groups share a value of the first column. Their rows of that value may be in any order in the other columns.
+                    // The same value of the first sort column spans two row groups. The order of those rows by the other
+                    // columns is unknown, so report only the first column as sorted.
                     Ordering::Equal => sorted_by.truncate(1),
                     Ordering::Greater => return None,
                 }
@@ -371,7 +376,7 @@ impl<'a> ObjectDescription<'a> {
             },
             ColumnSource::File(column) | ColumnSource::Converted(column, _) => {
                 let known = self.of_chunks(source, *column).with_byte_size(self.uncompressed(*column));
-                // The footer counts deleted rows too.
+                // The footer's statistics include deleted rows, so they are inexact if any row is deleted.
                 if self.object.deleted.is_some() { known.to_inexact() } else { known }
             }
             ColumnSource::Unreadable(..) => ColumnStatistics::new_unknown(),

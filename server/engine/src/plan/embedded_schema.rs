@@ -16,14 +16,15 @@ use parquet::file::metadata::KeyValue;
 /// A footer's key-value metadata, rewritten so that the library can convert its Arrow schema.
 pub(super) struct Rewritten {
     pub(super) entries: Vec<KeyValue>,
-    /// The name of the first unknown type in each root column that has one, by the column's name.
+    /// Maps the name of each top-level column that contains an unknown Arrow type to the name of the first such type.
     pub(super) unknown_types: HashMap<String, String>,
 }
 
-/// Replaces each root field that has an unknown type with the `substitute` for its position. Returns `None` if the library
-/// converts or rejects `entries` without a panic.
+/// Rewrites the Arrow schema in a footer's metadata `entries`, replacing each top-level field of an unknown type with
+/// `substitute(index)`. Returns `None` if no rewrite is needed to keep the Parquet library from panicking.
 pub(super) fn rewrite(entries: &[KeyValue], substitute: impl Fn(usize) -> Option<FieldRef>) -> Option<Rewritten> {
-    // The library uses the last of several entries, and accepts a message with or without its marker and length.
+    // Behave like the Parquet library: use the last schema entry if there are several, and accept the IPC message with or
+    // without its marker and length prefix.
     let at = entries.iter().rposition(|entry| entry.key == ARROW_SCHEMA_META_KEY && entry.value.is_some())?;
     let bytes = BASE64_STANDARD.decode(entries[at].value.as_ref()?).ok()?;
     let message = bytes.get(8..).filter(|_| bytes.starts_with(&[0xff; 4])).unwrap_or(&bytes);
@@ -47,7 +48,8 @@ pub(super) fn rewrite(entries: &[KeyValue], substitute: impl Fn(usize) -> Option
     Some(Rewritten { entries, unknown_types })
 }
 
-/// Returns the name of the first type in `field` that the library cannot convert. The message's verifier has bounded the depth.
+/// Returns the name of the first type in `field` that the Parquet library cannot convert. The recursion is safe, because the
+/// nesting depth was checked when the IPC message was verified.
 fn unknown_type(field: ipc::Field<'_>) -> Option<String> {
     let is_known_integer = |int: ipc::Int<'_>| matches!(int.bitWidth(), 8 | 16 | 32 | 64);
     if let Some(int) = field.type_as_int().filter(|int| !is_known_integer(*int)) {

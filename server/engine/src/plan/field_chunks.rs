@@ -1,4 +1,4 @@
-//! The fields of a file's columns, which are fetched and cached apart from the rest of their column.
+//! Numbers the nested fields of a file's columns, so that a field can be fetched and cached without the rest of its column.
 //!
 //! A file's columns are numbered: first its root columns, then their fields, depth first. The numbers are part of the keys on
 //! disk.
@@ -26,13 +26,15 @@ pub(crate) struct FieldChunk {
     pub(crate) root: usize,
     /// The path from the root column to the field. See [`FieldPath::steps`].
     pub(crate) steps: Vec<usize>,
-    /// The keys within the variant that the steps lead to.
+    /// If `steps` leads to a Parquet variant, the path of object keys within that variant.
     keys: Vec<String>,
-    /// The number of the smallest other column that contains all of this field's leaves.
+    /// The column number of the closest enclosing column or field, which contains all Parquet leaf columns of this field.
     pub(crate) enclosing: usize,
-    /// The field's leaf columns, in ascending order. Only a variant's key uses the second range.
+    /// The ranges of the field's Parquet leaf columns, in ascending order. The second range is used only if the field is a
+    /// shredded key of a variant.
     pub(crate) leaves: [Range<usize>; 2],
-    /// For a variant's key, the steps to the struct that holds the key's `value` and `typed_value`.
+    /// If the field is a shredded key of a variant, the path of child indices to the struct that holds the key's `value` and
+    /// `typed_value`.
     shredded: Vec<usize>,
 }
 
@@ -41,7 +43,7 @@ pub(crate) struct FieldChunk {
 pub(crate) struct FileColumns {
     /// The root columns, and then the fields.
     pub(crate) schema: SchemaRef,
-    /// The fields, sorted by root column and steps.
+    /// The nested fields, sorted by their top-level column and then by their path within that column.
     fields: Vec<FieldChunk>,
 }
 
@@ -67,7 +69,8 @@ impl FileColumns {
         self.fields.get(column.checked_sub(self.roots())?)
     }
 
-    /// Returns the smallest column that contains the field at `steps` of `root`, including `keys` if the field is a variant.
+    /// Returns the number of the smallest column that contains a nested field. `steps` is the path to the field within the
+    /// top-level column `root`. If the field is a variant, `keys` continues the path within the variant.
     pub(super) fn find(&self, root: usize, steps: &[usize], keys: &[&str]) -> Option<usize> {
         let first = self.fields.partition_point(|field| (field.root, &field.steps[..]) < (root, steps));
         let alike =
@@ -87,9 +90,10 @@ impl FileColumns {
         (end_of(root)..end_of(root + 1)).filter(move |&other| self.enclosing(other).any(|outer| outer == column))
     }
 
-    /// Returns the columns of the `typed_value` and the `value` of a variant's key, where they exist.
+    /// Returns the column numbers of the `typed_value` and `value` fields of a shredded variant key. Either field may be
+    /// absent.
     ///
-    /// Returns `None` unless `column` is a variant's key at a depth of `keys`.
+    /// Returns `None` unless `column` is a variant key that is nested exactly `keys` levels deep.
     pub(super) fn shredded(&self, column: usize, keys: usize) -> Option<[Option<usize>; 2]> {
         let FieldChunk { root, shredded, .. } = self.get(column).filter(|field| keys > 0 && field.keys.len() == keys)?;
         let parts = stored_fields(self.schema.field(self.find(*root, shredded, &[])?))?;
@@ -133,7 +137,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Adds the fields within `field`, which is the column `number`.
+    /// Assigns numbers to the fields nested within `field`. `number` is the column number of `field` itself.
     fn within(&mut self, field: &Field, path: &FieldPath, number: usize, first_leaf: usize) {
         if let Some((_, _, metadata)) =
             part(field, METADATA, first_leaf).filter(|_| self.columns[number].data_type() == field.data_type())
@@ -159,8 +163,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Adds the shredded keys of an object within the variant that is the column `number`. `outer` holds the key path to the
-    /// object, the object's column, and the leaves of the variant's metadata.
+    /// Assigns numbers to the shredded keys of `object`, which is nested in a variant. `number` is the variant's column number.
+    /// `outer` holds the key path to the object, the object's column number, and the leaf columns of the variant's metadata.
     fn keys_within(&mut self, object: &Field, first_leaf: usize, outer: &FieldChunk, number: usize) {
         let Some((typed_at, typed, typed_leaves)) = part(object, TYPED_VALUE, first_leaf) else { return };
         let DataType::Struct(keys) = typed.data_type() else { return };
@@ -198,7 +202,7 @@ mod tests {
         Field::new(name, DataType::Binary, true)
     }
 
-    /// Chunks on disk are found by these numbers, so they must never change.
+    /// Field numbers are part of the keys in the disk cache, so they must never change.
     #[test]
     fn fields_are_numbered_depth_first_behind_the_roots() {
         let key = |name: &str, typed: Field| of(name, vec![leaf(VALUE), typed]);
@@ -238,9 +242,9 @@ mod tests {
         columns.schema.fields().iter().skip(1).map(|field| field.name().as_str()).collect::<Vec<_>>().join(" ")
     }
 
-    /// If field paths are extended to another type, all later fields get different numbers. A disk written by an earlier release
-    /// would then serve one field's chunk for another. Number such new fields after all existing fields, or give the segments a
-    /// new version.
+    /// Numbering the fields of another nested type would shift the numbers of all later fields. A disk cache from an earlier
+    /// release would then return the wrong field's data. To support a new type, number its fields after all existing fields, or
+    /// increment the disk format version.
     #[test]
     fn only_structs_lists_and_variants_have_numbered_fields() {
         let item = || Arc::new(of("item", vec![leaf("x")]));
@@ -267,8 +271,8 @@ mod tests {
         }
     }
 
-    /// A variant's shredded keys come first, and then its stored parts. Keys within its arrays, or within a list of variants, have
-    /// no number.
+    /// Within a variant, the shredded keys are numbered first, followed by the physical Parquet fields. Keys inside an array,
+    /// or inside a list of variants, get no number.
     #[test]
     fn the_numbers_within_variants_are_fixed() {
         let object = |key: Field| of(TYPED_VALUE, vec![key]);

@@ -22,7 +22,8 @@ use parquet::schema::types::ColumnDescriptor;
 
 /// How a column is decoded.
 ///
-/// The reading is part of a chunk's key in memory and on disk, so chunks that were decoded differently are never confused.
+/// This value is part of a chunk's cache key, in memory and on disk, so chunks that were decoded differently are never
+/// confused.
 ///
 /// Only a `Plain` column is sent to clients as a chunk, since older clients decode all chunks with the library's default types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -36,10 +37,11 @@ pub enum Reading {
     CheckedNanoseconds = 2,
 }
 
-/// Returns a file's schema with this module's types, and the reading of each root column. `leaves` has the leaves of each root
-/// column.
+/// Returns a file's schema with this module's type overrides applied, and how to decode each top-level column. `leaves` holds
+/// the range of Parquet leaf columns of each top-level column.
 pub(super) fn retyped(schema: &Schema, file: &FileMetaData, leaves: &[Range<usize>], int96: Int96Unit) -> (Schema, Vec<Reading>) {
-    // Arrow's writers store an interval of months or of days, and say in their own schema which one it is.
+    // Arrow writers store either a month interval or a day interval as INTERVAL, and record which kind it is in the embedded
+    // Arrow schema.
     let has_arrow_schema = file.key_value_metadata().into_iter().flatten().any(|entry| entry.key == ARROW_SCHEMA_META_KEY);
     let mut roots = file.schema_descr().root_schema().get_fields().iter();
     let retype = |(field, leaves): (&std::sync::Arc<Field>, &Range<usize>)| {

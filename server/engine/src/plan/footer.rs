@@ -51,7 +51,7 @@ pub struct Footer {
     pub is_of_peer: bool,
 }
 
-/// Extra bytes that the suffix read for an object's footer returned.
+/// Data that arrived together with a footer, because the read of the end of the object covered more than the footer.
 pub(crate) enum ReadAlong {
     Object(Bytes),
     /// The offset of the page index, and its bytes.
@@ -121,7 +121,8 @@ impl Footer {
         self.file_schema.readings[self.file_schema.root_of(column)]
     }
 
-    /// Returns whether clients of all releases decode the chunks of a column as this server does, errors included.
+    /// Returns whether a column may be sent to clients undecoded. That requires clients of every release to decode the column
+    /// to the same values and errors as this server.
     pub(crate) fn may_send_chunks(&self, column: usize) -> bool {
         self.field_chunk(column).is_none() && self.reading(column) == Reading::Plain && !self.file_schema.is_encrypted
     }
@@ -191,7 +192,7 @@ impl Footer {
                 let width = match chunk.column_descr().physical_type() {
                     parquet::basic::Type::BOOLEAN => 1,
                     parquet::basic::Type::INT32 | parquet::basic::Type::FLOAT => 4,
-                    // For a byte array, this counts its offset, or half of its view.
+                    // For a byte array, the 8 bytes stand for its entry in an offset buffer, or for half of a 16-byte view.
                     parquet::basic::Type::INT64
                     | parquet::basic::Type::DOUBLE
                     | parquet::basic::Type::INT96
@@ -203,7 +204,8 @@ impl Footer {
                 let stated = chunk.unencoded_byte_array_data_bytes().and_then(|bytes| u64::try_from(bytes).ok());
                 let encoded = chunk.uncompressed_size().unsigned_abs();
                 let text = match chunk.column_descr().physical_type() {
-                    // Decoding repeats the values of a dictionary. Without a stated size, the factor is a guess.
+                    // Dictionary-encoded values expand when they are decoded. If the footer does not state the decoded size,
+                    // guess it as a multiple of the encoded size.
                     parquet::basic::Type::BYTE_ARRAY => stated.unwrap_or(encoded.saturating_mul(4)),
                     _ => 0,
                 };
@@ -293,7 +295,8 @@ impl Footer {
         tokio::task::spawn_blocking(read).await.unwrap_or_else(|panic| Err(panicked(&url, "footer", panic)))
     }
 
-    /// Validates parsed metadata. Returns the footer, and its serialized bytes from `pieces`.
+    /// Validates parsed metadata and builds the footer. Also returns the serialized footer, which is extracted from the fetched
+    /// byte ranges in `pieces`.
     fn new(
         object: &ObjectRef,
         version: Option<Version>,
@@ -369,7 +372,8 @@ fn parse(size: u64, pieces: &[(u64, Bytes)]) -> Result<DecodeResult<ParquetMetaD
     decoder.try_decode()
 }
 
-/// Returns the footer's serialized bytes, if a single piece holds them all. The decoder needs them in a single piece too.
+/// Extracts the serialized footer from the fetched byte ranges in `pieces`. Returns `None` unless one range contains the whole
+/// footer, which the Parquet decoder requires too.
 fn footer_bytes(size: u64, pieces: &[(u64, Bytes)]) -> Option<Bytes> {
     let stated: [u8; 4] = slice(pieces, size.checked_sub(8)?, 4)?.as_ref().try_into().ok()?;
     let len = u64::from(u32::from_le_bytes(stated));
@@ -407,7 +411,8 @@ fn check(metadata: &ParquetMetaData, size: u64, url: &str) -> Result<()> {
             if !inside || chunk.num_values() < 0 || chunk.uncompressed_size() < 0 {
                 return corrupt(format!("row group {index}, column {}: pages outside the file", chunk.column_path()));
             }
-            // Each row has at least one value of each column, if only NULL. Readers allocate memory by the number of values.
+            // A valid chunk has at least one value per row, counting NULLs. This must be checked, because readers size their
+            // allocations by the number of values.
             if chunk.num_values() < group.num_rows() {
                 let (values, rows) = (chunk.num_values(), group.num_rows());
                 return corrupt(format!("row group {index}, column {}: {values} values for {rows} rows", chunk.column_path()));

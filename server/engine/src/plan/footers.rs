@@ -43,7 +43,8 @@ use super::footer::{Footer, FooterRead, ReadAlong};
 use super::packed::{FooterSummary, PackedFooter};
 use super::schema::SchemaInterner;
 
-/// Maximum number of invalidated objects whose last version is remembered, and of paused URLs.
+/// Maximum number of entries in each of two LRU maps: the last known versions of invalidated objects, and the URLs for which
+/// requests to peers are suspended.
 const MAX_REMEMBERED: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 /// Maximum number of footers on disk whose last confirmation time is remembered.
 const MAX_CONFIRMED: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
@@ -51,19 +52,21 @@ const MAX_CONFIRMED: NonZeroUsize = NonZeroUsize::new(16_384).unwrap();
 const MAX_OVERWRITTEN: usize = MAX_OBJECTS;
 
 const PARTITIONS: usize = 8;
-/// The number of partitions is chosen on the assumption that footers take the capacity divided by this.
+/// Footers are assumed to fill at most `1 / SHARE_DIVISOR` of the memory capacity. This is used only to choose the number of
+/// partitions of the footer cache.
 const SHARE_DIVISOR: u64 = 8;
 
 type FooterPermit = Permit<Arc<str>, ResidentFooter, Error>;
 
-/// A callback that receives the extra bytes that were read with a footer, and the number of the request.
+/// A callback that receives any data that was fetched together with a footer (a page index, or a whole small object), and the
+/// id of the request.
 type ReadAlongSink = Box<dyn Fn(&Arc<ObjectId>, &PackedFooter, ReadAlong, u64) + Send + Sync>;
 
 /// The cache of footers.
 ///
-/// Concurrent reads share the single flight of `memory/`, and a read stops when its last caller leaves. `state` guards map
-/// operations only, never I/O. It is held while footers are invalidated or queued for the disk, so that an invalidated footer is
-/// not written. It is taken before a partition's lock.
+/// Concurrent requests for a footer share one read, which is cancelled when its last caller stops waiting. The `state` lock
+/// guards map operations only, never I/O. It is held while footers are invalidated or queued for writing to disk, so that an
+/// invalidated footer is not written. It is taken before the lock of a cache partition.
 pub struct FooterCache {
     resident: Arc<Cache<Arc<str>, ResidentFooter, Error>>,
     changes: Arc<ChangeLog>,
@@ -84,20 +87,21 @@ struct FooterCacheState {
     hints: LruCache<String, SizeHint>,
     /// The last versions of invalidated objects. If the next read finds another version, the other nodes are notified.
     dropped_versions: LruCache<String, Version>,
-    /// The last confirmed version of each object, and when it was confirmed. Used only with a disk, for sources with a
-    /// stale-if-error window.
+    /// The version of each object that the store last confirmed, and the time of that confirmation. This is tracked only if
+    /// there is a disk cache, and only for sources that may serve stale data during an outage.
     confirmed: LruCache<Arc<str>, (Version, Instant)>,
-    /// When peer requests were paused: by URL if a peer's footer turned out wrong, and by source root if an owner failed to read
-    /// the source.
+    /// The times at which fetching footers from peers was suspended. The key is an object's URL if a peer sent a wrong footer
+    /// for that object, or a source's root URL if a peer failed to read that source.
     paused: LruCache<String, Instant>,
 }
 
 /// A footer that is cached in memory.
 struct ResidentFooter {
     footer: Arc<PackedFooter>,
-    /// When the request that last confirmed this version was sent.
+    /// The start time of the most recent store request that confirmed this version as current.
     confirmed_at: Mutex<Instant>,
-    /// Whether a later listing has named another version. Only a confirmation by the store clears this flag.
+    /// Whether a newer listing has reported a different version of the object. The flag is cleared only when the store confirms
+    /// this version again.
     is_overwritten: AtomicBool,
 }
 
@@ -132,7 +136,8 @@ struct FooterLoad {
     object: ObjectRef,
     /// The resident footer, which is not fresh enough.
     stale: Option<Pinned<ResidentFooter>>,
-    /// The footer that a put has written, which the store only has to confirm.
+    /// The footer of an object that was just written. It need not be downloaded, but its version must still be checked with the
+    /// store.
     written: Option<Arc<PackedFooter>>,
     peer_read: Option<PeerFooterRead>,
     size: ObjectSize,
@@ -141,7 +146,7 @@ struct FooterLoad {
     meter: Arc<ScanMeter>,
 }
 
-/// A footer, and when the request was sent that last confirmed its version.
+/// A footer, with the start time of the most recent store request that confirmed its version as current.
 struct ConfirmedFooter {
     footer: Arc<PackedFooter>,
     confirmed_at: Instant,
@@ -184,8 +189,8 @@ impl FooterCache {
         (Arc::new(footers), receiver)
     }
 
-    /// Sets the callbacks that request a footer from its owner, and that receive the extra bytes read with a footer. Only the
-    /// first call has an effect.
+    /// Sets two callbacks: `owners` requests a footer from the node that owns it, and `sink` receives any data that is fetched
+    /// together with a footer. Only the first call has an effect.
     pub(crate) fn connect(&self, owners: AskOwner, sink: ReadAlongSink) {
         let _ = self.owners.set(owners);
         let _ = self.read_along.set(sink);
@@ -229,8 +234,8 @@ impl FooterCache {
             known.is_fresh(extended, arrived_at, listed)
         };
         let peer_read = |dropped_at| PeerFooterRead::new(extended, arrived_at, dropped_at, listed, &of_peers);
-        // Small objects of a listing are not read whole: there may be so many that they would be evicted before their data is
-        // read.
+        // Do not download a small object along with its footer if the object comes from a listing. A listing may have so many
+        // small objects that they would be evicted before the scan reads them.
         let size = size.map_or(if listed.is_none() { ObjectSize::MayBeSmall } else { ObjectSize::Unknown }, ObjectSize::Listed);
         let known = self.usable(object, is_usable, peer_read, size, meter).await?;
         if extended == freshness || known.is_fresh(freshness, arrived_at, listed) {
@@ -239,10 +244,11 @@ impl FooterCache {
         Box::pin(self.revalidate(object, arrived_at, meter)).await
     }
 
-    /// Returns the footer of an Iceberg or Delta table's file, which is never overwritten, regardless of its source's freshness.
+    /// Returns the footer of a data file of an Iceberg or Delta table. Such files are never overwritten, so the source's
+    /// freshness bound is ignored.
     ///
-    /// The footer is revalidated if it does not match the file's `size`, or if it may belong to an earlier table at the same
-    /// location. The version `named` by a ticket is known to belong to this table.
+    /// A cached footer is revalidated if it does not match the file's `size`, or if it may belong to an earlier table at the
+    /// same location. `named` is the version from the request's ticket, which is known to belong to this table.
     pub(crate) async fn of_table_file(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -270,7 +276,8 @@ impl FooterCache {
         if !is_confirmed {
             footer = self.confirmed_since(object, None, if has_size { table.known_since } else { arrived_at }, meter).await?;
         }
-        // Tables may share a file. A mere switch from one table to another is not worth a write to disk.
+        // Several tables may share one file. Do not rewrite the footer on disk just because a different table is now reading
+        // it.
         if footer.table.swap(id, Ordering::Relaxed) == 0 || !is_confirmed {
             let _state = self.lock();
             if self.resident_of(object.url()).is_some_and(|(resident, _)| Arc::ptr_eq(&resident, &footer)) {
@@ -296,7 +303,8 @@ impl FooterCache {
         Ok(Arc::clone(&self.usable(object, is_confirmed, |_| None, ObjectSize::Unknown, meter).await?.footer))
     }
 
-    /// Returns the footer of `version`, given in its display form, for a caller that knows the version to be fresh enough.
+    /// Returns the footer of the given `version` of an object, without revalidating it. The caller must know that this version
+    /// is fresh enough. `version` is in its `Display` format.
     ///
     /// If neither this server nor its peers have that version, returns the footer of the current version.
     pub async fn of_version(
@@ -353,8 +361,8 @@ impl FooterCache {
                 }
             };
             drop(group);
-            // A shared read may have begun before this request arrived. With the freshness `always`, even its failure is then
-            // retried.
+            // A read that another request started may predate this request. With the freshness `always` its outcome is too old
+            // to use, so retry even if the outcome is an error.
             let may_be_too_old = !is_own && !has_waited && object.source().freshness() == Freshness::Always;
             match load.wait().await {
                 Ok(read) if is_own || is_usable(&read) => return Ok(read),
@@ -385,12 +393,13 @@ impl FooterCache {
         let resident =
             ResidentFooter { footer: Arc::clone(&footer), confirmed_at: Mutex::new(confirmed_at), is_overwritten: false.into() };
         let Some(id) = &footer.id else { return permit.answer_with(self.resident.detached(resident, weight_bytes)) };
-        // Hand over the extra bytes before the waiters wake, because they request the data next.
+        // Cache the data that arrived with the footer before waking the waiting requests, because they will read that data
+        // next.
         if let (Some(along), Some(sink)) = (along, self.read_along.get()) {
             sink(id, &footer, along, load.meter.number());
         }
-        // Also set the table before the waiters wake. Otherwise a waiter that serves a node which saw the table later would
-        // revalidate again.
+        // Record which table the footer belongs to before waking the waiting requests. Otherwise a request from a node that
+        // discovered the table more recently would revalidate the footer again.
         let table = table.filter(|table| confirmed_at >= table.known_since).map(|table| table.id & !1);
         let is_improved = table.is_some_and(|id| footer.table.swap(id, Ordering::Relaxed) != id);
         let _state = self.lock();
@@ -442,8 +451,8 @@ impl FooterCache {
         Some(Arc::new(packed))
     }
 
-    /// Returns the footer on disk, marked as confirmed long ago. After an invalidation, it is returned only if the peer names the
-    /// version.
+    /// Reads a footer from disk for a peer, and returns it with a validation time far in the past. If the object was
+    /// invalidated, returns `None` unless the peer requested a specific version (`is_named`).
     pub(crate) async fn on_disk_for_peer(&self, object: &ObjectRef, is_named: bool) -> Option<(Arc<PackedFooter>, Instant)> {
         let footer = self.on_disk(object).await.filter(|_| is_named || self.dropped_at(object.url()).is_none());
         footer.zip(Instant::now().checked_sub(LONG_AGO))
@@ -499,12 +508,13 @@ impl FooterCache {
     fn update_hint(&self, footer: &PackedFooter) {
         let directory = SizeHint::directory_of(footer.object.url());
         let mut state = self.lock();
-        // Read the hint again, so that updates by concurrent reads are not lost.
+        // Fetch the footer size estimate again, so that updates by concurrent reads are not lost.
         let hint = state.hints.peek(directory).copied().unwrap_or_default().after(footer.tail_bytes(), footer.size);
         state.hints.put(directory.to_owned(), hint);
     }
 
-    /// Returns the resident footer of `url`, and the time at which the request that last confirmed its version was sent.
+    /// Returns the footer of `url` if it is in memory, with the start time of the most recent store request that confirmed its
+    /// version.
     pub fn resident_of(&self, url: &str) -> Option<(Arc<PackedFooter>, Instant)> {
         self.resident.peek(&url.into()).map(|known| (Arc::clone(&known.footer), known.confirmed_at()))
     }
@@ -578,7 +588,8 @@ impl FooterCache {
         self.remove_if(matches)
     }
 
-    /// Removes the footers whose URLs match, and returns their number. The log must already say that these URLs are dropped.
+    /// Removes the footers whose URLs match, and returns how many were removed. The caller must first record the invalidation
+    /// of these URLs in the change log.
     pub(super) fn remove_if(&self, matches: impl Fn(&str) -> bool) -> u64 {
         let _state = self.lock();
         let (removed, _) = self.resident.remove_if(|url| matches(url));

@@ -17,7 +17,8 @@ use crate::disk_ranges::DiskRanges;
 /// Maximum size of an index that is worth reading.
 const MAX_BYTES: u64 = 16 << 20;
 const OVERHEAD_BYTES: u64 = 128;
-/// Indexes that were not requested are cached only while all indexes take less than the capacity divided by this.
+/// A page index that happens to arrive with a footer is cached only while all cached indexes take less than `1 / UNASKED_SHARE`
+/// of the memory capacity.
 const UNASKED_SHARE: u64 = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

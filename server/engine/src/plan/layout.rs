@@ -1,7 +1,8 @@
-//! A layout describes each column of an aggregate's states, so that aggregates of the same table can be compared.
+//! Describes the columns of a partial aggregate, so that different aggregates over the same table can be compared and can reuse
+//! each other's results.
 //!
-//! A layout identifies the table's columns by name and type. The cache key of the states ensures that a name refers to the same
-//! values.
+//! The description identifies table columns by name and type. The cache key of a partial aggregate ensures that equal names
+//! refer to the same data.
 
 use std::sync::Arc;
 
@@ -19,21 +20,22 @@ use crate::reuse::{Digest, KeyWriter};
 
 type Expr = Arc<dyn PhysicalExpr>;
 
-/// Maximum precision of a decimal whose sum is shared between aggregates. A wider sum may wrap around for one client, and fail
-/// for another.
+/// Maximum decimal precision at which different aggregates may reuse each other's cached sums. A wider sum can overflow, which
+/// wraps around for some clients and is an error for others.
 const MAX_SHARED_DIGITS: u8 = 25;
 
 /// The columns of an aggregate's states: first the keys, then the states of each aggregate function.
 pub(crate) struct StateLayout {
-    /// Each key's digest, and the column whose values the key can stand for.
+    /// For each group key, a hash of its expression and, if the key is a plain or time-bucketed table column, that column.
     pub(crate) keys: Vec<(Digest, Option<ColumnUse>)>,
-    /// The digest and the type of each column of states. An average has the digests of a count and a sum.
+    /// For each column of accumulator state, a hash of what it computes, and its type. The two columns of an average get the
+    /// same hashes as the equivalent `count` and `sum`.
     pub(crate) states: Vec<(Digest, DataType)>,
     /// Whether the aggregate reads only unmodified columns or time buckets. If so, no crafted value can make it fail or run long.
     pub(crate) is_plain: bool,
 }
 
-/// A column of the table, with the granularity at which a key holds it or needs it.
+/// A table column, and the granularity at which a group key stores or requires its values: exactly, or in time buckets.
 #[derive(Clone)]
 pub(crate) struct ColumnUse {
     pub(crate) name: String,
@@ -42,7 +44,7 @@ pub(crate) struct ColumnUse {
     pub(crate) grain: Option<Grain>,
 }
 
-/// A group key as an expression that can be evaluated on the group keys of a more finely grouped aggregate.
+/// An expression that computes a group key from the keys of a more finely grouped aggregate, such as the month from the day.
 pub(crate) struct KeyFormula {
     pub(crate) expr: Expr,
     pub(crate) columns: SchemaRef,
@@ -50,8 +52,8 @@ pub(crate) struct KeyFormula {
 }
 
 impl ColumnUse {
-    /// Returns a use of the column's exact values, or `None` for a type in which different values may be equal keys, such as 0.0
-    /// and -0.0.
+    /// Describes a column that is used with its exact values. Returns `None` if grouping can merge distinct values of the
+    /// column's type, such as 0.0 and -0.0.
     pub(crate) fn exact(schema: &Schema, column: usize) -> Option<Self> {
         let field = schema.fields().get(column)?;
         let values = if let DataType::Dictionary(_, values) = field.data_type() { values } else { field.data_type() };
@@ -70,7 +72,8 @@ impl ColumnUse {
 }
 
 impl StateLayout {
-    /// Describes the states of `exec`, which was read from `aggregation` and is over `columns`. Also returns each key's formula.
+    /// Describes the output columns of the partial aggregate `exec`, and returns the expression of each group key.
+    /// `aggregation` is the message that `exec` was parsed from, and `columns` is its input schema.
     pub(super) fn new(
         aggregation: &Aggregation,
         exec: &AggregateExec,
@@ -126,7 +129,7 @@ impl StateLayout {
         Some((layout, formulas))
     }
 
-    /// Returns the position of a key that distinguishes the values of the column `name` as finely as `uses` need.
+    /// Returns the index of a group key that holds the column `name` at a granularity fine enough for all of `uses`.
     pub(crate) fn key_for(&self, name: &str, uses: &[ColumnUse]) -> Option<usize> {
         self.keys.iter().position(|(_, holds)| {
             holds
@@ -154,7 +157,8 @@ impl KeyFormula {
     }
 }
 
-/// Strips widening casts from an integer expression. The count stays the same, and the sum is at least as exact.
+/// Strips widening casts from the integer argument of an aggregate. This does not change a `count`, and does not make a `sum`
+/// less exact.
 fn unwidened(expr: &Expr, columns: &Schema) -> Expr {
     let widens = |cast: &&CastExpr| {
         let from = cast.expr().data_type(columns).unwrap_or(DataType::Null);

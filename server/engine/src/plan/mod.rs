@@ -101,8 +101,8 @@ pub trait PeerFooterSource: Send + Sync {
         span: Option<SpanContext>,
     ) -> PeerFooterFuture;
 
-    /// Returns whether some peers read INT96 as nanoseconds only. Tables then keep that unit, so that all nodes can read each
-    /// other's tickets.
+    /// Returns whether any peer runs an old release that can read INT96 timestamps only as nanoseconds. If so, this node uses
+    /// nanoseconds too, so that any node can serve another node's tickets.
     fn has_older_nodes(&self) -> bool {
         false
     }
@@ -124,7 +124,7 @@ pub struct Catalog {
     tables: Tables,
     limits: FetchLimits,
     footers: Arc<FooterCache>,
-    /// Receives objects that turn out overwritten, until [`Catalog::take_renewed`] hands it out.
+    /// The receiver of notifications about overwritten objects. It is `None` once [`Catalog::take_renewed`] has taken it.
     renewed: Mutex<Option<mpsc::Receiver<OverwrittenObject>>>,
     pub(crate) indexes: IndexCache,
     /// See [`Catalog::decode_columns_by`].
@@ -211,8 +211,8 @@ impl Catalog {
         Ok(targets)
     }
 
-    /// Logs `urls` as dropped, and frees the cached metadata of the objects under them that match. Returns the number of footers
-    /// removed.
+    /// Records in the change log that `urls` are invalid, and frees the cached metadata of the matching objects under those
+    /// URLs. Returns the number of footers removed.
     pub(crate) fn drop_urls(&self, urls: &[&str], matches: impl Fn(&str) -> bool) -> u64 {
         for url in urls {
             self.tables.changes().record(url, flightcache_object::Demand::Drop);
@@ -234,7 +234,8 @@ impl Catalog {
         self.descriptions.clear();
     }
 
-    /// Returns whether a refresh has outdated a version in an immutable source. The store is queried only if there was a refresh.
+    /// Returns whether an object in an immutable source was refreshed by a user, and now has a different version than `id`. The
+    /// store is queried only if there was a refresh.
     pub(crate) async fn is_outdated_by_refresh(&self, id: &ObjectId) -> Result<bool> {
         let object = self.sources().object(&id.url, &Caller::everybody())?;
         let is_immutable = object.source().freshness() == flightcache_object::Freshness::Immutable;
@@ -243,7 +244,8 @@ impl Catalog {
         Ok(current.id.as_deref() != Some(id))
     }
 
-    /// Returns `footer`, or the current footer if the object was refreshed after the store last confirmed it.
+    /// Returns `footer` unchanged, unless a user has refreshed the object since the footer was last validated. In that case,
+    /// returns the object's current footer.
     async fn since_refresh(
         &self,
         object: &ObjectRef,

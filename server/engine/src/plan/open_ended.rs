@@ -1,4 +1,4 @@
-//! Decides which expressions of a scan need a guard (`guard.rs`).
+//! Decides which expressions of a scan must run under time and memory limits (`guard.rs`).
 //!
 //! An expression is *open-ended* unless it is known to take time and memory in proportion to its input. All other expressions are
 //! evaluated on the thread that reads their row group.
@@ -8,8 +8,8 @@ use datafusion::logical_expr::{Expr, Operator};
 use flightcache_datafusion::checked;
 use flightcache_frontend::markers::Marker;
 
-/// An expression with more nodes than this, not counting literals, is open-ended. So is an expression with a literal larger than
-/// `MAX_LITERAL_BYTES`, since the literal may be repeated for each row.
+/// Maximum number of nodes, not counting literals, in an expression that may run without time and memory limits. Those limits
+/// also apply if a literal exceeds `MAX_LITERAL_BYTES`, because the literal may be repeated for each row.
 const MAX_NODES: usize = 64;
 const MAX_LITERAL_BYTES: usize = 512;
 

@@ -88,8 +88,8 @@ pub struct PackedFooter {
     weight_bytes: usize,
     /// The parsed footer, while a request uses it.
     opened: Mutex<Weak<Footer>>,
-    /// The id of the Iceberg or Delta table to which this version is known to belong, with its lowest bit cleared. 0 if there is
-    /// none.
+    /// The id of the Iceberg or Delta table that this object version belongs to, or 0 if that is unknown. The lowest bit of the
+    /// id is always cleared.
     pub(super) table: AtomicU64,
     pub(crate) row_groups: u32,
     /// See [`Footer::whole_page_index`].
@@ -105,7 +105,7 @@ impl std::ops::Deref for PackedFooter {
 }
 
 impl PackedFooter {
-    /// Packs a footer that was parsed from the bytes `own`.
+    /// Converts a parsed footer to its compact cached form. `own` holds the serialized footer that it was parsed from.
     pub(super) async fn pack(footer: Footer, own: Bytes, known: &Arc<SchemaInterner>) -> Result<Self> {
         let (url, length, known) = (footer.object.shared_url(), own.len(), Arc::clone(known));
         let pack = move || {

@@ -31,7 +31,8 @@ use super::schema::FileSchema;
 
 /// Maximum size of a file's page index that is read and cached as a single range for all row groups.
 const MAX_WHOLE_BYTES: u64 = 128 << 10;
-/// Minimum total size of the uncached columns for which single pages are read. Smaller columns are loaded whole.
+/// Minimum total size in bytes of a row group's uncached columns for reading individual pages to be considered. Below this
+/// size, the columns are loaded whole.
 pub(crate) const MIN_PAGED_BYTES: u64 = 1 << 20;
 
 /// The index of one leaf in one row group.
@@ -158,8 +159,8 @@ impl PageIndex {
         })
     }
 
-    /// Returns a mask of the rows whose pages may match a predicate on the single column that is read from this leaf. Returns
-    /// `None` if the index has no bounds.
+    /// Returns a mask of the rows in the pages that may match `predicate`, which must refer only to this index's column.
+    /// Returns `None` if the index has no minimum and maximum values.
     ///
     /// The pages are turned into the row groups of a synthetic footer, so that the rules for row group statistics apply to their
     /// bounds.

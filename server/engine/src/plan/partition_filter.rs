@@ -56,7 +56,7 @@ impl PartitionFilter for RequestFilter<'_> {
     }
 
     fn hash(&self) -> u64 {
-        // The hash's key is secret, so no user can craft a filter that collides with another user's.
+        // Use a randomly keyed hasher, so that a user cannot craft a filter whose hash collides with another user's filter.
         static HASHES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         HASHES.hash_one((&self.request.filter, &self.request.predicate))
     }

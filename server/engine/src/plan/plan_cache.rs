@@ -14,25 +14,27 @@ use flightcache_tiers::memory::{Cache, CacheKey, Memory};
 
 use super::scan_plan::{FooterRef, ObjectPlan, Purpose, ScanPlan};
 
-/// Plans take at most the capacity divided by this, unless a single plan is larger. Planning again is much cheaper than reading a
-/// chunk again.
+/// Cached plans may take at most `1 / CAPACITY_SHARE` of the memory capacity, unless a single plan is larger. The fraction is
+/// small, because planning again is much cheaper than reading data again.
 const CAPACITY_SHARE: u64 = 16;
 /// Maximum size of a filter whose plan is cached. The memory use of larger filters cannot be estimated well enough.
 const MAX_FILTER_BYTES: usize = 4 << 10;
-/// Estimated bytes of a plan, and of each field of its table.
+/// Estimated fixed memory use of a cached plan, in bytes. `FIELD_BYTES` is added for each field of the plan's table.
 const PLAN_BYTES: usize = 4 << 10;
 const FIELD_BYTES: usize = 512;
-/// Estimated bytes of a plan for each byte of its filter. The plan has the filter as two expressions, and literals may be a few bytes long.
+/// Estimated bytes of memory that a plan uses per byte of its filter. The factor is high because the plan holds two expression
+/// trees for the filter, and a literal of a few bytes becomes a whole node in each.
 const BYTES_PER_FILTER_BYTE: usize = 256;
 
-/// The part of a ticket's scan that a plan covers.
+/// How much of a scan a cached plan covers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum PlanKind {
     /// The objects and their row groups.
     Scan(Purpose),
-    /// The objects alone, for a description. No footer is parsed or held for it.
+    /// Only the list of objects, as needed to describe the table. Such a plan neither parses footers nor keeps them in memory.
     Objects,
-    /// The row groups of the objects that remain after a statement's pruning by statistics, for confirming their versions.
+    /// The row groups that a SQL statement reads after pruning by statistics. Such a plan is used to check the object versions
+    /// with the store.
     Confirmation,
 }
 
@@ -99,13 +101,13 @@ impl PlanCache {
 
     /// Caches a plan, unless it is too large, has dynamic filters of joins or top-k, or depends on the time of its request.
     pub(super) fn keep(&self, ticket: &Ticket, kind: PlanKind, request: u64, plan: &Arc<ScanPlan>) {
-        // A share's ticket states the time that `now()` means; a scan's does not.
+        // A ticket for part of a scan can fix the value of `now()`. For any other ticket, `now()` is the time of the request.
         let is_of_now = match ticket {
             Ticket::Scan(_) => true,
             Ticket::Share(share) => share.asked_at_us == 0,
         };
         let is_of_its_time = is_of_now && plan.predicate.as_ref().is_some_and(|predicate| predicate.depends_on_time());
-        // Hints hold the keys of one join, which never recur.
+        // Dynamic filters hold the keys of one particular join, so a plan that has such filters would never be reused.
         let has_hints = plan.predicate.as_ref().is_some_and(|predicate| predicate.has_hints());
         if is_never_kept(&plan.request) || is_of_its_time || has_hints {
             return;
@@ -134,7 +136,7 @@ impl PlanCache {
     }
 }
 
-/// Returns whether the plans of a request would take more memory than they are worth.
+/// Returns whether the plan of `request` would take too much memory to be worth caching.
 fn is_never_kept(request: &ScanRequest) -> bool {
     request.rows.is_some() || filter_bytes(request) > MAX_FILTER_BYTES
 }

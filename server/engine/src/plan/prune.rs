@@ -14,8 +14,8 @@ use flightcache_piece::Integers;
 use super::candidates::{Candidates, FileCandidates};
 use super::predicate::{ConjunctShape, NanMatches, Predicate, Pruning};
 
-/// Returns for each file the row groups that may hold a row for which `predicate` is true, each with the bits of
-/// [`Predicate::proven`].
+/// Returns, for each file, the row groups that may contain a row matching `predicate`. Each row group comes with a bit set of
+/// the conjuncts that are true for all its rows (see [`Predicate::proven`]).
 ///
 /// A row group is kept if its statistics cannot decide.
 pub(super) fn prune_by_statistics(files: &[FileCandidates<'_>], predicate: &Predicate) -> Vec<Vec<(u32, u64)>> {
@@ -39,7 +39,8 @@ pub(super) fn prune_by_statistics(files: &[FileCandidates<'_>], predicate: &Pred
     files.iter().map(kept).collect()
 }
 
-/// Keeps only the row groups in which every key set of a filter has a key within the bounds of its column.
+/// Prunes row groups by the filter's set membership tests. A row group is kept only if each set has a value between the minimum
+/// and maximum of the tested column.
 fn keep_those_with_keys(candidates: &Candidates<'_>, predicate: &Predicate, keep: &mut [bool]) {
     for conjunct in predicate.conjuncts() {
         if let (ConjunctShape::InSet(keys), &[column]) = (conjunct.shape(), conjunct.columns())
@@ -60,8 +61,8 @@ struct RowGroupStatistics<'a> {
 }
 
 impl RowGroupStatistics<'_> {
-    /// Returns the minimum or the maximum of each row group. A bound is unknown if a NaN beyond it may match, as writers leave
-    /// NaN out of statistics.
+    /// Returns a column's minimum or maximum in each row group. Writers omit NaN from statistics, so a bound is reported as
+    /// unknown if a NaN outside that bound could match the filter.
     fn bounds(&self, column: &Column, is_greatest: bool) -> Option<ArrayRef> {
         let at = self.schema.index_of(&column.name).ok()?;
         let (least, greatest) = self.candidates.facts(at).bounds.clone()?;

@@ -139,8 +139,8 @@ fn replace_type(data_type: &DataType, other: &dyn Fn(&DataType) -> Option<DataTy
 pub(super) struct SchemaInterner(Mutex<VecDeque<Weak<FileSchema>>>);
 
 impl SchemaInterner {
-    /// Returns an equal schema that another footer already has, or else `schema` itself. Also returns the additional bytes of
-    /// memory that it takes.
+    /// Interns `schema`: returns an equal schema that is already in memory, or else `schema` itself. Also returns how many
+    /// additional bytes of memory the returned schema takes.
     pub(super) fn share(&self, schema: &Arc<FileSchema>) -> (Arc<FileSchema>, usize) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_alike = |other: &Arc<FileSchema>| {

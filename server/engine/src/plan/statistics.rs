@@ -81,8 +81,8 @@ pub(super) fn bounds(footer: &Footer, source: &ColumnSource, groups: &[&RowGroup
     }
 }
 
-/// Returns the bounds of a variant's key, which are the bounds of its `typed_value`. They are unknown in row groups whose `value`
-/// may hold values of other types.
+/// Returns the minimum and maximum of a shredded variant key, taken from its `typed_value` column. The bounds are unknown in
+/// any row group where the untyped `value` column may hold data too.
 fn shredded_bounds(
     footer: &Footer,
     column: usize,
@@ -133,7 +133,8 @@ fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> 
         greatest = float_bounds(&greatest, 0.0)?;
     }
     let compare = make_comparator(&least, &greatest, SortOptions::default()).ok()?;
-    // A writer that encountered NaN has compared other values with it, so one NaN invalidates both bounds.
+    // If either bound is NaN, discard both bounds, because the writer's comparisons with NaN make the other bound unreliable
+    // too.
     let is_spoiled =
         |at: usize| if least.is_valid(at) && greatest.is_valid(at) { compare(at, at).is_gt() } else { data_type.is_floating() };
     let is_unknown: BooleanArray = (0..groups.len()).map(|at| Some(!is_trusted[at] || is_spoiled(at))).collect();
@@ -195,7 +196,7 @@ fn has_other_values(footer: &Footer, column: usize, text: Option<String>) -> boo
 /// Extracts the facts that table formats need from a footer.
 pub(super) fn head(footer: &Footer) -> FileHead {
     let groups = || footer.metadata.row_groups().iter().filter(|group| group.num_rows() > 0);
-    // Requiring that there are no bounds makes this correct even for a writer that counts too many NULLs.
+    // Also require that the chunk has no minimum or maximum, because some writers report too many NULLs.
     let is_all_null = |group: &RowGroupMetaData, leaf: usize| {
         let chunk = group.column(leaf);
         let has_no_bounds = |known: &&Statistics| known.min_bytes_opt().is_none() && known.max_bytes_opt().is_none();

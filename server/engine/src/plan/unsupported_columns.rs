@@ -42,8 +42,8 @@ fn convert(parquet: &SchemaDescriptor, entries: Option<&Vec<KeyValue>>) -> Schem
     }
     let alone: Vec<Option<FieldRef>> = roots.iter().map(field_alone).collect();
     let supported: Vec<usize> = (0..roots.len()).filter(|&at| alone[at].is_some()).collect();
-    // The library checks the shape of lists and maps even if they are masked out. If that fails, the other columns are converted
-    // without the hint.
+    // The Parquet library validates lists and maps even if they are not projected. If that validation fails, convert the other
+    // columns without the embedded Arrow schema.
     let hinted =
         of_columns(ProjectionMask::roots(parquet, supported.iter().copied()), supported.len()).unwrap_or_else(Schema::empty);
     let mut hinted_fields = hinted.fields().iter().cloned();

@@ -1,7 +1,7 @@
 //! The versions of predicates and aggregations that a server advertises to its clients and to its own SQL.
 //!
-//! A share goes to the owner of its row groups, which may be any node. While the nodes run different releases, only version 1 is
-//! known to be supported by all of them.
+//! Each part of a scan is sent to the node that owns its row groups, which may be any node. While the nodes run different
+//! releases, only version 1 is known to be supported by all of them.
 
 use flightcache_datafusion::aggregate;
 use flightcache_proto::{predicate, relay};

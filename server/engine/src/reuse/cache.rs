@@ -1,4 +1,5 @@
-//! The result cache: look-ups, single flight, and publishing within the results' share of memory.
+//! The cache of computed results. Concurrent requests for a result share one computation, and all results together are limited
+//! to a fraction of the memory.
 
 use std::any::Any;
 use std::convert::Infallible;
@@ -14,13 +15,14 @@ use prometheus::IntCounter;
 use super::key::{ResultKey, ResultKind, Urls};
 use super::sightings::Sightings;
 
-/// Results take at most the capacity divided by this, so they cannot flush the chunks.
+/// Cached results may take at most `1 / SHARE_DIVISOR` of the memory capacity, so that they cannot push all column data out of
+/// the cache.
 const SHARE_DIVISOR: u64 = 8;
-/// Results that were not reused yet are protected from eviction by scans, up to the capacity divided by this. Otherwise a
-/// dashboard over a table larger than memory would lose its states before its next refresh. This is also the most that chunks
-/// lose if no result is reused.
+/// Up to `1 / SHELTER_DIVISOR` of the memory capacity is protected for results that have not been reused yet. Otherwise,
+/// scanning a table larger than memory would evict a dashboard's results before its next refresh. If no result is ever reused,
+/// column data loses at most this much space.
 const SHELTER_DIVISOR: u64 = 32;
-/// One result takes at most the results' share divided by this.
+/// A single result may take at most `1 / RESULT_DIVISOR` of the result cache's capacity.
 const RESULT_DIVISOR: u64 = 16;
 /// Maximum size of one result in bytes, regardless of the capacity.
 const MAX_RESULT_BYTES: u64 = 4 << 20;
@@ -29,8 +31,8 @@ const MAX_COPY_BYTES: u64 = 4 * MAX_RESULT_BYTES;
 /// Approximate bytes that an entry takes in addition to its value: its key, list links and headers.
 const ENTRY_OVERHEAD_BYTES: u64 = 512;
 const PARTITIONS: usize = 8;
-/// While the copies of other nodes' results are at their memory limit, only one request in this many may fetch more. Copies
-/// that do not fit then cost little, and unused copies are still replaced.
+/// Once the local copies of other nodes' results reach their memory limit, only one in this many requests may fetch more
+/// copies. This wastes little work on copies that do not fit, and still replaces unused copies over time.
 const REQUESTS_PER_REPLACEMENT: u64 = 64;
 
 /// The outcome of looking up a result.
@@ -44,11 +46,11 @@ enum Stored {
     Result {
         value: Arc<dyn Any + Send + Sync>,
         was_reused: AtomicBool,
-        /// Keeps alive what the key refers to.
+        /// Keeps the result's list of URLs alive, because the cache key holds only a weak reference to it.
         _urls: Option<Arc<Urls>>,
     },
-    /// The result was not cached while the size limit was `max_bytes`. Requests compute it concurrently, instead of waiting for
-    /// each other.
+    /// Marks a result that was computed but not cached. `max_bytes` is the size limit that applied at the time. Requests that
+    /// find this marker compute the result independently, instead of waiting for each other.
     Bypassed { max_bytes: u64 },
 }
 
@@ -95,7 +97,7 @@ pub(crate) struct ResultCounters {
     pub(crate) bypassed: IntCounter,
 }
 
-/// Masks, states and whole answers. See the module's documentation for its rules.
+/// A cache of filter results, partial aggregates and complete query results. The module documentation describes its rules.
 pub struct ResultCache {
     entries: Arc<Cache<ResultKey, Stored, Infallible>>,
     /// Copies of results that other nodes own. They have their own eviction order, so they never evict this node's results.
@@ -193,8 +195,9 @@ impl ResultCache {
         (self.copies.resident_bytes() > 0).then_some(&self.copies)
     }
 
-    /// Returns the bytes that copies of other nodes' results may take if this node's own results grow by `more_bytes`. That is
-    /// the rest of the result cache's capacity, but at least half of it.
+    /// Returns the memory limit in bytes for local copies of other nodes' results, assuming that this node's own results grow
+    /// by `more_bytes`. Copies may use whatever this node's results leave of the result cache, and always at least half of that
+    /// cache.
     fn copy_limit_bytes(&self, more_bytes: u64) -> u64 {
         let share_bytes = self.capacity_bytes();
         share_bytes.saturating_sub(self.entries.resident_bytes() + more_bytes).max(share_bytes / 2)
@@ -217,7 +220,8 @@ impl ResultCache {
         let invalidations = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
         if *invalidations == permit.invalidations && value_bytes <= self.max_result_bytes() {
             let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
-            // The copy's inputs are at its owner, so there are none to settle here at its first reuse.
+            // Mark the copy as already reused. The first reuse of a result encodes its input chunks and writes them to disk,
+            // but the inputs of a copy are on another node.
             let stored = Stored::Result { value: Arc::new(value), was_reused: AtomicBool::new(true), _urls: None };
             let limit_bytes = self.copy_limit_bytes(0);
             self.copies.make_room_in_share(limit_bytes, weight_bytes);
@@ -240,7 +244,7 @@ impl ResultCache {
                     return Reuse::Compute(Publisher(Some(Leader { permit, _load: load, urls: None, cache: Arc::clone(self) })));
                 }
             };
-            // An error means that the leader dropped its publisher, so the look-up starts again.
+            // An error means that the request computing this result has given up, so repeat the lookup.
             if let Ok(entry) = entry {
                 return Kept::of(entry).map_or(Reuse::Compute(Publisher::unwanted()), Reuse::Hit);
             }
@@ -301,7 +305,7 @@ impl ResultCache {
         self.entries.make_room_in_share(self.capacity_bytes().saturating_sub(self.copies.resident_bytes()), bytes);
     }
 
-    /// Hands an entry to the waiters, and inserts it if the result cache can hold it.
+    /// Sends a computed result to the requests that wait for it, and caches the result if it fits.
     fn admit(&self, permit: ResultPermit, stored: Stored, value_bytes: u64) {
         let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
         let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
@@ -313,7 +317,7 @@ impl ResultCache {
     }
 }
 
-/// The right to fetch copies of another node's results with one request.
+/// A permit for one request to fetch another node's cached results, and to cache them locally.
 #[derive(Clone, Copy)]
 pub(crate) struct CopyPermit {
     /// Maximum total size of the results to copy from the other node, in bytes.
@@ -324,9 +328,10 @@ pub(crate) struct CopyPermit {
 
 type ResultPermit = Permit<ResultKey, Stored, Infallible>;
 
-/// The right to publish one result. Dropping it publishes nothing.
+/// A handle through which the caller stores one computed result in the cache. Dropping the handle stores nothing.
 ///
-/// Other requests may wait for it, so its holder must go on whether or not a reader polls it.
+/// Other requests may be waiting for the result, so the computation must keep running even if the caller's own client stops
+/// reading.
 pub struct Publisher(Option<Leader>);
 
 struct Leader {

@@ -1,4 +1,5 @@
-//! Copies of batches that keep nothing else alive. One string view or one dictionary code can pin a whole chunk.
+//! Makes deep copies of record batches for caching. Without a copy, a single string view or dictionary key could keep a whole
+//! column chunk in memory.
 
 use arrow::array::{Array as _, ArrayData, RecordBatch, RecordBatchOptions, make_array};
 use flightcache_piece::{copy, held_bytes};

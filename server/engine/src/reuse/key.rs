@@ -12,12 +12,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// SHA-256 (FIPS 180-4).
 pub(crate) type Digest = [u8; 32];
 
-/// The URLs that a whole answer was computed from.
+/// The URLs of the data from which a cached query result was computed.
 #[derive(Debug)]
 pub(super) struct Urls {
     pub(super) own: Vec<Arc<str>>,
-    /// The URL lists of the descriptions of the statement's tables. A cached result neither keeps these lists alive nor accounts
-    /// for their memory.
+    /// Weak references to the lists of object URLs of the query's tables. The table descriptions own these lists, so a cached
+    /// result neither keeps them alive nor accounts for their memory.
     pub(super) shared: Vec<Weak<Vec<Arc<str>>>>,
 }
 
@@ -38,9 +38,9 @@ pub(crate) enum ResultKind {
     States,
     /// The whole result of a statement.
     Answer,
-    /// The values of a costly call in all rows of a row group.
+    /// The result of an expensive function call for every row of a row group.
     Values,
-    /// The first rows of an order in a row group.
+    /// The top rows of a row group, for `ORDER BY … LIMIT`.
     TopRows,
     /// An index of a chunk, which maps each value to the rows that may contain it.
     Index,
@@ -62,7 +62,8 @@ impl ResultKind {
     }
 }
 
-/// The parts of keys that all row groups of a plan share. Each is `None` if its result must not be kept.
+/// Hashes of a plan's expressions, computed once and used in the result cache keys of all its row groups. A hash is `None` if
+/// the corresponding result must not be cached.
 #[derive(Debug)]
 pub(crate) struct PlanDigests {
     /// The digest of each conjunct, in the filter's order.
@@ -107,7 +108,7 @@ fn sha256(bytes: &[u8]) -> Digest {
     digest
 }
 
-/// Identifies a result, and tells what invalidates it.
+/// The cache key of a result. It also identifies the objects that the result depends on, for invalidation.
 #[derive(Clone, Debug)]
 pub struct ResultKey {
     pub(super) kind: ResultKind,
@@ -120,8 +121,8 @@ pub struct ResultKey {
 #[derive(Clone, Debug)]
 enum Origin {
     RowGroup(Arc<ObjectId>, u32),
-    /// The URLs of a statement's result, which owns the list and accounts for it. The reference is weak because the cache
-    /// remembers the keys of evicted results.
+    /// The URLs that a query result depends on. The cached result owns the list and accounts for its memory. This reference is
+    /// weak, because the cache remembers a key after its result is evicted.
     Urls(Weak<Urls>),
 }
 

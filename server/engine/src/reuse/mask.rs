@@ -1,4 +1,4 @@
-//! The rows of a row group that match a filter, in the smallest of three forms.
+//! Stores which rows of a row group match a filter, in the most compact of three representations.
 
 use arrow::array::BooleanBufferBuilder;
 use arrow::buffer::BooleanBuffer;

@@ -20,14 +20,14 @@ impl Sightings {
         self.slots(key).iter().any(|slot| slot.load(Ordering::Relaxed) == fingerprint(key))
     }
 
-    /// Notes a key. Returns whether it was noted before.
+    /// Records that `key` was seen. Returns whether it had been seen before.
     pub(crate) fn note(&self, key: impl Into<u64>) -> bool {
         let key = key.into();
         self.slots(key).map(|slot| slot.swap(fingerprint(key), Ordering::Relaxed)).contains(&fingerprint(key))
     }
 
-    /// Returns a key's two slots, one in each half of the table. With one slot, two keys of a dashboard could overwrite each
-    /// other at every refresh.
+    /// Returns a key's two slots, one in each half of the table. With a single slot per key, two colliding keys that are
+    /// requested alternately would keep overwriting each other.
     fn slots(&self, key: u64) -> [&AtomicU32; 2] {
         const HALF: usize = SLOTS / 2;
         [&self.0[key as usize % HALF], &self.0[HALF + (key >> 16) as usize % HALF]]

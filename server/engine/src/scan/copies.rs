@@ -1,9 +1,11 @@
-//! Copies of other owners' indexes and states, which spare a statement its requests to those owners.
+//! Keeps local copies of the indexes and partial aggregates that other nodes have cached, so that a repeated statement needs no
+//! requests to those nodes.
 //!
-//! 1. When a node needs an owner for the same result a second time, it adds the result's key to its request.
-//! 2. The owner begins its response with those of the results that it has cached.
-//! 3. The node caches them under their usual keys. Later scans find them like the node's own results, and leave their units out of
-//!    the request.
+//! 1. The second time that a node needs the same remote result, it adds the result's key to its request to the node that owns
+//!    the data.
+//! 2. The owner starts its response with the requested results that it has cached.
+//! 3. The node caches the copies under their usual keys. Later scans find them like local results, and no longer request those
+//!    row groups from the owner.
 //!
 //! A key holds an object's version, so a copy is never stale. Copies travel only between nodes of one program version, and are
 //! never stored. `top/owners.rs` keeps copies of top rows.
@@ -37,8 +39,8 @@ pub(super) struct WantedCopies {
 }
 
 impl WantedCopies {
-    /// Records the cached results that would let this node run `plan` without a request to its owner. Returns the results that
-    /// an earlier scan also wanted, or `None` if there are none.
+    /// Decides which cached results to copy from the node that owns the data of `plan`, so that later scans can run locally. A
+    /// result is copied only if an earlier scan needed it too. Returns `None` if there is nothing to copy.
     pub(super) fn of(scanner: &Scanner, plan: &Arc<ScanPlan>) -> Option<Self> {
         (scanner.keeps_copies(plan) && plan.request.rows.is_none()).then_some(())?;
         let units: Vec<Unit> = plan.units().collect();
@@ -76,7 +78,7 @@ impl WantedCopies {
         options.max_copy_bytes = self.permit.max_bytes;
     }
 
-    /// Caches a copy. Returns `None` if it was not wanted or cannot be read.
+    /// Caches a result that another node sent. Returns `None` if the result was not requested or cannot be decoded.
     pub(super) fn keep(&self, scanner: &Scanner, copy: ResultCopy) -> Option<()> {
         let wanted = self.wanted.get(copy.wanted as usize)?;
         let unit = *self.units.get(copy.position as usize)?;
@@ -102,17 +104,18 @@ impl Scanner {
         self.results.is_on() && plan.request.populate == Populate::Auto && self.may_relay()
     }
 
-    /// Notes that a request needs another owner for a result of `object`. Returns whether to ask for a copy of it.
+    /// Records that the result `key` had to be requested from another node. Returns whether to keep a local copy, which
+    /// requires that the result was needed before.
     pub(super) fn wants_copy(&self, key: &ResultKey, object: &crate::plan::ObjectPlan) -> bool {
-        // The key's own hash is noted for other purposes.
+        // Invert the hash, because the plain hash of the key is already recorded in the same table for another purpose.
         self.results.sightings().note(!u64::from(key)) && self.store.peers().may_copy(object.footer.object.url())
     }
 
     /// Returns the cached results that another node wants. `positions` has each row group of `plan` with its position in the
     /// ticket.
     ///
-    /// An index is sent only if it rules its row group out, because otherwise the node needs this owner anyway. Each row group
-    /// gets only the most preferred of its states.
+    /// An index is sent only if it shows that its row group has no match, because otherwise the requesting node needs this
+    /// node's data anyway. If several partial aggregates of a row group are cached, only the most preferred one is sent.
     pub(super) fn copies(
         &self,
         plan: &ScanPlan,
@@ -164,7 +167,8 @@ impl Scanner {
     }
 }
 
-/// Returns the key of a wanted result. It always belongs to an object of `plan`, so a node gets only results that it may read.
+/// Returns the cache key of a result that another node requests. The key always refers to an object of `plan`, so the node can
+/// get only results that it may read.
 fn key_of(wanted: &WantedResults, plan: &ScanPlan, unit: Unit) -> Option<ResultKey> {
     let kind = if wanted.is_index { ResultKind::Index } else { ResultKind::States };
     let object = plan.objects[unit.object].footer.id.as_ref()?;

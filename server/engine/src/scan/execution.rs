@@ -81,7 +81,8 @@ impl Scanner {
                 run.meter.rows.fetch_add(rows, Ordering::Relaxed);
                 run.left = run.left.map(|left| left.saturating_sub(rows));
                 yield part;
-                // The rows of an abandoned chunk set are sent again as batches, and are counted again then.
+                // If encoded chunks were only partly sent, their rows are sent again as record batches. Avoid counting those
+                // rows twice.
                 if is_abandoned.is_some_and(|is_abandoned| is_abandoned.load(Ordering::Relaxed)) {
                     run.meter.rows.fetch_sub(rows, Ordering::Relaxed);
                 }

@@ -1,4 +1,4 @@
-//! Which rows of a row group match.
+//! Evaluates a scan's filter on one row group.
 //!
 //! 1. The conjuncts that statistics did not prove are put in order (`filter/order.rs`). Each is evaluated only on the rows that are left.
 //!    Of columns that are not cached, the page index may rule out rows first (`filter/pages.rs`). So may `indexes.rs`.
@@ -6,7 +6,7 @@
 //!    rewritten to the file's type, if that is exact.
 //! 3. Any other conjunct of one column is evaluated once for each value of a dictionary.
 //! 4. The rest is evaluated on decoded arrays.
-//! 5. A costly call is computed only when its conjunct's turn has come, for the rows that are left (`values.rs`).
+//! 5. An expensive function is computed only when its conjunct is evaluated, and only for the remaining rows (`values.rs`).
 //!
 //! Example: `l_comment LIKE '%x%' AND l_shipdate < '1994-01-01'`. The dates are compared without decoding them. Then the comments of the rows
 //! with earlier dates are searched.
@@ -35,13 +35,12 @@ use crate::guard;
 use crate::plan::{Conjunct, panicked};
 use crate::store::{PinnedChunk, RowGroupRef};
 
-/// Maximum total bytes of the chunks of a filter that is evaluated on the async thread.
+/// Maximum total size in bytes of a filter's input columns for the filter to be evaluated directly on the async thread.
 const MAX_INLINE_BYTES: usize = 256 << 10;
 /// Maximum total number of encoded values that cheap comparisons process on the async thread. That takes about a millisecond.
 const MAX_INLINE_VALUES: usize = 2 << 20;
 
-/// The rows that remain after pruning by the page index count as few if they are at most the row group's rows divided by this
-/// number.
+/// Pruning by the page index counts as selective if it leaves at most `1 / FEW_ROWS_SHARE` of a row group's rows.
 const FEW_ROWS_SHARE: usize = 8;
 
 /// The values of a column of the table in one row group.
@@ -55,13 +54,13 @@ struct FilterColumn {
 pub(super) struct Unfiltered {
     conjuncts: Vec<Arc<Conjunct>>,
     pub(super) rows: Selection,
-    /// The file columns whose pages are read together with those of the filter.
+    /// Columns that are needed after filtering. Their pages are fetched together with the pages of the filter's columns.
     later: Vec<usize>,
 }
 
 impl Scanner {
-    /// Returns a mask of the `live` rows of a row group for which all conjuncts are true. Hints that remove few rows may be
-    /// skipped.
+    /// Returns a mask of the `live` (not deleted) rows of a row group that satisfy all conjuncts. Optional dynamic filters may
+    /// be skipped if they remove few rows.
     pub(super) async fn matching(
         &self,
         conjuncts: &[Arc<Conjunct>],
@@ -77,7 +76,8 @@ impl Scanner {
         Ok(found)
     }
 
-    /// Starts a filter with the `live` rows that neither the page index nor the chunk indexes rule out.
+    /// Prepares to filter a row group. Returns the `live` (not deleted) rows that remain after pruning by the Parquet page
+    /// index and by cached value indexes.
     pub(super) async fn unfiltered(
         &self,
         conjuncts: &[Arc<Conjunct>],
@@ -139,7 +139,8 @@ impl Scanner {
             flightcache_guard::exempt(|| of_group.meter.stage("filter", started, &figures));
             matching
         };
-        // An open-ended filter may never finish, so it takes neither an async thread nor a permit that other scans wait for.
+        // A filter of unbounded cost may never finish, so it must not occupy an async thread, or hold a CPU permit that other
+        // scans wait for.
         let (found, searches) = if is_open_ended {
             guard::offload(&group.meter, "the filter", evaluate).await
         } else if is_quick {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-/// The server is idle once no scan has started a row group for this long. The statements of one dashboard refresh follow each
-/// other more closely.
+/// The server counts as idle once no scan has started a row group for this long. This is longer than the gaps between the
+/// queries of one dashboard refresh.
 const QUIET: Duration = Duration::from_millis(50);
 /// Maximum time that work waits for the server to become idle before the work is dropped.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -4,8 +4,8 @@
 //! 1. A search by `=` or `IN` that keeps few rows credits its chunk with the work that an index would have saved.
 //! 2. Once the credit equals the cost of an index, a task builds an index from the whole chunk, if the chunk is in memory. The
 //!    index includes deleted rows, so all snapshots share it.
-//! 3. A scan drops the units that an index rules out, before it opens any unit. In the other units, the filter sees only the
-//!    candidates.
+//! 3. Before a scan opens any row group, it drops those that an index rules out. In the other row groups, the filter is
+//!    evaluated only on the index's candidate rows.
 //!
 //! No request waits for a build. A build that fails or panics is recorded as bypassed, and is not retried while that record is
 //! cached.
@@ -32,26 +32,29 @@ use crate::plan::{Conjunct, ObjectPlan, ScanPlan, Unit};
 use crate::reuse::{Kept, ResultKey, ResultKind, Reuse};
 use crate::store::{Demand, RowGroupRef};
 
-/// The costs of building an index and of searching text, where searching the same number of integers costs 1.
+/// Relative cost of building an index, where one search of an integer column with as many rows costs 1. `TEXT_COST` is the cost
+/// of searching a text column, on the same scale.
 const BUILD_COST: usize = 64;
 const TEXT_COST: usize = 4;
-/// An index saves most of a search of integers if at most one row in this many matches. Text may have [`TEXT_COST`] times as many
-/// matches.
+/// An index on an integer column is worthwhile if a search matches at most one in this many rows. For a text column,
+/// [`TEXT_COST`] times as many rows may match.
 const ROWS_PER_MATCH: usize = 1 << 10;
-/// Candidates count as few if they are at most the chunk's rows divided by this number.
+/// An index lookup counts as selective if it leaves at most `1 / FEW_CANDIDATES_SHARE` of the chunk's rows as candidates.
 const FEW_CANDIDATES_SHARE: usize = 8;
-/// Maximum number of chunks whose credit is tracked. `MAX_WAITING` is the maximum number of queued builds.
+/// Maximum number of column chunks for which the potential benefit of an index is tracked. `MAX_WAITING` is the maximum number
+/// of queued index builds.
 const MAX_CREDITS: usize = 64 << 10;
 const MAX_WAITING: usize = 4 << 10;
-/// Approximate number of bytes that a build decodes at a time.
+/// Approximate number of bytes that are decoded at a time while an index is built.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Decides when indexes are built.
 pub(super) struct IndexBuilds {
-    /// Credits by the hash of the index's key. The lock guards map operations only.
+    /// The work that each index would have saved so far if it existed, keyed by the hash of the index's cache key. The lock
+    /// guards map operations only.
     credits: Mutex<LruCache<u64, usize>>,
     waiting: Arc<Semaphore>,
-    /// A single permit, which the running build holds across its awaits.
+    /// A semaphore with one permit, so that only one index is built at a time. The permit is held across awaits.
     turn: Arc<Semaphore>,
 }
 
@@ -61,7 +64,8 @@ impl IndexBuilds {
         Self { credits, waiting: Arc::new(Semaphore::new(MAX_WAITING)), turn: Arc::new(Semaphore::new(1)) }
     }
 
-    /// Adds `saved` to a chunk's credit. If the credit now pays for a build, clears the credit and returns `true`.
+    /// Adds `saved` to the total work that the index `key` would have saved. Once the total reaches the cost of building the
+    /// index, resets the total and returns `true`.
     fn credit(&self, key: u64, saved: usize) -> bool {
         let mut credits = self.credits.lock().unwrap_or_else(PoisonError::into_inner);
         let credit = credits.pop(&key).unwrap_or(0) + saved;
@@ -79,13 +83,14 @@ pub(super) struct Search {
     pub(super) matched: usize,
 }
 
-/// Returns the work that an index would have saved a search in a chunk of `rows` rows.
+/// Estimates how much work an index would have saved in one search of a column chunk with `rows` rows.
 fn saved_work(data_type: &DataType, rows: usize, tested: usize, matched: usize) -> usize {
     let cost = if is_integer_like(data_type) { 1 } else { TEXT_COST };
     let is_worthwhile = (ROWS_PER_MATCH..=ChunkIndex::MAX_ROWS).contains(&rows)
         && tested >= rows / 2
         && matched * ROWS_PER_MATCH <= tested * cost
-        // An index of a chunk whose values are all distinct does not store their positions.
+        // A single match suggests a column of unique values. The index of such a column stores no row positions, so it would
+        // not have sped up this search.
         && matched != 1;
     if is_worthwhile { cost } else { 0 }
 }
@@ -114,13 +119,14 @@ impl Drop for KeptIndex {
     }
 }
 
-/// Returns the conjuncts that an index may answer, each with the values that it seeks. These conjuncts cannot fail, so a filter
-/// evaluates them first even without an index.
+/// Returns the filter conditions that can use an index, each with the values to look up. These conditions cannot fail, so they
+/// are evaluated first even without an index.
 fn lookups(conjuncts: &[Arc<Conjunct>]) -> impl Iterator<Item = (&Conjunct, &SoughtValues)> {
     conjuncts.iter().filter(|it| !it.shape().can_fail()).filter_map(|conjunct| Some((&**conjunct, conjunct.sought()?)))
 }
 
-/// The look-ups of a plan in one of its objects. Their keys are hashed once for all row groups.
+/// The index lookups that a plan's filter can make in one object. The cache keys of the indexes are hashed once for all row
+/// groups.
 pub(crate) struct ObjectLookups<'a> {
     scanner: &'a Scanner,
     keys: Vec<(ResultKey, &'a SoughtValues)>,
@@ -190,7 +196,7 @@ impl Scanner {
         }
     }
 
-    /// Returns the look-ups of a plan in one of its objects, even if this node has no index.
+    /// Returns the index lookups that the filter of `plan` could make in `object`, whether or not this node has any index.
     pub(super) fn possible_lookups_in<'a>(&'a self, plan: &'a ScanPlan, object: &ObjectPlan) -> ObjectLookups<'a> {
         let unit = object.row_groups.first().map(|row_group| PlannedUnit { plan, object, row_group });
         let all = plan.predicate.iter().flat_map(|predicate| lookups(predicate.conjuncts()));
@@ -221,7 +227,8 @@ impl Scanner {
         live
     }
 
-    /// Credits a chunk with a search, and starts to build the chunk's index once the credit pays for it.
+    /// Records the work that an index would have saved in this search. Starts building the chunk's index once the accumulated
+    /// savings reach the cost of the build.
     pub(super) fn note_search(&self, unit: PlannedUnit<'_>, group: &RowGroupRef, search: &Search) {
         let &[column] = search.conjunct.columns() else { return };
         let saved = saved_work(unit.plan.table.field(column).data_type(), group.rows(), search.tested, search.matched);
@@ -246,8 +253,8 @@ impl Scanner {
         let RowGroupRef { footer, row_group, request, .. } = group.clone();
         tokio::spawn(async move {
             let _held = (place, turn.acquire().await);
-            // The publisher is acquired before the chunk, so a concurrent erasure either finds the publisher or has already
-            // removed the chunk.
+            // Register the pending result before getting the chunk. A concurrent erasure then either cancels the pending result
+            // or has already removed the chunk, so no index of erased data is cached.
             let Reuse::Compute(publisher) = results.look_up::<KeptIndex>(&key, request).await else { return };
             let Some(chunk) = store.whole_in_memory(&footer, row_group, column).filter(|_| publisher.is_wanted()) else { return };
             let _entries = store.memory().charge(8 * chunk.rows() as u64);

@@ -61,7 +61,7 @@ use crate::store::{ChunkSet, Store};
 
 /// A record batch of a response.
 pub struct Batch {
-    /// The rows, of the announced schema.
+    /// The rows, in the schema that the response declared.
     pub rows: RecordBatch,
     /// Keeps the memory of the rows accounted until it is dropped.
     pub held: Option<Arc<dyn Any + Send + Sync>>,
@@ -78,7 +78,7 @@ pub enum AnswerPart {
 /// The forms of output that the reader of a scan accepts, in addition to batches that own their memory.
 #[derive(Clone, Copy, Debug, Default)]
 struct Delivery {
-    /// Maximum size of a chunk set in bytes, or 0 if the reader accepts no chunk sets.
+    /// Maximum size in bytes of a set of encoded column chunks that the reader accepts, or 0 if it accepts only record batches.
     max_set_bytes: u64,
     /// Whether the reader accepts slices of cached arrays. Slices suit a reader that sends each batch and drops it, but not a
     /// reader that keeps batches.
@@ -114,7 +114,7 @@ pub struct Scanner {
     idle: Arc<IdleWork>,
     index_builds: IndexBuilds,
     metrics: Arc<Metrics>,
-    /// Bytes that the groups of all partial aggregates take now.
+    /// Bytes of memory currently used by the groups of all running partial aggregations.
     aggregates: Arc<AtomicUsize>,
     read_ahead_bytes: u64,
     recorder: Option<Arc<Recorder>>,

@@ -1,7 +1,7 @@
-//! Decides whether a unit is read here or at its owner, and reads the responses of owners.
+//! Decides whether a row group is read locally or on the node that owns it, and reads the responses of those nodes.
 //!
-//! A scan sends each other owner one request for all of that owner's units. The owner returns their rows in order, and a note
-//! before each unit (`relay.rs`), so that the scan can interleave the responses in the order of its plan.
+//! A scan sends each owner one request for all of that owner's row groups. The owner returns the rows in order, with a control
+//! message before each row group (`relay.rs`). The scan uses these messages to interleave the responses in plan order.
 //!
 //! Tests: `server/tests/it/owners.rs`, `server/tests/it/node_requests.rs`.
 
@@ -22,7 +22,8 @@ use super::{Batch, Delivery, ReadAt, ResponsePart, Scanner};
 use crate::plan::{ObjectPlan, ScanPlan, Unit};
 use crate::store::peers::{OwnerAnswer, Received, UNREAD_BYTES};
 
-/// The bytes of a response that wait in the network are charged up to the memory's limit divided by this.
+/// The unread bytes of another node's response count against the memory budget, but at most `1 / UNREAD_DIVISOR` of the memory
+/// limit is charged per response.
 const UNREAD_DIVISOR: u64 = 64;
 
 /// Another server that owns some row groups.
@@ -33,34 +34,36 @@ pub(super) struct Owner {
     slot: Slot,
 }
 
-/// A part of a scan that its owner reads. If no owner can, it is read here.
+/// Reads part of a scan from the node that owns its row groups. Falls back to a local read if no owner is available.
 ///
-/// Between two calls, a response of rows is held in a lease. If the reader pauses and others need the memory, the response is
-/// dropped. The unfinished row groups are then requested again, and the rows that the reader has are skipped. States and top
-/// rows depend on what the owner has cached, so they cannot be resumed.
+/// If the reader pauses while other requests need memory, the open response is dropped. The unfinished row groups are then
+/// requested again, and the rows that were already delivered are skipped. Partial aggregates and top-k results cannot be
+/// resumed in this way, because they depend on what the owner has cached.
 pub(super) struct OwnerRead {
     scanner: Arc<Scanner>,
     part: Arc<ScanPlan>,
-    /// The row groups of `part`. Their indexes are called positions.
+    /// The row groups to read. The other fields refer to a row group by its *position*, which is its index in this list.
     units: Vec<Unit>,
     owner: Owner,
     meter: Arc<ScanMeter>,
     options: ShareOptions,
-    /// The positions of the last request.
+    /// The range of indexes into `units` that the most recent request covers.
     requested: Range<usize>,
     /// Whether each request names only one row group, so that an error surfaces only when its row group is reached.
     requests_singly: bool,
-    /// The position whose rows come next. It stays 0 if the response does not report its progress.
+    /// The index in `units` of the row group that is being received. It stays 0 if the response does not mark row group
+    /// boundaries.
     position: usize,
-    /// Number of rows of `position` that the reader has.
+    /// Number of rows of the current row group that were already delivered to the reader.
     delivered_rows: usize,
     rows_to_skip: usize,
     /// Whether a control message in the response has shown that the owner understood the options of the last request.
     is_acknowledged: bool,
-    /// The owner's description of its top rows.
+    /// The metadata that the remote node sent about the top-k rows of each row group.
     pub(super) top_rows: Vec<FirstRows>,
     lease: Lease<Source>,
-    /// The source of rows, unless it is parked between two reads, where it may be dropped to free memory.
+    /// The stream of rows. It is `None` between reads while the stream is stored in a lease, from which it can be dropped to
+    /// free memory.
     source: Option<Source>,
 }
 
@@ -92,13 +95,14 @@ impl Scanner {
         (!is_own).then(|| Owner { node: map.owner(slot).id.clone(), slot })
     }
 
-    /// Returns whether requests to owners may have options. Nodes of another version may skip or misread them.
+    /// Returns whether scan requests to other nodes may include ticket options. Nodes of a different release might ignore or
+    /// misinterpret the options.
     pub(super) fn may_relay(&self) -> bool {
         !self.store.peers().cluster().has_other_versions()
     }
 }
 
-/// Splits items into those that are read here and those of each owner, keeping their order.
+/// Groups items by the node that reads them, either this node or a remote owner. The order within each group is preserved.
 pub(super) fn by_owner<T>(
     items: impl IntoIterator<Item = T>,
     owner_of: impl Fn(&T) -> Option<Owner>,
@@ -118,7 +122,7 @@ pub(super) fn by_owner<T>(
 }
 
 impl OwnerRead {
-    /// Prepares to read `part` as one sequence of rows, all of which count as position 0. Nothing is sent yet.
+    /// Prepares to read the plan `part` from `owner` as a single stream, without row group boundaries. No request is sent yet.
     pub(super) fn new(scanner: &Arc<Scanner>, part: ScanPlan, owner: Owner, meter: &Arc<ScanMeter>) -> Self {
         Self {
             scanner: Arc::clone(scanner),
@@ -139,7 +143,7 @@ impl OwnerRead {
         }
     }
 
-    /// Has the rows of each row group delivered under that row group's position.
+    /// Makes the remote node mark row group boundaries, so that the rows can be read one row group at a time.
     pub(super) fn unit_by_unit(self) -> Self {
         let relay = (self.units.len() > 1).then(|| RelayOptions { reports_progress: true, ..RelayOptions::default() });
         self.with_options(ShareOptions::new(None, relay))
@@ -159,7 +163,7 @@ impl OwnerRead {
 
     /// Receives the first rows of the row group at `position` ahead of the reader.
     pub(super) async fn prefetch(mut self: Box<Self>, position: usize) -> Result<Box<Self>> {
-        // If the lease was revoked meanwhile, the batch is dropped with it, and its rows are requested again.
+        // If the response was dropped to free memory in the meantime, drop this batch too. Its rows will be requested again.
         if let Some(batch) = self.receive(position).await?
             && let Some(source) = self.take_source()
         {
@@ -240,7 +244,7 @@ impl OwnerRead {
         }
     }
 
-    /// Moves on to a later position. A response that was resumed repeats earlier positions, which are ignored.
+    /// Advances to the row group at `position`. Earlier positions are ignored, because a resumed response repeats them.
     fn advance_to(&mut self, position: usize) {
         if position > self.position {
             self.position = position;
@@ -257,8 +261,8 @@ impl OwnerRead {
         self.part.aggregate.is_none() && self.options.top.is_none()
     }
 
-    /// Returns whether an error may be about a later row group. An owner checks the versions of all objects before it sends any
-    /// row.
+    /// Returns whether `error` may concern a later row group than the current one. That can happen because the remote node
+    /// checks the versions of all objects before it sends any row.
     fn is_of_later_unit(&self, error: &CausedError) -> bool {
         matches!(error.kind, ErrorKind::Changed | ErrorKind::NotFound) && !self.is_acknowledged && self.reports_progress()
     }
@@ -299,7 +303,7 @@ impl OwnerRead {
         Ok(Source { stream: SourceStream::Owner { response, copies, _unread: memory.charge(unread_bytes) }, prefetched: None })
     }
 
-    /// Goes on here if no owner has responded, or none knows the source. Returns any other error.
+    /// Falls back to reading locally if no owning node is available or has the source configured. Any other error is returned.
     fn fall_back(&mut self, error: CausedError) -> Result<Source> {
         let may_resume = self.delivered_rows == 0 || self.is_resumable();
         if !may_resume || !matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Denied) {

@@ -1,7 +1,8 @@
-//! Columns that are cached as Arrow arrays go to the wire as slices of their pieces, without a copy.
+//! Sends columns that are cached as Arrow arrays without copying them, by slicing the cached arrays.
 //!
-//! A slice keeps its whole piece in memory, several times the bytes of a batch, and what a socket holds cannot be revoked. So slices are
-//! handed out only while all readers together hold little. Beyond that, rows are copied, and a paused reader holds just its batch.
+//! A slice keeps its whole array in memory, which is several times the size of a batch, and memory that a socket holds cannot
+//! be reclaimed. Slices are therefore used only while all readers together hold little memory. Otherwise rows are copied, so
+//! that a paused reader holds only its own batch.
 
 use arrow::array::ArrayRef;
 use flightcache_piece::{Chunk, PIECE_ROWS, Piece, Selection};
@@ -9,11 +10,12 @@ use flightcache_tiers::memory::Memory;
 
 /// Maximum number of bytes that the slices of one batch may keep in memory.
 const MAX_HELD_BYTES: u64 = 32 << 20;
-/// Slices are handed out only while all readers together hold at most the memory's reserve divided by this number.
+/// Zero-copy slices of cached arrays are returned only while all readers together hold at most `1 / RESERVE_SHARE` of the
+/// memory reserve.
 const RESERVE_SHARE: u64 = 2;
 
-/// Rounds a batch size of `rows` down so that no batch crosses a piece boundary. Returns `rows` unchanged if no chunk has pieces
-/// to slice.
+/// Rounds the batch size `rows` down, so that no batch spans two of a chunk's cached arrays. Returns `rows` unchanged if no
+/// chunk is cached as arrays that can be sliced.
 pub(super) fn aligned_batch_rows<'a>(mut chunks: impl Iterator<Item = &'a Chunk>, rows: usize) -> usize {
     let has_array = |chunk: &Chunk| match chunk {
         Chunk::Pieces(pieces) => pieces.as_slice().iter().any(|piece| matches!(piece, Piece::Arrow(_))),
@@ -57,7 +59,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns two pieces of 1,000 rows and 8,000 bytes each, which hold their row numbers.
+    /// Returns a chunk of two arrays, each with 1,000 rows and 8,000 bytes. Each value equals its row number.
     fn chunk() -> Chunk {
         let piece = |start: i64| Piece::Arrow(Arc::new(Int64Array::from_iter_values(start..start + 1_000)));
         Chunk::Pieces([piece(0), piece(1_000)].into_iter().collect())

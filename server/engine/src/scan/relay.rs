@@ -1,7 +1,9 @@
-//! Responds to a ticket that has options: a client's request for top rows, or the request of a node that relays rows to its user.
+//! Serves tickets that carry options: a client's top-k request, or a request from another node that forwards the rows to its
+//! own client.
 //!
-//! The response to a node begins with the copies that it wants (`copies.rs`). Then come the rows, with a note before each unit, or
-//! the top rows, with one note before all of them. `owners.rs` is the other end.
+//! A response to another node starts with the cached results that the node wants to copy (`copies.rs`). The rows follow, with a
+//! control message before each row group. A top-k response has a single control message before all rows. `owners.rs` reads
+//! these responses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -57,8 +59,8 @@ impl Scanner {
         })
     }
 
-    /// Reads all row groups of `plan` here, for a node that relays them. `positions` has each of them with its position in the
-    /// ticket.
+    /// Reads all row groups of `plan` locally, on behalf of another node. `positions` pairs each row group with its index in
+    /// that node's ticket.
     pub(super) fn relayed(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,

@@ -1,4 +1,5 @@
-//! The cache keys of a row group's results, which contain everything that determines its mask and its states.
+//! Builds the cache keys of per-row-group results, such as filter masks and partial aggregates. A key contains everything that
+//! determines its result.
 //!
 //! | part of the key | why |
 //! |---|---|
@@ -30,14 +31,16 @@ pub(crate) struct PlannedUnit<'a> {
 }
 
 impl<'a> PlannedUnit<'a> {
-    /// Returns the conjuncts that the row group's statistics do not prove, each with its position in the filter.
+    /// Returns the filter conditions that must be evaluated in this row group, each with its index in the filter. Conditions
+    /// that statistics show to be true for all rows are omitted.
     pub(super) fn numbered_conjuncts(self) -> impl DoubleEndedIterator<Item = (usize, &'a Arc<Conjunct>)> {
         let proven = self.row_group.proven;
         let conjuncts = self.plan.predicate.as_deref().map_or(&[][..], Predicate::conjuncts);
         conjuncts.iter().enumerate().filter(move |(at, _)| *at >= u64::BITS as usize || (proven >> at) & 1 == 0)
     }
 
-    /// Returns the conjuncts that the row group's statistics do not prove, and that must therefore be evaluated.
+    /// Returns the filter conditions that must be evaluated in this row group, because statistics do not show them to be true
+    /// for all rows.
     pub(crate) fn conjuncts(self) -> impl Iterator<Item = &'a Arc<Conjunct>> {
         self.numbered_conjuncts().map(|(_, conjunct)| conjunct)
     }
@@ -63,21 +66,21 @@ impl<'a> PlannedUnit<'a> {
         self.object.deleted.as_ref().filter(|_| rows < file_rows).map(|deleted| deleted.live(first_row..first_row + file_rows))
     }
 
-    /// Returns the key of the mask of the conjuncts that have a canonical form. Returns `None` if there is no such conjunct, or
-    /// if the object has no version.
+    /// Returns the cache key of this row group's filter mask. The mask covers only the conditions that have a canonical
+    /// encoding. Returns `None` if there is no such condition, or if the object has no version.
     pub(super) fn mask_key(self) -> Option<ResultKey> {
         self.conjuncts().find(|conjunct| conjunct.canonical().is_some())?;
         self.key(ResultKind::Mask, KeyWriter::default())
     }
 
-    /// Returns the key of the states over the rows that match the filter without its optional dynamic filters. Returns `None`
-    /// if the aggregate or an exact conjunct has no canonical form.
+    /// Returns the cache key of this row group's partial aggregate, ignoring optional dynamic filters. Returns `None` if the
+    /// aggregate or a mandatory filter condition has no canonical encoding.
     pub(super) fn states_key(self) -> Option<ResultKey> {
         self.states_key_of(self.aggregate_digest()?, self.plan.output.iter().map(|&column| self.source(column)), 0)
     }
 
-    /// Like `states_key`, for any aggregate over columns with these `sources`. Ignores the conjuncts whose bits are set in
-    /// `left_out`.
+    /// Like `states_key`, but for any aggregate. `sources` describes how its input columns are read from the file. The filter
+    /// conditions in the bit set `left_out` are omitted from the key.
     pub(super) fn states_key_of(
         self,
         aggregate: &Digest,
@@ -96,7 +99,7 @@ impl<'a> PlannedUnit<'a> {
 
     /// Returns the key of a computed column's values in all rows. If `request` is given, the key is private to that request.
     pub(super) fn values_key(self, column: usize, request: Option<u64>) -> Option<ResultKey> {
-        // The column's conversion names its calls and their types.
+        // No expression hash is needed, because the column's source already identifies the function calls and their types.
         let mut key = self.with_sources(&Digest::default(), &[column])?;
         request.inspect(|&request| key.number(request));
         Some(ResultKey::of_row_group(ResultKind::Values, self.object.footer.id.as_ref()?, self.row_group.number, &key))
@@ -111,13 +114,15 @@ impl<'a> PlannedUnit<'a> {
         Some(ResultKey::of_row_group(ResultKind::Index, self.object.footer.id.as_ref()?, self.row_group.number, &key))
     }
 
-    /// Returns the key of the top rows by `columns`, among the rows that match the filter without its optional dynamic filters.
+    /// Returns the cache key of this row group's top-k rows when sorted by `columns`. The key covers the scan's filter, but not
+    /// its optional dynamic filters.
     pub(super) fn top_key(self, order: &Digest, columns: &[usize]) -> Option<ResultKey> {
         self.conjuncts().all(|conjunct| conjunct.is_hint() || conjunct.canonical().is_some()).then_some(())?;
         self.key(ResultKind::TopRows, self.with_sources(order, columns)?)
     }
 
-    /// Completes a key with what selects the result's rows: the object, the row group, the conjuncts and the deleted rows.
+    /// Completes a cache key by adding everything that determines the input rows: the object, the row group, the filter
+    /// conditions and the deleted rows.
     fn key(self, kind: ResultKind, mut key: KeyWriter) -> Option<ResultKey> {
         let object = self.object.footer.id.as_ref()?;
         let digests = &digests(self.plan).conjuncts;
@@ -141,7 +146,7 @@ impl<'a> PlannedUnit<'a> {
         Some(ResultKey::of_row_group(kind, object, self.row_group.number, &key))
     }
 
-    /// Returns a key part with an expression's digest and the sources, in this file, of the table `columns` that it reads.
+    /// Starts a cache key from the hash of an expression, and from how each of its input `columns` is read from this file.
     fn with_sources(self, expression: &Digest, columns: &[usize]) -> Option<KeyWriter> {
         written(expression, columns.iter().map(|&column| self.source(column)))
     }

@@ -1,7 +1,8 @@
-//! The states of a partial aggregate, cached by row group.
+//! Caches the partial aggregate (the accumulator *states*) of each row group.
 //!
-//! Cached states never depend on a hint. The planner checks a hint again, so a scan may ignore it. But ignoring a selective hint
-//! is expensive if there are many groups. So a scan with hints proceeds in steps:
+//! Cached states never depend on a *hint*, which is an optional dynamic filter from a join or a top-k. The query checks the
+//! rows again, so a scan may ignore its hints. But ignoring a selective hint is expensive if there are many groups, so a scan
+//! with hints proceeds in steps:
 //!
 //! 1. The first time, the scan applies its hints and caches nothing. If many rows fell into few groups, it records the key.
 //! 2. If the key is recorded, the scan ignores its hints and publishes the states.
@@ -28,46 +29,47 @@ use crate::plan::ScanPlan;
 use crate::reuse::{Kept, Publisher, ResultCache, ResultKey, ResultKind, Reuse, compacted};
 use crate::store::{Demand, RowGroupRef, Tally};
 
-/// Minimum number of rows of the row group per state for the states to be cached. Merging more states takes about as long as
-/// computing them.
+/// A row group's partial aggregate is cached only if it has at least this many input rows per group. With more groups, merging
+/// the cached result would take about as long as recomputing it.
 pub(super) const ROWS_PER_STATE: usize = 8;
-/// Number of states that may be cached regardless of the number of rows in the row group.
+/// A partial aggregate with at most this many groups may be cached regardless of how many rows its row group has.
 pub(super) const FEW_STATES: usize = 1_024;
-/// Minimum number of rows per group for caching a partial aggregate that is also grouped by filter columns. It may have more
-/// groups than usual, because a filter leaves few of them to merge.
+/// Minimum number of input rows per group for caching a partial aggregate that has filter columns as extra group keys. The
+/// minimum is lower than usual, because a query filters out most of these groups before merging them.
 const ROWS_PER_WIDER_STATE: usize = 3;
-/// Minimum number of rows per state for a scan to ignore its optional dynamic filters.
+/// Minimum number of input rows per group at which a scan ignores its optional dynamic filters, so that its partial aggregate
+/// can be cached and reused.
 const HINTED_ROWS_PER_STATE: usize = 16;
 
-/// All states of one row group.
+/// The complete partial aggregate of one row group.
 pub(super) type States = Vec<RecordBatch>;
 
-/// The states of one row group, as they are cached.
+/// The cached partial aggregate of one row group.
 pub(super) struct KeptStates {
-    /// The batches of states. Their strings may be packed.
+    /// The batches of the partial aggregate. Their string columns may be stored in a compact encoding.
     pub(super) states: States,
-    /// The reads from the object store that computing the states would take.
+    /// The object store reads that computing this result would need without a cache.
     pub(super) demand: Demand,
-    /// The chunks that were aggregated, each with its column of the file.
+    /// The column chunks that were aggregated, as pairs of column index and byte range in the file.
     pub(super) chunks: Vec<(usize, Range<u64>)>,
 }
 
 impl KeptStates {
-    /// Returns the cache entry for states, and its size in bytes. The states must share no buffer with anything else, and
-    /// `weights` holds the size of each batch.
+    /// Creates the cache entry for a partial aggregate, and returns it with its size in bytes. The batches in `states` must not
+    /// share buffers with other data. `weights` holds the size of each batch.
     pub(super) fn new((states, weights): (States, Vec<u64>), demand: Demand, chunks: Vec<(usize, Range<u64>)>) -> (Self, u64) {
         let weight_bytes = weights.iter().sum::<u64>() + demand.weight_bytes() + size_of_val(&*chunks) as u64;
         (Self { states, demand, chunks }, weight_bytes)
     }
 
-    /// Publishes the entry of [`KeptStates::new`].
+    /// Builds an entry with [`KeptStates::new`], and stores it in the result cache.
     pub(super) fn publish(publisher: Publisher, states: (States, Vec<u64>), demand: Demand, chunks: Vec<(usize, Range<u64>)>) {
         let (kept, weight_bytes) = Self::new(states, demand, chunks);
         publisher.publish(kept, weight_bytes);
     }
 }
 
-/// Takes the states of one row group once they are complete. Dropping it publishes nothing.
+/// A handle that caches the partial aggregate of one row group once it is complete. Dropping the handle caches nothing.
 pub(super) struct StatesPublisher {
     step: PublishMode,
     results: Arc<ResultCache>,
@@ -78,27 +80,29 @@ pub(super) struct StatesPublisher {
 }
 
 enum PublishMode {
-    /// Hints are applied, and nothing is kept.
+    /// The scan applies its optional dynamic filters, and does not cache the partial aggregate.
     Unwanted,
-    /// Hints are applied. The states are not cached, and only show whether a later scan should cache its states.
+    /// The scan applies its optional dynamic filters, and does not cache the partial aggregate. The number of groups decides
+    /// whether a later scan should cache it.
     Trial { key: ResultKey, selected_rows: usize },
-    /// Hints are ignored, and the states are published.
+    /// The scan ignores its optional dynamic filters, and caches the partial aggregate.
     Publish(Publisher),
 }
 
 impl StatesPublisher {
-    /// Configures the publisher for a row group with `rows` rows that is also grouped by filter columns. It then accepts more
-    /// states, and packs their strings.
+    /// Configures this handle for an aggregate that has filter columns as extra group keys. The handle then accepts more
+    /// groups, and stores their strings compactly. `rows` is the number of rows in the row group.
     pub(super) fn for_wider_states(self, rows: usize) -> Self {
         Self { packs: true, max_rows: self.max_rows.max(rows / ROWS_PER_WIDER_STATE), ..self }
     }
 
-    /// Returns whether the publisher needs this row group's states separately from the states of other row groups.
+    /// Returns whether this row group must be aggregated separately from other row groups, because its result is a candidate
+    /// for caching.
     pub(super) fn is_wanted(&self) -> bool {
         !matches!(self.step, PublishMode::Unwanted)
     }
 
-    /// Returns the maximum number of rows of states that can be cached.
+    /// Returns the maximum number of groups that the partial aggregate may have to be cached.
     pub(super) fn max_rows(&self) -> usize {
         self.max_rows
     }
@@ -108,7 +112,8 @@ impl StatesPublisher {
         matches!(self.step, PublishMode::Publish(_))
     }
 
-    /// Publishes all states of the rows that [`Scanner::rows_to_aggregate`] selected, unless they are too large.
+    /// Caches a row group's partial aggregate, unless it is too large. `states` must cover all rows that
+    /// [`Scanner::rows_to_aggregate`] selected.
     pub(super) fn publish(self, states: &[RecordBatch]) {
         let rows = count_rows(states);
         match self.step {
@@ -130,7 +135,7 @@ impl StatesPublisher {
         }
     }
 
-    /// Records that the states are too large to keep.
+    /// Records that the partial aggregate is too large to cache.
     pub(super) fn bypass(self) {
         if let PublishMode::Publish(publisher) = self.step {
             publisher.bypass();
@@ -161,8 +166,8 @@ impl Scanner {
         self.states_key(unit).and_then(|key| self.results.weight_bytes(&key)).unwrap_or(0)
     }
 
-    /// Returns the states of a row group if another request has computed them or is computing them. Otherwise returns a publisher
-    /// for the states that the caller computes.
+    /// Returns a row group's partial aggregate from the cache, waiting if another request is computing it. On a miss, returns a
+    /// handle through which the caller caches its own result.
     pub(super) async fn reused_states(
         &self,
         plan: &ScanPlan,
@@ -206,7 +211,8 @@ impl Scanner {
         }
     }
 
-    /// Selects the rows whose states `publisher` expects, and counts the row group as read.
+    /// Selects the rows of a row group to aggregate, and counts the row group as read. `publisher` determines whether optional
+    /// dynamic filters are applied.
     pub(super) async fn rows_to_aggregate(
         &self,
         plan: &ScanPlan,
@@ -228,8 +234,8 @@ impl Scanner {
         self.results.is_on().then(|| unit.states_key()).flatten()
     }
 
-    /// Returns cached partial aggregates with the column names of the plan, or `None` if the scan's dynamic filters are likely
-    /// to leave far fewer groups.
+    /// Returns a cached partial aggregate, with its columns renamed for the current plan. Returns `None` if recomputing it with
+    /// the scan's dynamic filters would likely produce far fewer groups.
     fn reuse(&self, unit: PlannedUnit<'_>, kept: &Kept<KeptStates>, meter: &ScanMeter) -> Option<States> {
         let schema = unit.plan.answer_schema();
         let renamed = |batch: &RecordBatch| {
@@ -251,8 +257,8 @@ impl Scanner {
     }
 }
 
-/// Returns whether partial aggregates that ignore the scan's dynamic filters have so few groups that reusing them is cheaper
-/// than aggregating the row group.
+/// Returns whether a cached partial aggregate is worth reusing although it ignores the scan's dynamic filters. That is the case
+/// if it has few groups, so that merging them is cheaper than aggregating the row group again.
 pub(super) fn suits_hints(unit: PlannedUnit<'_>, states: &[RecordBatch]) -> bool {
     !unit.has_hints() || count_rows(states) <= unit.row_group.rows as usize / HINTED_ROWS_PER_STATE
 }

@@ -39,12 +39,13 @@ const STEP_ROWS: u64 = 8_192;
 /// Maximum estimated size of a batch in bytes. It is small because a reader that pauses keeps its batch.
 const MAX_STEP_BYTES: u64 = 4 << 20;
 const MAX_BATCH_ROWS: u64 = 128 * STEP_ROWS;
-/// Minimum Arrow size in bytes of a row group that is sent as chunks. Smaller row groups are no slower as batches.
+/// Minimum decoded size in bytes for a row group to be sent as encoded column chunks. A smaller row group is just as fast to
+/// send as record batches.
 const MIN_SET_BYTES: u64 = 256 << 10;
-/// Pieces are sent as chunks only if they save at least their Arrow size divided by this number.
+/// Cached columns are sent in their encoded form only if that saves at least `1 / MIN_SAVED_SHARE` of their decoded Arrow size.
 const MIN_SAVED_SHARE: u64 = 8;
-/// Maximum bytes of Parquet pages that are sent as chunks although they save less than that. The client cannot start decoding
-/// before it has all pages.
+/// Maximum size in bytes of Parquet pages that are sent undecoded even though they are hardly smaller than the decoded data.
+/// The size is limited because the client cannot start decoding until all pages have arrived.
 const MAX_UNSHRUNK_BYTES: u64 = 8 << 20;
 
 impl RowGroupRef {
@@ -72,8 +73,8 @@ pub(super) enum OpenRowGroup {
 
 /// The selected rows of a row group that were not sent yet.
 ///
-/// Between two batches, the decoders and their chunks are held in a lease. If the reader pauses and other requests need the
-/// memory, the lease is revoked. The next batch then loads the chunks again, for the remaining rows.
+/// If the reader pauses between two batches while other requests need memory, the decoders and their chunks are dropped. The
+/// next batch then reloads the chunks for the remaining rows.
 pub(super) struct RowGroupRows {
     scanner: Arc<Scanner>,
     plan: Arc<ScanPlan>,
@@ -90,7 +91,8 @@ pub(super) struct RowGroupRows {
 
 /// A row group that is sent as column chunks.
 pub(super) struct RowGroupSets {
-    /// The rows that were not sent yet. They are sent as batches if chunks were taken away while the reader paused.
+    /// The rows that have not been sent yet. They are sent as record batches if the encoded chunks were dropped to free memory
+    /// while the reader paused.
     pub(super) rest: RowGroupRows,
     lease: Lease<std::vec::IntoIter<ChunkSet>>,
 }
@@ -109,7 +111,8 @@ impl RowGroupSets {
         let _sent = self.rest.rest.rows.split_front(rows);
     }
 
-    /// Records that the last set was not sent in full. Its rows and all later rows are then sent as batches.
+    /// Records that the last set of encoded chunks was only partly sent. Its rows, and all later rows, are then sent as record
+    /// batches.
     pub(super) fn abandon(&mut self) {
         self.lease.take();
     }
@@ -125,7 +128,7 @@ enum DecodeState {
 
 /// The readers of the file columns that the output needs.
 struct ColumnReaders {
-    /// The readers, each with the file column that its errors name.
+    /// The column readers, each with the index of its column in the file, for error messages.
     readers: Vec<(usize, ColumnReader)>,
     /// For each output column, its source and the index of its reader.
     sources: Vec<(ColumnSource, Option<usize>)>,
@@ -213,7 +216,8 @@ impl RowGroupRows {
         self.plan.output.iter().map(|&column| &self.plan.objects[self.object].columns[column])
     }
 
-    /// Opens readers that begin with the next batch. `looked_up` has the chunks by file column; without it, they are loaded.
+    /// Opens column readers that are positioned at the next batch. `looked_up` maps file columns to chunks that are already
+    /// loaded. If it is `None`, the chunks are loaded now.
     async fn open(&mut self, looked_up: Option<HashMap<usize, PinnedChunk>>) -> Result<ColumnReaders, CausedError> {
         let unit = PlannedUnit::find(&self.plan, self.object, &self.group)?;
         let Loaded { chunks, stored_as, columns: sources, rows: window_rows } = if let Some(mut chunks) = looked_up {
@@ -255,8 +259,8 @@ impl RowGroupRows {
         rest.split_front(self.batch_rows.min(self.window_rows))
     }
 
-    /// Parks the readers until the next batch, where they may be dropped to free memory. If decoding is slow, starts to decode
-    /// the next batch now.
+    /// Stores the column readers until the next batch is requested. They may be dropped in the meantime to free memory. If
+    /// decoding is slow, this also starts decoding the next batch.
     fn put(&self, columns: ColumnReaders) {
         let between = if columns.is_slow {
             let (store, group, next) = (Arc::clone(&self.scanner.store), self.group.clone(), self.next_rows());
@@ -285,7 +289,8 @@ impl RowGroupRows {
                 Some(arrays) => Ok((arrays, columns)),
                 None => self.read(columns).await,
             },
-            // The window has ended, or the lease was taken away while the reader paused.
+            // There are no open readers: either they reached the end of the loaded rows, or they were dropped to free memory
+            // while the client paused.
             None => {
                 let columns = self.open(None).await?;
                 self.read(columns).await
@@ -354,8 +359,8 @@ impl RowGroupRows {
         slices
     }
 
-    /// Returns the rest of the current pieces as one batch, if all columns can be sent as slices of cached arrays. That batch
-    /// holds no more memory than a shorter batch.
+    /// Returns all remaining rows of the current cached arrays as one batch of zero-copy slices, or `None` if some column
+    /// cannot be sliced. A shorter batch would save no memory, because a slice keeps its whole array alive.
     fn whole_pieces(&self, columns: &ColumnReaders) -> Option<Vec<ArrayRef>> {
         let is_as_cached = self.takes_slices
             && self.plan.request.compression.is_none()

@@ -9,7 +9,8 @@
 //!    are picked again, but no more than were sent since the last pick. So the work is proportional to the rows sent, however
 //!    often the lease is revoked.
 //!
-//! An exchange makes many small reads of one object. They are joined into one read, with one plan and one look-up of each chunk.
+//! A Flight `DoExchange` call makes many small reads of one object. They are merged into one read, with one plan and one lookup
+//! of each chunk.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,9 +47,10 @@ const MAX_BATCH_ROWS: u64 = 8_192;
 /// Maximum number of values that are picked on the async thread. More values would block it for too long.
 const MAX_INLINE_VALUES: usize = 16 << 10;
 
-/// Maximum total number of rows in reads that are joined.
+/// Maximum total number of rows when several small row lookups are merged into one read.
 const MAX_JOINED_ROWS: u64 = 4_096;
-/// Maximum total number of values in reads that are joined. `MAX_JOINED_BYTES` limits their size, as estimated from the footer.
+/// Maximum total number of values when several small row lookups are merged into one read. `MAX_JOINED_BYTES` limits their
+/// total size, as estimated from the footer.
 const MAX_JOINED_VALUES: u64 = 64 << 10;
 const MAX_JOINED_BYTES: u64 = 512 << 10;
 
@@ -85,7 +87,7 @@ struct RowReadPlan {
     plan: Arc<ScanPlan>,
 }
 
-/// The rows of joined reads, in the order of the reads.
+/// The result of several row lookups that were merged into one read. The rows are in the order of the lookups.
 pub struct PickedRows {
     /// The rows of all reads.
     pub rows: RecordBatch,
@@ -100,7 +102,7 @@ struct LocatedRows<'a> {
     /// An index into the plan's objects.
     object: usize,
     footer: Arc<Footer>,
-    /// The number that the request has for the object's first live row.
+    /// The row number, counted across all objects of the request, of this object's first row that is not deleted.
     first_row: u64,
     row_group: u32,
     offsets: Vec<u32>,
@@ -134,7 +136,8 @@ impl RowReader {
         Some(RowReadPlan { footer: footer.upgrade()?, plan: plan.upgrade()? })
     }
 
-    /// Returns whether reads may be joined, which requires that row numbers alone decide which rows are returned.
+    /// Returns whether several lookups may be merged into one read. That requires that the row numbers alone determine which
+    /// rows are returned.
     fn is_plain(&self) -> bool {
         let ScanRequest { filter, predicate, aggregation, limit, .. } = &self.request;
         filter.is_none() && predicate.is_none() && aggregation.is_none() && limit.is_none()
@@ -211,7 +214,8 @@ impl Scanner {
             let lease = scanner.store.memory().lease();
             let mut left = plan.request.limit.unwrap_or(u64::MAX);
             loop {
-                // `answer` holds the first `picked` of `rows`. The rows before `at` were sent.
+                // `picked` is the number of requested rows that `answer` holds, and `at` is the number of those rows that were
+                // already sent.
                 let (picked, mut at) = (answer.rows(), 0);
                 let mut kept = Some(answer);
                 while let Some(answer) = kept.take() {
@@ -226,11 +230,11 @@ impl Scanner {
                     if batch.num_rows() == 0 {
                         kept = Some(answer);
                     } else if picked <= answer.step {
-                        // All that was picked is in this batch.
+                        // This batch contains all fetched rows, so it can be returned without a copy.
                         yield Batch { rows: batch, held: Some(Arc::new(answer)) };
                     } else {
-                        // The batch may share the memory of all picked rows, so it is copied and dropped before the reader can
-                        // pause.
+                        // The batch may be a slice that keeps all fetched rows in memory. Return a copy, so that a paused
+                        // reader holds only this batch.
                         let own = scanner.own_rows(batch)?;
                         lease.put(answer);
                         yield own;
@@ -241,7 +245,8 @@ impl Scanner {
                 if left == 0 || rows.is_empty() {
                     break;
                 }
-                // If the reader consumed all picked rows, twice as many are picked next.
+                // If the reader consumed all fetched rows, fetch twice as many next time. Otherwise fetch only as many as it
+                // consumed.
                 let next = rows.len().min(if at == picked { 2 * at } else { at });
                 answer = scanner.answer_rows(&plan, &rows[..next], &meter, (request, None), read_at).await?;
             }
@@ -292,7 +297,7 @@ impl Scanner {
         meter: &Arc<ScanMeter>,
     ) -> Result<Option<RowReadPlan>> {
         if let Some(planned) = reads.planned().filter(|planned| planned.footer.object.url() == reads.request.url) {
-            // Rights may have changed since it was planned.
+            // Check the caller's permission again, because it may have changed since the plan was made.
             caller.check_read(&reads.request.url)?;
             let footer = self.catalog.footer(&planned.footer.object, meter).await?;
             if Arc::ptr_eq(&footer, &planned.footer) {
@@ -350,7 +355,7 @@ impl Scanner {
         }
         let located = self.locate(plan, &sorted, meter).await?;
         let (here, elsewhere) = by_owner(located, |rows| self.owner_of(&plan.objects[rows.object], rows.row_group, read_at));
-        // The rows that other owners pick follow the rows that are picked here.
+        // Put the rows that are read locally first, followed by the rows that other nodes read.
         let distinct: Vec<u64> =
             here.iter().chain(elsewhere.iter().flat_map(|(_, rows)| rows)).flat_map(|rows| rows.numbers).copied().collect();
         let answer_bytes = AtomicU64::new(0);
@@ -446,7 +451,8 @@ impl Scanner {
         Err(Error::new(ErrorKind::ResourceExhausted, message))
     }
 
-    /// Picks rows of one row group, in a batch for each window. `offsets` are ascending and distinct.
+    /// Reads the rows at `offsets` from one row group. Returns several batches if the columns are too large to load at once.
+    /// `offsets` must be ascending and distinct.
     async fn pick(
         self: &Arc<Self>,
         sources: &Arc<Vec<ColumnSource>>,
@@ -518,7 +524,8 @@ impl Scanner {
     }
 }
 
-/// Returns the row numbers of the reads whose rows all exist in the object. Replaces the counts of the other reads with errors.
+/// Validates a batch of row lookups against the object's `total` row count, and returns the row numbers of the valid lookups.
+/// If a lookup has a row out of range, its entry in `counts` is replaced with an error.
 fn retain_there(counts: &mut [Result<u32>], rows: &[u64], total: u64, url: &str) -> Vec<u64> {
     let mut there = Vec::with_capacity(rows.len());
     let mut left = rows;

@@ -27,7 +27,7 @@ use crate::plan::{Conjunct, ScanPlan};
 use crate::reuse::{Kept, Mask, Publisher, ResultKind, Reuse};
 use crate::store::{Demand, RowGroupRef};
 
-/// A cached mask, with the reads that computing it took.
+/// A cached filter mask, with the object store reads that computing it would need without a cache.
 type KeptMask = (Mask, Demand);
 
 /// The rows of a row group that are left to read.
@@ -67,8 +67,8 @@ impl Scanner {
         self.rows_matching(unit, unit.conjuncts().cloned().collect(), group).await
     }
 
-    /// Returns the rows that match `conjuncts`, which must be the row group's own conjuncts, with or without its optional
-    /// dynamic filters.
+    /// Returns the rows of a row group that match `conjuncts`. These must be the plan's filter conditions for that row group,
+    /// either with or without the optional dynamic filters.
     pub(super) async fn rows_matching(
         &self,
         unit: PlannedUnit<'_>,
@@ -92,7 +92,7 @@ impl Scanner {
         Ok(selected)
     }
 
-    /// Filters further windows until a row is selected or none is left.
+    /// Evaluates the filter on further ranges of the row group, until a row matches or the row group ends.
     pub(super) async fn select_more(&self, selected: &mut Selected, unit: PlannedUnit<'_>, group: &RowGroupRef) -> Result<()> {
         while selected.rows.is_empty()
             && let Some(rest) = selected.unfiltered.as_mut().filter(|rest| !rest.rows.is_empty())
@@ -129,7 +129,8 @@ impl Scanner {
                 self.count_mask(unit, &mask, &group.meter);
                 self.store.count_reuse(&group.tally, group.record.as_deref(), &mask.1);
                 let bits = mask.0.bits(group.rows());
-                // Loading the hints' columns may wait for memory.
+                // Release the cached mask first, because loading the columns of the remaining conditions may have to wait for
+                // memory.
                 drop(mask);
                 return self.narrowed(bits, &others, unit, group).await;
             }
@@ -144,8 +145,8 @@ impl Scanner {
                 publisher.publish((mask, demand), weight_bytes);
                 self.narrowed(bits, &others, unit, group).await
             }
-            // A conjunct may fail on rows that the other conjuncts rule out. The scan then succeeds without reuse, so it must
-            // succeed with reuse too.
+            // The cacheable conditions may fail on rows that the other conditions would have removed. The scan would succeed
+            // without result caching, so this error must not fail it.
             Err(error) if error.kind == ErrorKind::InvalidRequest && !others.is_empty() => {
                 publisher.bypass();
                 self.matching(conjuncts, unit, unit.live(), group).await
@@ -175,9 +176,9 @@ impl Scanner {
         }
     }
 
-    /// Treats the first reuse of a result as the second use of the chunks that it was computed from: the filter's columns and
-    /// `columns`. Otherwise these chunks would never reach the disk, and would stay Parquet pages that other queries have to
-    /// decode.
+    /// Marks the input chunks of a cached result as reused, when the result itself is first reused. The inputs are the filter's
+    /// columns and `columns`. Only reused chunks are re-encoded and written to disk, so these chunks would otherwise remain
+    /// Parquet pages that are slow for other queries to decode.
     pub(super) fn settle_inputs(&self, unit: PlannedUnit<'_>, columns: &[usize]) {
         let keyed = unit.conjuncts().filter(|conjunct| conjunct.canonical().is_some());
         let columns: Vec<usize> = keyed.flat_map(|conjunct| conjunct.columns()).chain(columns).copied().collect();

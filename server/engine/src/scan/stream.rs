@@ -1,8 +1,8 @@
-//! Returns the rows of a scan's units in the order of its plan.
+//! Streams the rows of a scan's row groups in plan order.
 //!
-//! Units are opened ahead of the reader. With a limit, that begins with one at a time and doubles, as the first ones may be enough.
-//! When the first unit of another owner is opened, that owner gets one request for all of its units (`owners.rs`).
-//! The tasks and requests belong to the scan: dropping the scan aborts them.
+//! Row groups are opened ahead of the reader. If the scan has a limit, the read-ahead starts at one row group and then doubles,
+//! because the first row groups may be enough. When the scan first reaches a row group of another node, it requests all of that
+//! node's row groups at once (`owners.rs`). Dropping the scan aborts its tasks and requests.
 //!
 //! Tests: `server/tests/it/memory.rs`, `server/tests/it/faults.rs`, `server/tests/it/node_requests.rs`.
 
@@ -25,10 +25,11 @@ use super::unit_reader::{CurrentRun, UnitReader};
 use super::{AnswerPart, Batch, Delivery, ReadAt, ScanEvent, Scanner};
 use crate::plan::{MAX_SHARE_OBJECTS, ScanPlan, Unit, task_panicked};
 
-/// Maximum number of row groups in one request of a scan with a limit. The owner plans all of them before it sends a row.
+/// Maximum number of row groups that a scan with a limit requests from another node at once. That node plans all of them before
+/// it sends the first row.
 const MAX_LIMITED_UNITS: usize = 256;
 
-/// The place of a row group in a request to another owner.
+/// Locates a remotely read row group: the request that covers it, and its index within that request.
 #[derive(Clone, Copy)]
 struct Remote {
     /// An index into [`Driver::requests`].
@@ -36,7 +37,7 @@ struct Remote {
     position: usize,
 }
 
-/// One request to another owner.
+/// A request to another node for the row groups that it owns.
 struct OwnerUnits {
     owner: Owner,
     units: Vec<Unit>,
@@ -45,7 +46,7 @@ struct OwnerUnits {
     response: Option<EagerTask<Result<Box<OwnerRead>>>>,
 }
 
-/// A row group that is being opened. Dropping it stops that; a load goes on if other requests wait for it.
+/// A row group that is being opened. Dropping this value cancels the work, except for loads that other requests also wait for.
 enum Opening {
     Here(EagerTask<Result<OpenRowGroup>>, Option<Arc<RowGroupRecord>>),
     Elsewhere(Remote),
@@ -63,7 +64,7 @@ struct Driver {
     queue: VecDeque<(Unit, Option<Remote>)>,
     running: VecDeque<(Unit, Opening)>,
     requests: Vec<OwnerUnits>,
-    /// Number of row groups that may be running at the moment.
+    /// The current limit on the number of row groups that are opened concurrently.
     ahead: usize,
     max_ahead: usize,
     current_run: CurrentRun,
@@ -114,7 +115,7 @@ impl Driver {
             let group = reader.open(unit, begun).await?;
             reader.scanner.open_row_group(reader.plan, unit.object, group, delivery).await
         });
-        // Only the row group that the reader needs next is opened in the current task, and those of few rows.
+        // Start opening a row group in the current task only if the reader needs it next, or if it has few rows.
         let begins_here = self.running.is_empty() || self.reader.planned(unit).has_few_candidates();
         Opening::Here(if begins_here { eager_task::begin(opening) } else { eager_task::spawn(opening) }, record)
     }
@@ -129,7 +130,8 @@ impl Driver {
         Opening::Elsewhere(remote)
     }
 
-    /// Starts to receive a row group, if its request has such a position.
+    /// Starts prefetching the row group at `position` of a request to another node. Does nothing if the request has no more row
+    /// groups.
     fn prefetch(&mut self, read: Box<OwnerRead>, Remote { request, position }: Remote) {
         let request = &mut self.requests[request];
         request.response = (position < request.units.len()).then(|| eager_task::begin(read.prefetch(position)));
@@ -210,7 +212,8 @@ impl Scanner {
                         Ok(None) => break,
                         Err(error) => {
                             drop((driver, opened));
-                            // An owner has invalidated what it found outdated.
+                            // Invalidate cached metadata only after a local failure. A remote node has already invalidated
+                            // whatever it found to be outdated.
                             let footer = &plan.objects[unit.object].footer;
                             yield (unit.object, Err(if is_here { scanner.catalog.invalidate_after(error, footer) } else { error }));
                             return;

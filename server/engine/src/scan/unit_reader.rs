@@ -1,4 +1,5 @@
-//! What all units of one run of a plan share: the request's number, its meter, and its record in the access trace.
+//! The context that all row groups of one scan share: the request id, the usage meter, and the request's record in the access
+//! trace.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,15 +19,15 @@ use crate::store::{Demand, RowGroupRef, Run};
 
 /// Maximum number of row groups that one scan opens ahead of its reader.
 const MAX_AHEAD: usize = 8;
-/// One scan reads ahead at most the memory limit divided by this number.
+/// One scan may use at most `1 / AHEAD_SHARE` of the memory limit for read-ahead.
 const AHEAD_SHARE: u64 = 8;
 
-/// The most recently started run (consecutive small row groups that one store request reads), with its object and its positions
-/// among that object's planned row groups, counted from the end.
+/// The most recent coalesced read of consecutive small row groups. The tuple holds the object's index, the range of planned row
+/// groups that the read covers (counted from the object's last one), and the read itself.
 pub(super) type CurrentRun = Option<(usize, Range<usize>, Arc<Run>)>;
 
-/// The more finely grouped aggregates from which a plan's partial states can be derived. They are looked up when a row group's
-/// own states first miss the cache.
+/// The cached aggregates with finer groups that can be rolled up into a plan's aggregate. `None` until the first cache miss,
+/// when they are looked up.
 pub(super) type FinerStates = Option<Vec<(Arc<Published>, Rollup)>>;
 
 /// A row group's line in the access trace, and the coalesced store read that covers it. Both are assigned in reading order,
@@ -104,7 +105,7 @@ impl UnitReader {
         BegunUnit { record: self.line(unit), run: current.as_ref().map(|(.., run)| Arc::clone(run)) }
     }
 
-    /// Begins a row group whose neighbours are not read.
+    /// Starts a row group's entry in the access trace, without coalescing its read with the reads of neighbouring row groups.
     pub(super) fn begin_alone(&self, unit: Unit) -> BegunUnit {
         BegunUnit { record: self.line(unit), run: None }
     }
@@ -120,17 +121,18 @@ impl UnitReader {
         Ok(RowGroupRef { populate: self.plan.request.populate, record, run, ..group.keeping(self.scanner.store.memory()) })
     }
 
-    /// Invalidates what a row group's error shows to be outdated, and returns the error.
+    /// Handles a failure to read a row group: invalidates any cached metadata that the error shows to be outdated, and returns
+    /// the error.
     pub(super) fn failed(&self, unit: Unit, error: CausedError) -> CausedError {
         self.scanner.catalog.invalidate_after(error, &self.plan.objects[unit.object].footer)
     }
 
-    /// Returns whether the plan's states can be cached at all.
+    /// Returns whether the plan's partial aggregates are eligible for caching.
     pub(super) fn reuses_states(&self) -> bool {
         self.scanner.results.is_on() && self.plan.aggregate.as_ref().is_some_and(|aggregate| aggregate.canonical().is_some())
     }
 
-    /// Returns the partial aggregates of a row group if they are cached. Needs neither a footer nor a task.
+    /// Returns the partial aggregates of a row group if they are cached. This neither parses the footer nor spawns a task.
     pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
         let (states, kept) = self.scanner.cached_states(self.planned(unit), self.request, &self.meter)?;
         self.count_unopened(unit, &kept.demand);
@@ -146,8 +148,8 @@ impl UnitReader {
         Some(derived.states)
     }
 
-    /// Returns whether a cached mask shows that a row group has no matching row. Needs neither the row group's footer nor a
-    /// task.
+    /// Returns whether a cached filter mask shows that a row group has no matching row. This neither parses the footer nor
+    /// spawns a task.
     pub(super) fn skips(&self, unit: Unit) -> bool {
         let mask = self.scanner.empty_mask(self.planned(unit), self.request, &self.meter);
         mask.inspect(|mask| self.count_unopened(unit, &mask.1)).is_some()

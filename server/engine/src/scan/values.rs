@@ -1,5 +1,5 @@
-//! Loads the chunks of a row group's columns. The values of a costly call are a chunk too, so filters, aggregates and projections
-//! treat them like a column of the file.
+//! Loads the column chunks of a row group. The results of an expensive function call are represented as a chunk too, so
+//! filters, aggregates and projections treat them like a column of the file.
 //!
 //! | a request needs the values of | they are computed for all rows, encoded and published |
 //! |---|---|
@@ -34,15 +34,16 @@ const AT_ONCE_SHARE: usize = 2;
 const REPEATED_SHARE: usize = 128;
 /// Approximate number of bytes of text that are decoded at a time.
 const STEP_BYTES: u64 = 4 << 20;
-/// Size in bytes of computed, uncached values at which the current range of rows is cut off.
+/// Maximum bytes of uncached function results to compute at a time. Once this size is exceeded, the remaining rows are left for
+/// the next call.
 const WINDOW_BYTES: usize = 16 << 20;
-/// Length of the array of NULLs that long runs of unselected rows share.
+/// Length of the shared array of NULLs that is used as a placeholder for long runs of unselected rows.
 const GAP_ROWS: usize = 8 << 10;
 
 /// The chunks of some columns of a table.
 pub(super) struct Loaded {
     pub(super) chunks: Vec<PinnedChunk>,
-    /// For each chunk, the file column that its errors name, and its type.
+    /// For each chunk, the index of its column in the file (for error messages), and its data type.
     pub(super) stored_as: Vec<(usize, DataType)>,
     /// For each column, its source and the index of the chunk that the source reads.
     pub(super) columns: Vec<(ColumnSource, Option<usize>)>,
@@ -142,7 +143,8 @@ impl Scanner {
             Reuse::Compute(publisher) if publisher.is_wanted() => {
                 let calls = vec![(unit.object.columns[column].clone(), unit.plan.table.field(column).data_type().clone())];
                 let (store, group, max_bytes) = (Arc::clone(&self.store), group.clone(), self.results.max_result_bytes());
-                // Other requests wait for the publisher, so the computation must not depend on a reader that may pause.
+                // Compute in a separate task. Other requests may wait for this result, so it must make progress even if this
+                // request's client stops reading.
                 let publish = eager_task::spawn(async move {
                     let texts = [file].into_iter().zip(store.chunks(&group, &[file]).await.ok()?).collect();
                     Computation { rows: Selection::all(group.rows()), group, texts, calls }.publish(publisher, max_bytes).await
@@ -157,7 +159,7 @@ impl Scanner {
 /// The work of evaluating computed columns on selected rows.
 struct Computation {
     group: RowGroupRef,
-    /// The chunks that the calls read, by file column.
+    /// The input chunks of the function calls, keyed by their column index in the file.
     texts: BTreeMap<usize, PinnedChunk>,
     /// The source and the type of each column.
     calls: Vec<(ColumnSource, DataType)>,
@@ -165,11 +167,13 @@ struct Computation {
 }
 
 impl Computation {
-    /// Computes and publishes the values of the only column, unless they are too large or some row fails.
+    /// Evaluates the single computed column and caches its values, unless they exceed `max_bytes` or evaluation fails for some
+    /// row.
     async fn publish(self, publisher: Publisher, max_bytes: u64) -> Option<PieceList> {
         let meter = Arc::clone(&self.group.meter);
         let all_rows = self.rows.len();
-        // The encoder has state that all requests share, so the guard must not unwind it.
+        // Exempt the encoder from resource limits. Exceeding a limit unwinds the stack, which could corrupt encoder state that
+        // all requests share.
         let encode = |array| flightcache_guard::exempt(|| Piece::new(array));
         let computed = guard::offload(&meter, "the expression", move || self.run(encode, max_bytes as usize)).await;
         let Some((bytes, pieces)) = computed.ok().filter(|(_, rows)| *rows == all_rows).and_then(|(mut all, _)| all.pop()) else {
@@ -180,8 +184,8 @@ impl Computation {
         Some(pieces)
     }
 
-    /// Computes the first rows, until their values exceed `max_bytes`. Returns the bytes and the pieces of each column, and the
-    /// number of those rows. All other rows of the row group are NULL.
+    /// Evaluates the computed columns for the selected rows in order, stopping once the results exceed `max_bytes`. Returns the
+    /// size and the data of each column, and the number of rows evaluated. All other rows of the row group are NULL.
     fn run(self, piece: fn(ArrayRef) -> Piece, max_bytes: usize) -> Result<(Vec<(usize, PieceList)>, usize)> {
         let Self { group, mut texts, calls, mut rows } = self;
         let started = Instant::now();
@@ -191,7 +195,8 @@ impl Computation {
         let mut readers = BTreeMap::new();
         for (&file, chunk) in &texts {
             let data_type = group.footer.field(file).data_type();
-            // A dictionary also contains the values of rows that a granted view hides, so it is not used for such a view.
+            // Do not evaluate on the dictionary if the user has access only through a view, because the dictionary also holds
+            // values from rows that the view hides.
             let has_codes = chunk.is_dictionary() && *data_type == DataType::Utf8 && !group.meter.is_concealed();
             let codes = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
             let reader = ColumnReader::open(chunk, &rows, step, if has_codes { &codes } else { data_type });

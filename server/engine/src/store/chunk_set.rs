@@ -33,8 +33,8 @@ pub struct ChunkSet {
 impl RowGroupRef {
     /// Splits `chunks` into consecutive chunk sets, or returns `None` if a set would exceed `max_set_bytes`.
     ///
-    /// If all chunks are cached as pieces, each set has only a few pieces, so that a reader can start early. Otherwise there is
-    /// one set.
+    /// If all chunks are in the cache's own encoding, they are split into small sets, so that the reader can start decoding
+    /// early. Otherwise there is a single set.
     pub fn chunk_sets(&self, chunks: &Arc<Vec<PinnedChunk>>, max_set_bytes: u64) -> Option<Vec<ChunkSet>> {
         let set = |chunks_of_set: Vec<Chunk>, rows: usize| {
             let bytes: usize = chunks_of_set.iter().map(Chunk::weight_bytes).sum();
@@ -62,7 +62,7 @@ impl RowGroupRef {
         while start < rows {
             let mut end = start;
             let mut bytes = 0;
-            // The pieces of all columns end at multiples of `PIECE_ROWS`.
+            // Split only at multiples of `PIECE_ROWS`, where the encoded blocks of all columns end.
             while end < rows && bytes < MIN_SET_BYTES {
                 let next = (end + PIECE_ROWS).min(rows);
                 bytes += all.iter().map(|pieces| pieces.between(end..next).weight_bytes()).sum::<usize>();

@@ -1,4 +1,5 @@
-//! Encodes the chunks that a second request uses and writes them to disk, in the background.
+//! Converts a cached chunk from Parquet to the cache's own encoding once a second request uses it, and writes it to disk. Both
+//! happen in the background.
 //!
 //! Encoding a chunk takes twice as long as decoding it, and makes all later uses several times as fast.
 
@@ -20,8 +21,8 @@ use tokio::time::Instant;
 use super::{ChunkKey, ResidentChunk, RowGroupRef, Store};
 use crate::plan::{FileSchema, FooterSummary, panicked};
 
-/// Maximum ratio of a chunk's encoded size to its Parquet size. Encoded chunks are faster to read, but data that no longer fits
-/// in the cache is slowest.
+/// Maximum ratio of a chunk's re-encoded size to its Parquet size. Re-encoded chunks are faster to read, but that gain is lost
+/// if they grow so much that the data no longer fits in the cache.
 const MAX_GROWTH: u64 = 4;
 /// Maximum ratio of a chunk's Arrow size to its Parquet size. Encoding is abandoned beyond it, which bounds the work.
 const MAX_UNFOLDING: u64 = 256;
@@ -42,7 +43,8 @@ const MAX_TRIED: NonZeroUsize = NonZeroUsize::new(16 * MAX_QUEUED).unwrap();
 /// The queue of chunks on disk that wait to be encoded.
 pub(super) struct DiskEncodings {
     queue: Arc<Semaphore>,
-    /// The chunks that are queued, or stay Parquet. The lock is never held across an await, and no other is taken under it.
+    /// The chunks that must not be queued for encoding again, because they are already queued or will remain in Parquet form.
+    /// The lock is never held across an await, and no other lock is taken while it is held.
     tried: Mutex<LruCache<ChunkKey, ()>>,
 }
 
@@ -100,15 +102,15 @@ impl Store {
             self.write_to_disk(key, entry, WriteReason::Reused, None);
             return None;
         }
-        // The count is read before memory is checked, because an invalidation removes the chunk from memory before it changes the
-        // count.
+        // Read the invalidation counter before checking that the chunk is in memory. An invalidation removes the chunk first
+        // and increments the counter afterwards, so this order cannot miss one.
         let forget_count = Some(self.disk.forget_count()).filter(|_| self.is_in_memory(key, entry));
         let (store, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
         let field = file.field(key.file_column())?.clone();
         let due = Instant::now() + MAX_DELAY;
         Some(tokio::spawn(async move {
-            // Only a few encoders compete for cores at a time, so that readers wait little. The other encoders hold no memory
-            // meanwhile.
+            // Limit the number of concurrent encoding tasks, so that they rarely delay scans. A task holds no memory while it
+            // waits here.
             let Ok(_turn) = store.encoders.acquire().await else { return };
             store.until_a_core_is_idle(due).await;
             if let Some(entry) = entry.upgrade() {
@@ -120,8 +122,8 @@ impl Store {
     /// Queues a Parquet chunk that was read from disk to be encoded on disk, whether or not it stays in memory. Returns whether
     /// this call queued the chunk.
     ///
-    /// If the data is several times the size of memory, a chunk is evicted before it is encoded, and each later read would decode
-    /// Parquet again.
+    /// This matters if the data is several times larger than memory. A chunk is then evicted before it can be encoded in
+    /// memory, so every later read would have to decode Parquet again.
     pub(super) fn encode_on_disk_later(self: &Arc<Self>, key: &ChunkKey, group: &RowGroupRef) -> bool {
         let Ok(queued) = Arc::clone(&self.disk_encodings.queue).try_acquire_owned() else { return false };
         if !self.disk.has_room(&key.to_record()) || self.disk_encodings.tried().put(key.clone(), ()).is_some() {
@@ -177,14 +179,15 @@ impl Store {
         self.encoded_sizes.observe(field.name(), entry.weight_bytes(), weight);
         let is_resident = self.is_in_memory(key, entry);
         let growth_bytes = weight.saturating_sub(entry.weight_bytes());
-        // In a cyclic scan that exceeds the cache, a larger chunk would decode faster, but another chunk would have to be read
-        // from the store.
+        // Encoding may enlarge the chunk. If a repeated scan already exceeds the cache, that would evict another chunk, which
+        // would then have to be read from the store.
         let may_grow = is_resident && self.chunks.may_grow(key, growth_bytes);
         if is_resident && !may_grow {
             entry.growth_bytes.store(growth_bytes, Ordering::Relaxed);
             entry.is_settled.store(false, Ordering::Relaxed);
         }
-        // On a full disk, a chunk's second record would evict another chunk of the cyclic scan.
+        // If the disk is full, writing an encoded copy of this chunk would evict another chunk that a repeated scan still
+        // needs.
         let fits_disk = self.disk.has_room(&key.to_record());
         if may_grow {
             if let Some(encoded) = self.chunks.replace(key, entry, resident, weight, Some(reservation)) {
@@ -209,8 +212,8 @@ impl Store {
         self.write_to_disk(key, entry, WriteReason::Reused, forget_count);
     }
 
-    /// Waits until a core is idle or `due` has passed. Running scans gain nothing from an encoding that starts after them, and
-    /// would have to share their cores with it.
+    /// Waits until a CPU core is idle, or until the deadline `due`. Encoding a chunk earlier would take CPU time from the
+    /// running scans, which do not benefit from it.
     async fn until_a_core_is_idle(&self, due: Instant) {
         let is_busy = || usize::try_from(self.metrics.active_scans.get()).unwrap_or(0) * CORES_PER_SCAN >= self.cores;
         while is_busy() && Instant::now() < due {
@@ -218,7 +221,8 @@ impl Store {
         }
     }
 
-    /// Encodes a chunk into pieces. The core is released between pieces, so that waiting tasks can run.
+    /// Converts a Parquet chunk to the cache's own encoding, one block of rows at a time. The CPU permit is released between
+    /// blocks, so that waiting tasks can run.
     async fn encode(&self, key: &ChunkKey, chunk: ParquetChunk, data_type: &DataType) -> Result<EncodeOutcome> {
         let most_bytes = (chunk.weight_bytes() as u64).saturating_mul(MAX_UNFOLDING).max(MIN_UNFOLDED_BYTES);
         // The encoded chunk takes about as much memory as the Parquet chunk. Nothing is evicted to make room for it.

@@ -18,7 +18,8 @@ use flightcache_tiers::memory::Pinned;
 
 use super::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store, WantedRows};
 
-/// A column is read from disk for one of its fields only if it takes at most the memory's capacity divided by this number.
+/// A whole column is loaded from disk to serve one of its nested fields only if the column takes at most `1 / MAX_DISK_SHARE`
+/// of the memory capacity.
 const MAX_DISK_SHARE: u64 = 4;
 
 impl Store {
@@ -32,8 +33,8 @@ impl Store {
         Ok(chunks)
     }
 
-    /// Like [`Store::chunks`], for a reader that needs only `rows`. Only the pages of these rows count towards the store reads
-    /// that would be needed without a cache.
+    /// Like [`Store::chunks`], for a reader that needs only `rows`. The statistics of avoided store reads then count only the
+    /// pages that contain those rows.
     pub(crate) async fn chunks_for(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -66,8 +67,8 @@ impl Store {
         columns.iter().zip(holders).map(of_holder).collect()
     }
 
-    /// Caches a field under its own key, if it would otherwise be decoded from its column's Parquet pages at each read. A full
-    /// cache takes no such copy, since it would evict what the next statement needs.
+    /// Caches a nested field separately from its column, if every read would otherwise decode it from the column's Parquet
+    /// pages. This is skipped if the cache is full, because the copy would evict data that the next statement needs.
     fn encode_apart(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -91,14 +92,15 @@ impl Store {
         }
     }
 
-    /// Returns the column whose chunk `column` is read from: the column itself, or an enclosing column that is cached or also in
-    /// `asked`.
+    /// Chooses the chunk from which to read `column`. Returns an enclosing column if that is cached or is also requested in
+    /// `asked`, and otherwise `column` itself.
     fn holder(&self, group: &RowGroupRef, column: usize, asked: &[usize]) -> usize {
         let outermost = || group.footer.with_enclosing(column).filter(|outer| asked.contains(outer)).last();
         self.cached_holder(group, column).or_else(outermost).unwrap_or(column)
     }
 
-    /// Returns `column` or its smallest enclosing column that is in memory, or else the smallest that is on disk.
+    /// Returns the smallest cached column that contains `column`, which may be `column` itself. Columns in memory are preferred
+    /// to columns on disk.
     pub(super) fn cached_holder(&self, group: &RowGroupRef, column: usize) -> Option<usize> {
         let is_on_disk = |&outer: &usize| {
             let bytes = group.footer.id.as_ref().and_then(|object| self.disk.record_bytes(&group.key(object, outer).to_record()));
@@ -123,7 +125,8 @@ impl Store {
         group.footer.enclosed(column).filter_map(resident).collect()
     }
 
-    /// Returns the bytes of a column's leaves that its resident fields already hold, and the byte ranges of the other leaves.
+    /// Splits a nested column into what is cached and what must be fetched. Returns the Parquet bytes of the fields that are
+    /// already in memory, and the byte ranges of the remaining leaf columns.
     pub(super) fn leaves_to_read(&self, group: &RowGroupRef, column: usize) -> (Vec<ByteSegments>, Vec<std::ops::Range<u64>>) {
         let fields = self.resident_fields(group, column);
         let (mut known, mut missing) = (Vec::new(), Vec::new());
@@ -136,7 +139,8 @@ impl Store {
         (known, missing)
     }
 
-    /// Removes what a column's chunk has made redundant: its single pages, and its fields unless they are encoded or pinned.
+    /// Removes the cache entries that are redundant once a whole column is cached: its individual pages, and its nested fields
+    /// unless they are encoded or pinned.
     pub(super) fn remove_parts_of(&self, group: &RowGroupRef, column: usize) {
         let Some(object) = &group.footer.id else { return };
         for part in group.footer.enclosed(column).chain([column]) {
@@ -162,7 +166,7 @@ pub(super) fn view(group: &RowGroupRef, column: usize, holder: usize, chunk: &Ch
             let steps = &footer.field_chunk(column).ok_or_else(missing)?.steps;
             let steps = &steps[footer.field_chunk(holder).map_or(0, |outer| outer.steps.len())..];
             let of_piece = |piece: &Piece| {
-                // Nested types have no encoding.
+                // Nested types are always cached as plain Arrow arrays.
                 let Piece::Arrow(array) = piece else { return Err(missing()) };
                 let values = field_values(array, steps).and_then(|values| narrowed(values, footer.field(column).data_type()));
                 values.map(Piece::Arrow).map_err(|e| Error::internal(e.to_string()))

@@ -1,4 +1,5 @@
-//! The true bounds of cached chunks of floats. Parquet's statistics leave NaN out, so they bound nothing from above.
+//! Computes the exact minimum and maximum of cached float columns. Parquet statistics omit NaN, which sorts above all numbers,
+//! so they give no reliable upper bound.
 
 use std::sync::Arc;
 
@@ -37,8 +38,8 @@ impl FloatBounds {
 }
 
 impl Store {
-    /// Returns the bounds of a chunk of floats, or `None` unless the chunk is in memory as pieces. The first call computes the
-    /// bounds. Does not count as a cache access.
+    /// Returns the minimum and maximum of a float column chunk, or `None` unless the chunk is in memory in the cache's own
+    /// encoding. The first call computes the bounds. Does not count as a cache access.
     pub(crate) async fn float_bounds(
         &self,
         footer: &Footer,

@@ -2,7 +2,7 @@
 //!
 //! Example: `SELECT id, a WHERE id = 7`. The chunk of `id` stays here after the filter, while `a` is loaded.
 //!
-//! The bytes are held in a lease, so a waiting request holds no memory that another request could wait for. Revoked data is
+//! The data can be dropped while the request waits, so that requests cannot deadlock on each other's memory. Dropped data is
 //! loaded again.
 
 use std::collections::HashMap;
@@ -14,15 +14,16 @@ use super::pages::{Block, LeafPages};
 use super::whole_objects::WholeObject;
 use super::{ResidentChunk, RowGroupRef, Store};
 
-/// The kept data, which the clones of a [`RowGroupRef`] share. The lock is never held across an await, and is taken before the
-/// lock of the memory budget.
+/// The data that a request has loaded from a row group and still needs. All clones of a [`RowGroupRef`] share it. The lock is
+/// never held across an await, and is taken before the lock of the memory budget.
 pub(crate) struct Kept(Mutex<KeptState>);
 
 pub(super) struct KeptState {
     lease: Lease<KeptBytes>,
     /// The file columns whose pages were counted as a hit or a miss.
     counted: Vec<usize>,
-    /// The leaves that are read in windows. Once there is one, all reads of the row group go through windows.
+    /// The page locations of the leaf columns that are too large to load whole, and are read one range of rows at a time. Once
+    /// this map has an entry, the whole row group is read that way.
     pub(super) leaves: HashMap<usize, LeafPages>,
 }
 
@@ -30,7 +31,7 @@ pub(super) struct KeptState {
 pub(super) struct KeptBytes {
     /// The cache entries by row group, file column, and whether the entry has only some pages.
     entries: HashMap<(u32, usize, bool), Pinned<ResidentChunk>>,
-    /// A small object that came with its footer.
+    /// The bytes of the whole object, if it was small enough to be fetched together with its footer.
     pub(super) whole_object: Option<Pinned<WholeObject>>,
     /// The loaded blocks of each leaf, in the order of their offsets in the object.
     pub(super) blocks: HashMap<usize, Vec<Block>>,
@@ -65,7 +66,8 @@ impl RowGroupRef {
         self.with_kept(|kept| kept.entries.get(&(self.row_group, column, is_pages)).cloned())?
     }
 
-    /// Releases the chunks that share no root with these file columns, unless further windows need them.
+    /// Releases the chunks that this request holds, except those in the same top-level columns as `columns`. Does nothing if
+    /// the row group is read one range of rows at a time, because later ranges need the chunks.
     pub(crate) fn keep_only(&self, columns: &[usize]) {
         let root = |column: usize| self.footer.file_schema.root_of(column);
         if !self.is_in_windows() {
@@ -88,8 +90,8 @@ impl RowGroupRef {
 }
 
 impl Store {
-    /// Returns a column's chunk, or its entry of pages if `is_pages`, if the request keeps it or it is resident. Does not count
-    /// as a cache access.
+    /// Returns a column's chunk if this request holds it or it is cached in memory. If `is_pages` is set, looks for the entry
+    /// with the column's individual pages instead. Does not count as a cache access.
     pub(super) fn peek(&self, group: &RowGroupRef, column: usize, is_pages: bool) -> Option<Pinned<ResidentChunk>> {
         group.kept_entry(column, is_pages).or_else(|| {
             let object = group.footer.id.as_ref()?;

@@ -15,10 +15,10 @@ use super::pages::PageHistory;
 use super::peers::PulledChunk;
 use super::{CHUNK_OVERHEAD_BYTES, ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
-/// Maximum number of times that a request looks up its chunks while memory is short. It then reads them all for itself, with one
-/// reservation.
+/// Maximum number of attempts to get a request's chunks through the cache while memory is scarce. After that, the request
+/// reserves memory for all its chunks at once, and reads them without caching.
 const MAX_LOOKUPS: usize = 2;
-/// Time that a peer's request waits for a load in flight before each check of whether memory is short.
+/// Interval at which a request from another node checks for memory pressure while it waits for a load in flight.
 const PEER_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) type ChunkPermit = Permit<ChunkKey, ResidentChunk, Error>;
@@ -61,7 +61,8 @@ impl ResidentChunk {
 impl Store {
     /// Like [`Store::chunks`], but caches each column under its own key, even if an enclosing column is cached.
     pub(crate) async fn own_chunks(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize]) -> Result<Vec<PinnedChunk>> {
-        // A peer's request does not count towards a slot's heat, because it would not move to another owner.
+        // Do not count requests from peers when measuring how busy a hash slot is, because giving the slot more owners would
+        // not spread those requests.
         if !group.is_for_peer {
             self.cluster.touched(|| group.slot(), || group.decoded_bytes(columns));
         }
@@ -80,8 +81,8 @@ impl Store {
                 let landed =
                     if has_joined && group.is_for_peer { self.unless_memory_is_short(group, landed).await } else { landed.await };
                 match landed {
-                    // The load may have been started for a peer, and such a load does not wait for memory. One of the requests
-                    // that joined it leads the next load.
+                    // This request may have joined a load that was started for a peer, which fails instead of waiting for
+                    // memory. Retry, so that one of the local requests starts a new load.
                     Err(error) if has_joined && !group.is_for_peer && error.kind == ErrorKind::ResourceExhausted => continue,
                     landed => landed?,
                 }
@@ -93,7 +94,8 @@ impl Store {
             for (column, entry) in &loaded {
                 group.keep(*column, false, entry);
             }
-            // A chunk is missing only if another request had to wait for memory, revoked the lease, and evicted the chunk.
+            // A chunk can be missing here only if it was taken from this request and evicted, to free memory for another
+            // request.
             let chunk =
                 |column: &usize| loaded.get(column).cloned().or_else(|| self.peek(group, *column, false)).map(PinnedChunk);
             if let Some(chunks) = columns.iter().map(chunk).collect() {
@@ -129,7 +131,8 @@ impl Store {
             });
         }
         if !permits.is_empty() {
-            // The load may outlive this request, whose record ends with it.
+            // Do not pass the access trace record to the load, because the record must end with this request and the load may
+            // outlive it.
             let group = RowGroupRef { record: None, ..group.clone() };
             load.spawn(Arc::clone(self).load(group, permits));
         }
@@ -137,8 +140,8 @@ impl Store {
         (found, has_joined)
     }
 
-    /// Awaits `landed` for a peer, but fails if loads on this node are waiting for memory. Those loads could be waiting for that
-    /// peer in turn.
+    /// Awaits the future `landed` on behalf of a peer, but fails if loads on this node are waiting for memory. This avoids a
+    /// deadlock, because those loads could in turn be waiting for the same peer.
     async fn unless_memory_is_short<T>(&self, group: &RowGroupRef, landed: impl Future<Output = Result<T>>) -> Result<T> {
         let is_short = async {
             tokio::time::sleep(PEER_PATIENCE).await;
@@ -194,14 +197,16 @@ impl Store {
         group.looked_up(columns, found.iter().map(Result::is_ok));
     }
 
-    /// Runs one load: reserves memory, gets the chunks from the disk, a peer or the store, and completes their permits.
+    /// Runs one load: reserves memory, fetches the chunks from the disk, a peer or the store, and delivers each chunk to its
+    /// waiters through `permits`.
     async fn load(self: Arc<Self>, group: RowGroupRef, permits: Vec<ChunkPermit>) {
         let (began, all) = (Instant::now(), permits.len());
-        // A chunk that memory does not admit is still written to disk, unless an invalidation happens from here on.
+        // Remember the invalidation counter. A chunk that the memory cache rejects is still written to disk, but only if the
+        // counter has not changed by then.
         let forget_count = (group.populate == Populate::Auto).then(|| self.disk.forget_count());
         let columns: Vec<usize> = permits.iter().map(|permit| permit.key().file_column()).collect();
-        // The first permit fails last. A request waits for its first chunk first, so its retry then finds nothing left of this
-        // load.
+        // Fail the chunks in reverse order. A request awaits its first chunk first, so by the time it wakes and retries, it
+        // cannot rejoin any part of this failed load.
         let fail =
             |permits: Vec<ChunkPermit>, error: Error| permits.into_iter().rev().for_each(|permit| permit.fail(error.clone()));
         let mut reservation = match self.reserve(&group, group.weight_bytes(&columns)).await {
@@ -240,7 +245,8 @@ impl Store {
             return report(0);
         }
         let columns: Vec<usize> = left.iter().map(|permit| permit.key().file_column()).collect();
-        // Bytes that came with the footer or with a run are no sample of the store's latency.
+        // Do not measure the store's latency if the bytes were fetched together with the footer or with neighbouring row
+        // groups.
         let asks_store = !self.whole_objects.has(&group.footer) && group.run.is_none();
         let started = Instant::now();
         let hand_over = |column: usize, permit: ChunkPermit, chunk: Result<ParquetChunk>| {

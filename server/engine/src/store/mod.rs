@@ -1,4 +1,5 @@
-//! Column chunks: one call gives a row group's columns, from the first tier that has them. Knows neither plans nor filters.
+//! Loads the column chunks of a row group from the fastest cache tier that has them. This module depends on neither scan plans
+//! nor filters.
 //!
 //! ```text
 //!  Store::chunks_of_rows --pages.rs: only some pages, where few rows are wanted; windows, where the columns do not fit
@@ -78,8 +79,8 @@ pub struct ChunkKey {
     pub object: Arc<ObjectId>,
     /// The number of the row group in the object.
     pub row_group: u32,
-    /// The file column: a root column, or a field, which is numbered after the roots. The two highest bits hold the column's
-    /// [`Reading`], so a chunk is never mistaken for a chunk of another type.
+    /// The number of the column in the file. Top-level columns are numbered first, followed by nested fields. The two highest
+    /// bits hold the decoding mode ([`Reading`]), so that chunks decoded as different types have different keys.
     pub column: u32,
     /// Whether the entry holds only some pages of the chunk.
     pub is_preview: bool,
@@ -127,14 +128,14 @@ pub(crate) struct ResidentChunk {
     is_settled: AtomicBool,
     /// Whether the chunk permanently keeps its Parquet pages, because encoding failed or would make it too large.
     stays_parquet: AtomicBool,
-    /// Bytes by which encoding would grow the chunk, if there was no room for that. Encoding is retried once the chunk may grow
-    /// that much.
+    /// Number of bytes by which encoding would enlarge the chunk. It is set if encoding was abandoned for lack of room, and
+    /// encoding is retried once that much room is available.
     growth_bytes: AtomicU64,
     history: PageHistory,
     float_bounds: OnceLock<Option<FloatBounds>>,
     /// The chunk whose memory this chunk shares, if this chunk is a view of a field.
     _viewed: Option<PinnedChunk>,
-    /// The blocks whose memory this chunk shares, if it covers only a range of rows or was read in parts.
+    /// Keeps alive the buffers that this chunk points into, if the chunk was assembled from partial reads.
     _blocks: Vec<Block>,
 }
 
@@ -160,7 +161,7 @@ pub struct Store {
     catalog: Arc<Catalog>,
     limits: FetchLimits,
     cores: usize,
-    /// Limits the number of blocking threads that compute, regardless of how many the scheduler admits.
+    /// A hard limit on the number of threads that do CPU-bound work, which applies in addition to the scheduler's own limit.
     cpu: Arc<Semaphore>,
     /// Limits the number of chunks that are encoded concurrently.
     encoders: Semaphore,
@@ -176,7 +177,7 @@ pub struct Store {
     peers: Arc<PeerPool>,
     metrics: Arc<Metrics>,
     reused_bytes: AtomicU64,
-    /// The slots whose data this node may still have to hand over. See `peers/hand_over.rs`.
+    /// The hash slots whose cached data this node may still have to transfer to a new owner. See `peers/hand_over.rs`.
     owed_slots: std::sync::Mutex<std::collections::HashSet<Slot>>,
 }
 
@@ -258,7 +259,7 @@ impl RowGroupRef {
     fn looked_up(&self, columns: &[usize], resident: impl Iterator<Item = bool>) {
         let Some(record) = &self.record else { return };
         let found = columns.iter().zip(resident).map(|(&column, hit)| {
-            // Once the chunk is loaded, `traced.rs` replaces this size.
+            // This size is provisional. `traced.rs` replaces it with the actual size once the chunk is loaded.
             let bytes = self.footer.compressed_bytes(self.row_group, column).saturating_add(CHUNK_OVERHEAD_BYTES);
             ColumnLookup { column: self.footer.file_schema.root_of(column) as u32, bytes, hit }
         });
@@ -413,8 +414,8 @@ impl Store {
     ) -> ((u64, u64), Result<()>) {
         self.whole_objects.invalidate_if(&matches);
         self.part_costs.invalidate_if(&matches);
-        // Memory is cleared twice: at once, and again with the disk once its contents are known, to catch chunks that were moving
-        // between the tiers.
+        // Invalidate the memory cache twice: now, and again together with the disk cache once the disk's index is loaded. The
+        // second pass catches chunks that were moving between disk and memory.
         let is_invalid = |key: &ChunkKey| matches(&key.object);
         let hashes = |url| (0..PARTITIONS_PER_OBJECT).map(move |row_group| partition_hash(url, row_group));
         let in_memory = || match urls {

@@ -19,17 +19,17 @@ use super::load::ChunkPermit;
 use super::{ChunkCache, ChunkKey, ResidentChunk, RowGroupRef, Store};
 use crate::plan::{FooterCache, FooterSummary};
 
-/// Maximum time that writing resident chunks to disk waits for the disk to take one batch.
+/// Maximum time to wait for the disk to accept one batch of chunks when the memory cache is written to disk.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum interval between two passes that write reused chunks to disk. A segment stays open for half a minute, so a reused
-/// chunk is durable within a minute.
+/// Minimum interval between two passes that write reused chunks to disk. The disk cache syncs its open file within half a
+/// minute, so a reused chunk is durable within a minute.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns the reused chunks that are not on disk, the most used first.
 ///
-/// The list also has one chunk of each other object, because the disk may lack that object's footer. Only the chunks that fit in
-/// half of the disk are considered, since more would keep evicting each other.
+/// The list also includes one chunk of every other object, so that the object's footer is written if the disk lacks it. Only as
+/// many chunks as fit in half of the disk are considered, because more would keep evicting each other.
 fn missing_on_disk(chunks: &ChunkCache, disk: &DiskCache) -> Vec<ChunkKey> {
     let mut reused = Vec::new();
     chunks.for_each_resident(|key, entry| {
@@ -74,7 +74,8 @@ pub(super) fn is_resident(
 }
 
 impl Store {
-    /// Loads the chunks that are on disk and completes their permits. Returns the permits of the other chunks.
+    /// Loads the requested chunks that are on disk, and delivers them to their waiters. Returns the load permits of the chunks
+    /// that must be fetched elsewhere.
     pub(super) async fn load_from_disk(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -113,7 +114,7 @@ impl Store {
                     let resident = ResidentChunk::new(chunk);
                     let weight = resident.weight_bytes();
                     let entry = permit.complete(resident, weight, share);
-                    // The chunk was used before, or it would not have been written to disk.
+                    // Treat the chunk as reused and worth encoding, because it would not be on disk without an earlier use.
                     if matches!(entry.chunk, Chunk::Parquet(_)) && self.encode_on_disk_later(&key, group) {
                         entry.is_reused.store(true, Ordering::Relaxed);
                         entry.is_settled.store(true, Ordering::Relaxed);
@@ -147,10 +148,12 @@ impl Store {
         let types = [data_type.clone()];
         let memory = Arc::clone(&self.memory);
         let parse = move |set: Buffer| {
-            // The record takes memory in addition to the chunk, for which memory is already reserved.
+            // Account for the raw bytes read from disk. The existing reservation covers only the chunk that is parsed from
+            // them.
             let _record = memory.charge(set.len() as u64);
             let chunk = read_chunks(&set, rows, &types)?.pop().ok_or_else(|| Error::internal("a record without a chunk"))?;
-            // Pieces are copied, since each would keep the whole record in memory. Parquet pages fill their record anyway.
+            // Copy encoded blocks, because each would otherwise keep the whole read buffer alive. Parquet pages use the whole
+            // buffer anyway, so they need no copy.
             if matches!(chunk, Chunk::Parquet(_)) { Ok(chunk) } else { chunk.into_own_memory() }
         };
         self.disk.read(&key.to_record(), parse).await
@@ -212,8 +215,8 @@ impl Store {
             let is_improved = is_on_disk && reason == WriteReason::Improved;
             is_improved || forget_count == Some(self.disk.forget_count()) || self.is_in_memory(key, entry)
         };
-        // The write must not hold on to a loaded chunk that memory did not admit. Such a chunk is written only if its readers
-        // still hold it by then.
+        // If the memory cache rejected a newly loaded chunk, the queued write must not keep the chunk alive. Such a chunk is
+        // written only if a reader still holds it when the write runs.
         let is_kept = reason != WriteReason::Loaded || self.is_in_memory(key, entry);
         let (kept, read) = (is_kept.then(|| Arc::clone(entry)), Arc::downgrade(entry));
         let parts = move || {
@@ -225,8 +228,8 @@ impl Store {
         self.disk.write(&key.to_record(), entry.weight_bytes(), reason, is_wanted, parts)
     }
 
-    /// Periodically writes the reused chunks that the disk has refused or lost, for as long as it is polled. The disk may have
-    /// been busy, full, or out of write tokens.
+    /// Periodically writes reused chunks that are in memory but missing from the disk, for example because the disk was busy,
+    /// full, or over its write rate limit. Runs for as long as it is polled.
     pub async fn catch_up_disk(&self) {
         let mut pause = CATCH_UP_INTERVAL;
         while self.disk.is_enabled() {
@@ -253,7 +256,8 @@ impl Store {
                 self.write_to_disk(&key, &entry, WriteReason::Reused, None);
             }
         };
-        // A disk may stay busy for ever. The next pass skips what this one has written.
+        // Use a timeout, because the disk may stay busy indefinitely. The next pass continues with the chunks that are still
+        // unwritten.
         let _late = tokio::time::timeout(CATCH_UP_INTERVAL.max(took * WALK_PAUSE_FACTOR), write).await;
         took
     }

@@ -1,4 +1,5 @@
-//! Single pages of chunks, for a limit, a filter or a list of rows that needs a small part of them.
+//! Reads individual Parquet pages instead of whole column chunks, if a limit, a filter or a list of rows needs only a small
+//! part of a chunk.
 //!
 //! 1. `needed.rs` finds the pages of the selected rows, and decides for each column between these and the whole chunk.
 //! 2. The pages that are missing are read together, and join those that were read before. So a column has one entry of pages in
@@ -6,10 +7,11 @@
 //! 3. Once its pages have cost half of the chunk, the next miss loads the whole chunk, which replaces them. No pattern of reads
 //!    costs more than twice the chunk.
 //! 4. Columns that do not fit memory are never loaded whole. `window.rs` streams their pages instead.
-//! 5. Of chunks that are on disk, `parts.rs` reads the pages or pieces.
+//! 5. If a chunk is on disk, `parts.rs` reads only the needed parts from there.
 //!
-//! Pages stay Parquet, and do not go to other nodes. A disk keeps each as a range (`disk_ranges.rs`), and their cost then outlives their
-//! eviction (`history.rs`). Loads follow the rules of `load.rs` for cancellation and errors.
+//! Pages are never re-encoded or sent to other nodes. The disk caches each page as a byte range (`disk_ranges.rs`). With a
+//! disk, the cost of the page reads is remembered even after the pages are evicted from memory (`history.rs`). Loads follow the
+//! rules of `load.rs` for cancellation and errors.
 //!
 //! Tests: `ci/tests/test_pages.py`.
 
@@ -48,12 +50,13 @@ use crate::plan::{panicked, task_panicked};
 
 /// Minimum cost of a read of pages, in bytes. Transferring this many bytes takes about as long as a request's latency.
 const REQUEST_BYTES: u64 = 512 << 10;
-/// Maximum number of times that a request waits for loads of pages. The chunk is then in demand, and is loaded whole.
+/// Maximum number of times that a request waits for loads of individual pages. After that, the chunk is evidently popular, and
+/// is loaded whole.
 const MAX_WAITS: usize = 3;
 /// Factor by which a read of the first pages grows if it did not reach the selected rows.
 const GROWTH: u64 = 4;
-/// Columns above the capacity are loaded whole only if they leave the memory limit divided by this number to footers, plans and
-/// batches.
+/// Columns that exceed the cache capacity are loaded whole only if they leave `1 / SPARE_SHARE` of the memory limit free for
+/// footers, plans and batches.
 const SPARE_SHARE: u64 = 8;
 
 /// The read history of a cache entry that holds only some pages.
@@ -65,7 +68,7 @@ pub(super) struct PageHistory {
     first_rows: AtomicUsize,
 }
 
-/// Entries of pages by file column, each with whether an earlier request loaded it.
+/// Maps each file column to the cache entry that holds its pages, and to whether an earlier request loaded that entry.
 type FoundPages = HashMap<usize, (Pinned<ResidentChunk>, bool)>;
 
 /// The permit to load a column's pages, the pages to read, and the column's previous entry.
@@ -74,8 +77,9 @@ type LedPages = (ChunkPermit, NeededPages, Option<Pinned<ResidentChunk>>);
 impl Store {
     /// Returns the chunks of file columns, and the number of leading selected rows that they cover.
     ///
-    /// The chunks cover all selected rows, unless the columns do not fit in memory. If single pages are read, the pages of the
-    /// columns in `later` are read too. Calls for the same row group share their bytes if it is [`RowGroupRef::keeping`].
+    /// The chunks cover all selected rows, unless the columns do not fit in memory. If individual pages are read, the pages of
+    /// the columns in `later` are prefetched too. Repeated calls reuse the loaded bytes if the row group handle was created by
+    /// [`RowGroupRef::keeping`].
     pub(crate) async fn chunks_of_rows(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -84,7 +88,7 @@ impl Store {
         rows: &Selection,
     ) -> Result<(Vec<PinnedChunk>, usize)> {
         if are_few(rows, group) && columns.iter().any(|&column| self.parted_holder(group, column).is_some()) {
-            // The read runs in its own task, so that a caller that stops polling keeps no place in the queue for memory.
+            // Run the read in its own task, so that it cannot block the queue for memory if the caller stops polling.
             let parts = Arc::clone(self).chunks_of_parts(group.clone(), columns.to_vec(), later.to_vec(), rows.clone());
             let panicked = |panic| Err(task_panicked(group.footer.object.url(), "reading from disk", panic));
             if let Some(found) = eager_task::spawn(parts).await.unwrap_or_else(panicked)? {
@@ -131,21 +135,24 @@ impl Store {
             return Ok((columns.iter().filter_map(of_column).collect(), rows.len()));
         }
         if group.is_in_windows() || self.needs_windows(group, columns, 0) {
-            // A caller that stops polling must not keep a place in the queues for memory and for the store.
+            // Run the read in its own task, so that it cannot block the queues for memory and store requests if the caller
+            // stops polling.
             let window = eager_task::spawn(Arc::clone(self).window(group.clone(), columns.to_vec(), rows.clone()));
             return window.await.unwrap_or_else(|panic| Err(task_panicked(group.footer.object.url(), "reading pages", panic)));
         }
         Ok((self.chunks_for(group, columns, &wanted).await?, rows.len()))
     }
 
-    /// Returns whether these columns must be read in windows instead of whole, given that pages take another `pages_bytes`.
+    /// Returns whether these columns are too large to load whole, and must be read one range of rows at a time. `pages_bytes`
+    /// is the additional memory needed for individually read pages.
     pub(crate) fn needs_windows(&self, group: &RowGroupRef, columns: &[usize], pages_bytes: u64) -> bool {
         let limit = self.memory.limit_bytes();
         let max_bytes = self.memory.capacity_bytes().clamp(limit - limit / SPARE_SHARE, limit);
         if group.weight_bytes(columns).saturating_add(pages_bytes) > max_bytes {
             return pages_bytes > 0 || !columns.iter().all(|&column| self.is_at_hand(group, column));
         }
-        // A chunk that the cache cannot admit would not replace its pages, so each further miss would read all of it.
+        // Do not switch from pages to the whole chunk if the chunk is too large to cache, because every later miss would
+        // download the whole chunk again.
         let is_paged = |column: usize| self.has_pages(group, &[column]) && self.cached_holder(group, column).is_none();
         columns.iter().any(|&column| self.exceeds_capacity(group, column) && is_paged(column))
     }
@@ -158,7 +165,8 @@ impl Store {
         DiskRanges::of(&self.disk, group.footer.id.as_ref())
     }
 
-    /// Returns the cost in bytes of the store reads for a column's pages so far. `entry` is the column's entry of pages.
+    /// Returns the total cost, in bytes, of fetching individual pages of this column from the store so far. `entry` is the
+    /// cache entry that holds those pages.
     fn spent_bytes(&self, group: &RowGroupRef, column: usize, entry: Option<&Pinned<ResidentChunk>>) -> u64 {
         let kept = group.footer.id.as_ref().and_then(|object| self.part_costs.get(&group.key_of_pages(object, column)));
         kept.unwrap_or_else(|| entry.map_or(0, |entry| entry.history.spent_bytes.load(Ordering::Relaxed)))
@@ -185,7 +193,8 @@ impl Store {
                     (Lookup::Hit { entry, is_reused }, _) => drop(found.insert(pages.column, (entry, is_reused))),
                     (Lookup::Wait { load, .. }, _) => pending.push((pages, load)),
                     (Lookup::Lead(permit, load), before) => {
-                        // Pages from the disk do not count as cost, so only this limit bounds the size of their entry.
+                        // Limit the size of the entry that accumulates a column's pages. Pages read from disk never trigger a
+                        // switch to the whole chunk, so nothing else would bound that size.
                         let max_bytes = if self.disk.is_enabled() { self.memory.limit_bytes() / SPARE_SHARE } else { u64::MAX };
                         led.push((permit, pages.clone(), kept.or(before).filter(|entry| entry.weight_bytes() <= max_bytes)));
                         pending.push((pages, load));
@@ -210,7 +219,7 @@ impl Store {
         Ok(None)
     }
 
-    /// Runs one load of pages: reads the missing pages from the disk or the store, and completes their permits.
+    /// Reads missing pages from the disk or the store, and delivers them to the waiting requests.
     async fn load_pages(self: Arc<Self>, group: RowGroupRef, led: Vec<LedPages>) {
         let missing: Vec<Vec<Range<u64>>> =
             led.iter().map(|(_, pages, before)| pages.missing(before.as_ref().map(|entry| &***entry))).collect();
@@ -261,8 +270,8 @@ impl Store {
         group.footer.object.read(group.footer.version(), waiting, &self.limits, &group.meter, done).await;
     }
 
-    /// Returns whether the pages that were read without an index reach the last selected row. Only decoding that row can show
-    /// this.
+    /// Returns whether the fetched pages include the last selected row. Without a page index, the only way to check is to
+    /// decode that row.
     async fn have_rows(&self, group: &RowGroupRef, needed: &[NeededPages], found: &FoundPages, rows: &Selection) -> Result<bool> {
         let end = rows.end();
         let guessed = needed.iter().filter(|pages| pages.offsets.is_none());

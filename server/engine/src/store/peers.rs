@@ -9,7 +9,7 @@
 //! servers differ, their loads may still wait for each other. A pull that receives nothing for half a minute then reads the
 //! store.
 //!
-//! If an owner is set aside, the slot's next node stands in for it (`health.rs`).
+//! If an owner is considered unhealthy, the next node in the slot's ranking takes its place (`health.rs`).
 //!
 //! Chunks are sent in their cached encoding. No read depends on a peer's response: after any failure, the store is read instead.
 //!
@@ -62,7 +62,8 @@ pub(crate) use self::rate::Rate;
 
 /// Maximum number of concurrent requests for column chunks to one server.
 const PULLS: usize = 16;
-/// Maximum time without progress in a response that has started, or in a response that needs no load.
+/// Maximum time to wait for the next message from a peer. It also applies to the first message, unless the peer may have to
+/// load the data first.
 pub(crate) const STALL: Duration = Duration::from_secs(10);
 /// Maximum bytes of a footer or a listing in one message.
 pub(crate) const MESSAGE_BYTES: usize = 1 << 20;
@@ -76,16 +77,17 @@ pub struct PeerPool {
     /// The connections by URI. The lock is held to look up or add a connection, never across an await.
     connections: Mutex<HashMap<String, PeerConnection>>,
     health: Arc<PeerHealth>,
-    /// The most recently computed serving map. The lock is held to compare or replace it.
+    /// The cached copy of the slot map without its unhealthy nodes. The lock is held only to compare or replace the value.
     serving_map: Mutex<Option<health::ServingMap>>,
     lacks_store: AtomicBool,
     has_slow_store: AtomicBool,
     rate: Rate,
     /// The URLs that the known erasures cover, and the digest of these erasures. The lock is held to clone or replace the pair.
     erased: Mutex<(Arc<ErasedUrls>, u64)>,
-    /// The incarnation of each node, by its id, that has received all changes that this node shares (`engine/catch_up.rs`).
+    /// The peers that have received this node's whole log of changes (`engine/catch_up.rs`). Maps each node id to the node's
+    /// incarnation, which changes when it restarts.
     pub(crate) informed: tokio::sync::watch::Sender<HashMap<String, u64>>,
-    /// The reader of other owners' responses, which is created on first use.
+    /// The client that reads scan results from other nodes. It is created on first use.
     owner_reader: Mutex<Option<OwnerReader>>,
     /// Accounts for the memory of other owners' responses.
     memory: Arc<Memory>,
@@ -96,7 +98,8 @@ pub struct PeerPool {
 #[derive(Clone, Debug)]
 struct PeerConnection {
     peer: Peer,
-    /// The connection for the rows of SQL tasks, which allows only a few unread bytes in flight.
+    /// The connection that carries the rows of distributed SQL tasks. Its flow-control window is small, so that little unread
+    /// data is buffered.
     tasks: Peer,
     pulls: Arc<Semaphore>,
 }
@@ -174,7 +177,8 @@ impl PeerPool {
         Err(moved(slot, &map))
     }
 
-    /// Returns the nodes from which to request a slot's chunks, in order, and the kind of request. `map` is the serving map.
+    /// Returns the nodes from which to request a hash slot's chunks, in the order to try them, and the kind of request to send.
+    /// `map` must exclude unhealthy nodes.
     fn owners_to_ask(&self, slot: Slot, map: &SlotMap) -> (Vec<Node>, PeerRequestKind) {
         let preferred = map.owner(slot);
         if map.nodes().len() < 2 {
@@ -200,7 +204,7 @@ impl PeerPool {
         self.broadcast(action, body, within, true).await
     }
 
-    /// Records that a change has reached only these nodes, so that all other nodes get it later.
+    /// Records that a change notification reached only the nodes in `reached`, so that it is resent to all other nodes later.
     pub(crate) fn keep_informed<'a>(&self, reached: impl Iterator<Item = &'a Node>) {
         let reached: Vec<&String> = reached.map(|node| &node.id).collect();
         self.informed.send_if_modified(|informed| informed.extract_if(|id, _| !reached.contains(&id)).count() > 0);
@@ -229,7 +233,8 @@ impl PeerPool {
     /// Sends an action to another server without retrying, and fails if no response arrives in the time `within`.
     pub async fn act_on(&self, node: &Node, map: &SlotMap, action: &str, body: Vec<u8>, within: Duration) -> Result<Vec<Bytes>> {
         let stalled = |_| Error::new(ErrorKind::Unavailable, format!("node {} did not answer within {within:?}", node.id));
-        // A new meter has the payer of the current task, who pays for the other node's work too.
+        // A new meter inherits the user of the current task. Pass that user on, so that the other node's work is attributed to
+        // the same user.
         let peer = self.connection(node, map)?.peer.on_behalf_of(ScanMeter::default().user_header().as_deref());
         let answer = timeout(within, peer.act(action, body)).map(|answer| answer.map_err(stalled).flatten());
         self.unless_lost(node, answer).await

@@ -21,8 +21,8 @@ impl PinCounts {
     }
 }
 
-/// One rule's pin. The key is unpinned when its last pin is dropped. A pin in memory takes effect through
-/// [`Store::keep_in_memory`].
+/// A guard by which one warm rule pins a cache entry. The entry is unpinned when its last guard is dropped. In memory, the pin
+/// takes effect only after a call to [`Store::keep_in_memory`].
 pub(crate) struct Pin {
     store: Arc<Store>,
     place: (RecordKey, Tier),
@@ -61,7 +61,8 @@ impl Store {
         Pin { store: Arc::clone(self), place: (key, tier) }
     }
 
-    /// Makes memory admit the next load of these file columns, because they are being warmed.
+    /// Ensures that the memory cache accepts these columns the next time that they are loaded, regardless of its admission
+    /// policy. This is used for warming.
     pub(crate) fn expect(&self, group: &RowGroupRef, columns: &[usize]) {
         let Some(object) = &group.footer.id else { return };
         for &column in columns {
@@ -106,7 +107,7 @@ impl Store {
         for (&column, chunk) in columns.iter().zip(chunks) {
             let key = group.key(object, column);
             while !self.disk.has_or_expects(&key.to_record()) {
-                // Other writes fill the queue again at any time, so a refusal is not final.
+                // Retry a rejected write, because other writers may have filled the disk's queue only temporarily.
                 if self.write_to_disk(&key, &chunk.0, WriteReason::Reused, Some(forget_count)) {
                     break;
                 }

@@ -10,7 +10,7 @@ use flightcache_tiers::memory::Survey;
 
 use super::Store;
 
-/// The number of resident chunks, and their bytes by form.
+/// The number of chunks in memory, and their total bytes in each storage format.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ResidentForms {
     pub(crate) chunks: u64,

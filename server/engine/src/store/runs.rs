@@ -15,23 +15,23 @@ use super::{RowGroupRef, Store};
 use crate::plan::{RowGroupPlan, ScanPlan, Unit};
 
 const MAX_RUN_BYTES: u64 = 4 << 20;
-/// Maximum size in bytes of a coalesced read of consecutive row groups in a scan with a limit, which may need only its first
-/// rows.
+/// Maximum size in bytes of a read that combines consecutive row groups, if the scan has a limit. It is small, because such a
+/// scan may need only the first rows.
 const MAX_LIMITED_RUN_BYTES: u64 = 512 << 10;
 /// Maximum size in bytes of a row group that is fetched together with its neighbours. A larger row group is worth a request of
 /// its own.
 const MAX_ROW_GROUP_BYTES: u64 = 512 << 10;
 /// Size in bytes up to which a row group is fetched together with its neighbours, however little of it is needed.
 const TINY_BYTES: u64 = 16 << 10;
-/// Maximum unneeded bytes that a run reads of a larger row group. They also must not exceed `MAX_UNNEEDED_FACTOR` times the
-/// needed bytes.
+/// Maximum number of unneeded bytes per row group when consecutive row groups are fetched in one request. The unneeded bytes
+/// also must not exceed `MAX_UNNEEDED_FACTOR` times the needed bytes. Row groups of at most `TINY_BYTES` are exempt.
 const MAX_UNNEEDED_BYTES: u64 = 64 << 10;
 const MAX_UNNEEDED_FACTOR: u64 = 8;
-/// Minimum number of tiny row groups for a coalesced read in a cluster, where each node repeats that read for the row groups
-/// that it owns.
+/// In a cluster, tiny row groups are fetched in one request only if there are at least this many. Every node that owns some of
+/// the row groups repeats that request.
 const MIN_SHARED_ROW_GROUPS: usize = 16;
 
-/// Row groups of one object, in the order of their bytes.
+/// Consecutive small row groups of one object that are fetched with a single request, in file order.
 pub(crate) struct Run {
     row_groups: Vec<(u32, Range<u64>)>,
     /// The bytes of the run. The first load that needs the store reads them, and other loads wait. If that load is cancelled or
@@ -72,8 +72,8 @@ impl Run {
         self.row_groups.len()
     }
 
-    /// Returns a row group's share of the cost of reading the run. The request counts for the first row group, and each gap for
-    /// the row group after it.
+    /// Returns the part of a coalesced read's cost that is attributed to `row_group`. The request is attributed to the first
+    /// row group, and the bytes of each gap to the row group that follows the gap.
     pub(super) fn share_of(&self, row_group: u32) -> Option<StoreReads> {
         let at = self.position(row_group)?;
         let own = &self.row_groups[at].1;
@@ -95,10 +95,11 @@ impl Run {
 }
 
 impl Store {
-    /// Returns the bytes of a row group's run. The first call reads them, spanning the row groups that lack one of `columns` at
-    /// that time.
+    /// Returns the bytes of the coalesced read that covers this row group and its neighbours. The first call performs the read,
+    /// which spans the row groups in which any of `columns` is not cached.
     ///
-    /// Returns `None` if there is no run, if only one row group lacks a column, or if memory has no room.
+    /// Returns `None` if the row group is not part of a coalesced read, if only one row group has uncached columns, or if there
+    /// is not enough memory.
     pub(super) async fn bytes_of_run<'a>(&self, group: &'a RowGroupRef, columns: &[usize]) -> Result<Option<&'a ByteSegments>> {
         let Some(run) = &group.run else { return Ok(None) };
         let read = async || {

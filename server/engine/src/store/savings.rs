@@ -2,12 +2,13 @@
 //!
 //! 1. Each read of a row group adds the requests and bytes that the store would have served to the row group's [`Demand`]. Bytes
 //!    that the request has read before cost nothing. So a filter's column counts once if it is returned too.
-//! 2. The loads that the request itself leads report what they read from the store.
+//! 2. The loads that the request itself starts report what they actually read from the store.
 //! 3. When the row group is finished, the difference in bytes was saved: by memory, a disk, another node, or another request's
 //!    load.
 //!
-//! A cached mask or state keeps the demand of its computation, and its reuse adds that demand in step 1. A cached statement
-//! result keeps the demand of its whole request. Footers and indexes are no part of any demand.
+//! A cached filter mask or partial aggregate stores the `Demand` of its computation, which is added in step 1 when the result
+//! is reused. A cached statement result stores the `Demand` of its whole request. Reads of footers and indexes are never
+//! included.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -41,8 +42,8 @@ impl Demand {
         (size_of::<Self>() + size_of_val(&*self.ranges)) as u64 + self.traced.iter().map(|read| read.weight_bytes()).sum::<u64>()
     }
 
-    /// Returns the demand of a computation that does not read these `chunks`. The reads of a run stay the same, since a run
-    /// fetches all columns.
+    /// Returns these store reads without the reads of `chunks`. A coalesced read of several row groups is left unchanged,
+    /// because it fetches all columns anyway.
     pub(crate) fn without(&self, chunks: &[(usize, Range<u64>)]) -> Self {
         let mut demand = self.clone();
         demand.ranges.retain(|range| !chunks.iter().any(|(_, chunk)| chunk.contains(&range.start)));
@@ -52,8 +53,8 @@ impl Demand {
         demand
     }
 
-    /// Converts these store reads into the message that accompanies a result copied to another node. The reads for the access
-    /// trace stay here.
+    /// Serializes these store reads, to be sent to another node along with a cached result. The details for the access trace
+    /// are not included.
     pub(crate) fn to_message(&self) -> StoreDemand {
         let ranges = self.ranges.iter().map(|range| ByteRange { start: range.start, end: range.end, column: 0 }).collect();
         StoreDemand { requests: self.reads.requests, bytes: self.reads.bytes, ranges, is_of_run: self.is_of_run }
@@ -69,11 +70,11 @@ impl Demand {
     }
 }
 
-/// The demand and the actual loads of one row group in one request. The savings are counted on drop, even if the request was
-/// cancelled.
+/// Compares one request's actual store reads for a row group with the reads that it would need without a cache. The difference
+/// is recorded as savings on drop, even if the request was cancelled.
 pub(crate) struct Tally {
     meter: Arc<ScanMeter>,
-    /// The lock is never held across an await. The meter's lock is taken inside it.
+    /// The reads counted so far. The lock is never held across an await, and is taken before the lock of the request's meter.
     state: Mutex<TallyState>,
 }
 
@@ -81,7 +82,8 @@ pub(crate) struct Tally {
 struct TallyState {
     demand: Demand,
     fetched_bytes: u64,
-    /// The run and this row group's number. A load of another row group may read the run, including this row group's bytes.
+    /// The coalesced read that covers this row group, if any, and this row group's number. The load of a neighbouring row group
+    /// may perform that read, and so fetch this row group's bytes too.
     run: Option<(Arc<Run>, u32)>,
     /// The server's metrics. They are set when the first read is counted.
     metrics: Option<Arc<Metrics>>,
@@ -92,12 +94,13 @@ impl Tally {
         Self { meter: Arc::clone(meter), state: Mutex::default() }
     }
 
-    /// Returns the store reads that would have been needed so far without a cache, to be cached with a result.
+    /// Returns the store reads that the work so far would have needed without a cache. They are stored with a cached result, to
+    /// count the savings when it is reused.
     pub(crate) fn demand(&self) -> Demand {
         self.lock().demand.clone()
     }
 
-    /// Continues from the `demand` of another tally of the same request, so that its bytes do not count again.
+    /// Marks the reads in `demand` as already counted by this request, so that the same bytes are not counted twice.
     pub(crate) fn continue_from(&self, demand: &Demand) {
         self.lock().demand = Demand { reads: StoreReads::default(), traced: Vec::new(), ..demand.clone() };
     }
@@ -167,7 +170,7 @@ impl Store {
         group.tally.add(&mut state, &Demand { reads, ranges, is_of_run: share.is_some(), traced }, &self.metrics);
     }
 
-    /// Counts the reads that a reused mask or state has saved.
+    /// Counts the object store reads that were avoided by reusing a cached filter mask or partial aggregate.
     pub(crate) fn count_reuse(&self, tally: &Tally, record: Option<&RowGroupRecord>, demand: &Demand) {
         tally.add(&mut tally.lock(), demand, &self.metrics);
         self.reused_bytes.fetch_add(demand.reads.bytes, Ordering::Relaxed);
@@ -176,8 +179,8 @@ impl Store {
         }
     }
 
-    /// Like `count_reuse`, for row groups that a request does not open. The saved reads of each row group come with its line in
-    /// the access trace.
+    /// Like `count_reuse`, for row groups that a request never opens. Each item holds the avoided reads of one row group, and
+    /// that row group's entry in the access trace.
     pub(crate) fn count_unopened<'a>(
         &self,
         meter: &ScanMeter,

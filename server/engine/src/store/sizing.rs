@@ -1,4 +1,5 @@
-//! Feeds the models of other cache capacities with the chunks and pages that are used, and with their encoded sizes.
+//! Reports each use of a chunk or page, with its encoded size, to the simulations that estimate the effect of other cache
+//! sizes.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,8 +12,8 @@ use super::{ChunkKey, RowGroupRef, Store};
 
 const COLUMN_SLOTS: usize = 1_024;
 
-/// The bytes of chunks before and after they were encoded, by a hash of their column's name. A larger cache encodes chunks that this one
-/// never does, so their size has to be estimated.
+/// The total size of chunks before and after re-encoding, indexed by a hash of the column name. Simulations of a larger cache
+/// use the ratio to estimate the size of chunks that the real cache never encodes.
 pub(super) struct EncodedSizes(Box<[[AtomicU64; 2]]>);
 
 impl Default for EncodedSizes {
@@ -43,7 +44,8 @@ impl Store {
         &self.sizing
     }
 
-    /// Records a request's use of chunks of one row group. Pinned chunks are left out, since no capacity evicts them.
+    /// Reports a request's use of chunks to the simulations of other cache sizes. Pinned chunks are omitted, because they stay
+    /// cached at any size.
     pub(super) fn sample(&self, group: &RowGroupRef, keys: &[ChunkKey]) {
         let Some(ChunkKey { object, .. }) = keys.first().filter(|_| group.populate == Populate::Auto) else { return };
         let seed = xxh3_64_with_seed(object.url.as_bytes(), object.footer);
@@ -63,7 +65,8 @@ impl Store {
         self.record_uses(group, &keys.iter().filter_map(sampled).collect::<Vec<_>>());
     }
 
-    /// Records a request's use of pages, which are never encoded.
+    /// Reports a request's use of individual pages to the simulations of other cache sizes. Pages are never re-encoded, so
+    /// their size stays the same.
     pub(super) fn sample_ranges(&self, group: &RowGroupRef, ranges: &[Range<u64>]) {
         let Some(object) = group.footer.id.as_ref().filter(|_| group.populate == Populate::Auto) else { return };
         let seed = !xxh3_64_with_seed(object.url.as_bytes(), object.footer);

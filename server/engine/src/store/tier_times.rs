@@ -7,7 +7,8 @@ use std::time::Duration;
 /// The disk is skipped if it is slower than the store by more than this factor. The factor exceeds 1 because requests to the
 /// store cost money.
 const MAX_RATIO: f64 = 2.0;
-/// Minimum expected time of a disk read, in seconds, for the disk to be skipped. A busy core alone can cause a shorter delay.
+/// The disk is bypassed only if a read is expected to take at least this many seconds. A shorter delay could be caused by a
+/// busy CPU rather than by a slow disk.
 const MIN_SLOW_SECONDS: f64 = 0.02;
 /// Number of size classes in which reads are measured. Each class ends at four times the bytes of the previous class.
 const CLASSES: usize = 16;
@@ -41,7 +42,7 @@ impl ReadTimes {
         let seconds_per_byte = elapsed.as_secs_f64() / bytes.max(1) as f64;
         let before = match time.reads {
             0 => seconds_per_byte,
-            // The first read had no average to bound it.
+            // The first sample could not be checked for being an outlier, so cap it relative to the second sample.
             1 => time.seconds_per_byte.min(MAX_OUTLIER * seconds_per_byte),
             _ => time.seconds_per_byte,
         };
@@ -92,7 +93,7 @@ mod tests {
         let (small, large) = (100 << 10, 50 << 20);
         for _ in 0..MIN_READS {
             assert!(!times.is_disk_slower(large));
-            // 100 MB/s against 500 MB/s and 30 ms.
+            // Simulate a disk that reads 100 MB/s, and a store that reads 500 MB/s with a latency of 30 ms.
             times.disk.observe(small, Duration::from_millis(1));
             times.disk.observe(large, Duration::from_millis(500));
             times.store.observe(small, Duration::from_millis(30));

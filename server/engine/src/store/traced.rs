@@ -1,5 +1,5 @@
-//! Records in the access trace the memory that columns take. A trace names only root columns, so a root includes its fields and
-//! pages.
+//! Records the memory size of columns in the access trace. The trace lists only top-level columns, so nested fields and
+//! individual pages count towards their top-level column.
 
 use std::ops::Range;
 use std::sync::Arc;

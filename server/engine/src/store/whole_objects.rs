@@ -1,6 +1,8 @@
-//! Small objects that arrived whole with their footers. They are kept until their row groups are loaded, which then takes no request.
+//! Holds small objects that were downloaded whole when their footers were read. An object is kept until its row groups are
+//! loaded, so those loads need no further request.
 //!
-//! In a cluster, the footer's owner keeps an object until the owner of each row group has got it, along with the footer.
+//! In a cluster, the node that read the footer keeps the object until it has sent both to every node that owns one of the row
+//! groups.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -41,8 +43,8 @@ impl WholeObjects {
         self.cluster.slot_map().owner(Slot::of(&object.url, Part::RowGroup(row_group))).id == node
     }
 
-    /// Stops keeping an object for the row groups that `is_served` accepts, and removes the object when no row group is left.
-    /// Returns whether any row group was released.
+    /// Marks the row groups for which `is_served` returns `true` as no longer needing the buffered object. Drops the object
+    /// once no row group needs it. Returns whether any row group was marked.
     fn release(&self, id: &Arc<ObjectId>, whole: &WholeObject, is_served: impl Fn(u32) -> bool) -> bool {
         let mut waiting = whole.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let before = waiting.len();
@@ -53,7 +55,8 @@ impl WholeObjects {
         waiting.len() < before
     }
 
-    /// Returns the object's bytes if they are kept for a row group that `node` owns, and releases that node's row groups.
+    /// Returns the bytes of a buffered small object, if `node` owns a row group that still needs them. That node's row groups
+    /// are then marked as served.
     pub(super) fn pass_on(&self, footer: &PackedFooter, node: &str) -> Option<Bytes> {
         let id = footer.id.as_ref()?;
         let whole = self.objects.peek(id)?;
@@ -64,8 +67,8 @@ impl WholeObjects {
         footer.id.as_ref().is_some_and(|id| self.objects.peek(id).is_some())
     }
 
-    /// Returns the object's bytes for the loads of one row group. The first load of the last row group removes them from the
-    /// cache, and the request keeps them for its further loads.
+    /// Returns the bytes of a buffered small object, for loading one of its row groups. The object is removed from the cache
+    /// when its last row group takes it. The request keeps its own reference for later loads.
     pub(super) fn take(&self, group: &RowGroupRef) -> Option<Bytes> {
         let take = || -> Option<Pinned<WholeObject>> {
             let id = group.footer.id.as_ref()?;

@@ -1,4 +1,5 @@
-//! Keeps a node's part of one warm rule cached. A pass runs after each turn of the leader, and when the slot map changes:
+//! Keeps this node's part of a warm rule's data cached. A pass runs whenever the rule's leader sends a listing, and whenever
+//! the slot map changes:
 //!
 //! 1. The pass assigns the listing's items to tiers (`placement.rs`), and releases the pins of items that no longer have a tier.
 //! 2. It pins the items that are cached, and then loads the rest, newest first.
@@ -29,8 +30,8 @@ use crate::store::{Pin, Store, Tier};
 const LOADS_OF_A_RULE: usize = 4;
 /// Approximate bytes of bookkeeping for each pin.
 const PIN_BYTES: u64 = 192;
-/// How long a node keeps holding a rule that it does not know after the leader's last message. For a rule from the leader's
-/// configuration file, three of the rule's intervals are added.
+/// How long after the leader's last message a node keeps the data of a warm rule cached, if the node has no definition of that
+/// rule. If the rule comes from the leader's configuration file, three times the rule's refresh interval is added.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// The state of a warm rule on this node. The task that loads its data, the task that lists its table, and status requests
@@ -50,7 +51,7 @@ struct HolderState {
     need_bytes: u64,
     /// The age in milliseconds of the newest completely loaded listing, and the time at which that age was measured.
     loaded: Option<(u64, Instant)>,
-    /// The error of the last pass that ran to its end.
+    /// The error of the last completed attempt to load the warm rule's data, if it failed.
     error: Option<String>,
 }
 
@@ -108,7 +109,7 @@ fn age_ms((age_ms, at): (u64, Instant)) -> u64 {
     age_ms.saturating_add(at.elapsed().as_millis() as u64)
 }
 
-/// The task that runs the passes of one `Holding`.
+/// The background task that keeps the data of one warm rule cached on this node.
 pub(super) struct Holder {
     warmer: Arc<Warmer>,
     holding: Arc<Holding>,
@@ -116,7 +117,8 @@ pub(super) struct Holder {
     pins: HashMap<(RecordKey, Tier), Pin>,
     /// The charge for the pins' bookkeeping against the memory budget.
     charge: Option<Charge>,
-    /// The id of the listing that was placed last. `opened` is the id of the listing whose table metadata was loaded last.
+    /// The id of the last listing whose files were assigned to cache tiers. `opened` is the id of the last listing whose table
+    /// metadata was loaded.
     placed: Option<u64>,
     opened: Option<u64>,
 }
@@ -164,12 +166,13 @@ impl Holder {
         }
     }
 
-    /// Runs one pass. Returns `None` if some items are not in place for a temporary reason, which the next pass resolves.
+    /// Pins and loads this node's part of a warm rule's data. Returns `None` if some data could not be cached for a temporary
+    /// reason, which the next call will resolve.
     async fn pass(&mut self, turn: &Turn, epoch: u64) -> Result<Option<()>> {
         let id = turn.listing.as_ref().map(|listing| listing.id);
         if self.placed != id && turn.leader != self.warmer.cluster().node_id() {
-            // Expire this node's listing, or its readers would request released files until that listing expires by itself.
-            // Errors are ignored, because the leader reports a table that cannot be found.
+            // Expire this node's cached listing of the table. Otherwise queries would keep reading old files that are no longer
+            // kept warm. Errors are ignored, because the rule's leader already reports a missing table.
             let _unknown = self.warmer.catalog.tables().expire(&turn.rule.table, &caller()).await;
         }
         let (items, quota_bytes) = self.place(turn).await;
@@ -201,7 +204,7 @@ impl Holder {
         while let Some(loaded) = loads.next().await {
             match loaded {
                 Ok(is_kept) => is_complete &= is_kept,
-                // The other items would fail too.
+                // Stop at this kind of error, because the remaining loads would fail in the same way.
                 Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::ResourceExhausted) => return Err(error),
                 Err(error) => failure = failure.or(Some(error)),
             }
@@ -267,7 +270,8 @@ impl Holder {
             }
         }
         self.placed = turn.listing.as_ref().map(|listing| listing.id);
-        // If memory is short, wake the other rules, so that they make room for this rule or take what it has released.
+        // If memory is scarce, wake the other warm rules to recompute their quotas. They then make room for this rule, or use
+        // the memory that it has released.
         let is_short = needs.iter().copied().fold(need_bytes, u64::saturating_add) > self.room_bytes(Tier::Memory, turn.rule.pin);
         if turn.rule.pin && is_short && (has_other_need || has_released) {
             for rival in &rivals {
@@ -277,7 +281,8 @@ impl Holder {
         (items, quota_bytes)
     }
 
-    /// Returns the bytes of a tier that all pinned rules together may take, or all unpinned rules.
+    /// Returns how many bytes of a cache tier warm rules may use in total. There is one limit for rules that pin their data and
+    /// another for rules that do not, and `is_pinned` selects which is returned.
     ///
     /// Unpinned rules leave room for other work, which would otherwise evict their data.
     fn room_bytes(&self, tier: Tier, is_pinned: bool) -> u64 {

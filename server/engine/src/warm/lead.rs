@@ -1,7 +1,8 @@
 //! Leads a warm rule: one node lists the rule's table for the whole cluster.
 //!
-//! The leader is the best-ranked node for the rule's name among those that know the rule. So nodes need not have the same configuration file.
-//! Each turn sends the whole result to every node, and a lost message costs one turn at most. While slot maps differ, two nodes may lead.
+//! Nodes are ranked by the rule's name, and the leader is the highest-ranked node that knows the rule. Nodes therefore need not
+//! have the same configuration file. The leader always sends the whole listing to every node, so a lost message is made up for
+//! by the next one. Two nodes may lead at once while their slot maps differ.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +101,7 @@ impl Warmer {
     /// Lists the table if the time `due` has come, and sends the latest result to all nodes. Returns whether all nodes received
     /// it.
     async fn take_turn(&self, rule: &WarmRule, is_configured: bool, due: &mut Instant) -> bool {
-        // The last turn may come from an earlier leader.
+        // The most recent listing may have been made by a previous leader.
         let last = self.holding(&rule.name).map(|holding| holding.turn()).filter(|last| last.rule.table == rule.table);
         let must_list = last.is_none() || *due <= Instant::now();
         let (listing, age_ms, error) = last.map_or((None, 0, None), |last| (last.listing, last.age_ms, last.error));

@@ -1,4 +1,4 @@
-//! Lists what a rule selects of its table: the files and row groups of a plan, newest first. Every node gets the same listing.
+//! Lists the files and row groups that a warm rule selects from its table, newest first. Every node receives the same listing.
 
 use std::collections::HashSet;
 use std::hash::{Hash as _, Hasher as _};
@@ -44,13 +44,14 @@ pub(super) struct Listing {
     pub(super) id: u64,
     /// The URL of the table's files.
     pub(super) location: String,
-    /// For an Iceberg or Delta table, a ticket that names no objects, by which a node opens the same snapshot.
+    /// For an Iceberg or Delta table, a serialized ticket that lets other nodes open the same snapshot. The ticket lists no
+    /// objects.
     pub(super) share: Option<Vec<u8>>,
     pub(super) files: Vec<ListedFile>,
-    /// A directory's files that partition values rule out. The rule loads nothing of them, but SQL reads their footers for the
-    /// table's schema.
+    /// The files that the warm rule's filter excludes by their partition values. The rule does not load them, but SQL queries
+    /// still read their footers to infer the table's schema.
     pub(super) unopened: Vec<Arc<str>>,
-    /// The Parquet bytes of the files that the listing has no room for.
+    /// Total Parquet size in bytes of the files that were omitted because the listing reached its size limit.
     pub(super) left_out_bytes: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Loads the items of one pass, with limits on concurrency and rate. Readers that wait for memory go first.
+//! Loads the footers and row groups of a warm rule, with limits on concurrency and rate. Queries that are waiting for memory
+//! take priority.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,15 +28,15 @@ pub(super) struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    /// Pins or touches the parts of a footer or row group that are in memory. Returns whether all of it is in its assigned
-    /// cache tiers.
+    /// Pins the parts of a footer or row group that are in memory, or marks them as recently used. Returns whether the whole
+    /// item is cached in its assigned tiers.
     pub(super) fn keep(&self, item: &Item) -> bool {
         let store = &self.warmer.store;
         if item.row_group.is_none() {
             self.warmer.catalog.footers().adopt_table(&item.object, item.table);
         }
-        // Use a different request number than the load does, so that this counts as a second use, which protects an entry from
-        // scans.
+        // Use a different request id than the load did. The cache then sees a use by a second request, which protects the entry
+        // from eviction by large scans.
         let request = !self.meter.number();
         for key in item.keys().filter(|_| item.tiers.contains(&Tier::Memory)) {
             store.keep_in_memory(&key, self.turn.rule.pin, request);
@@ -100,8 +101,8 @@ impl Loader<'_> {
             Ok(object) => {
                 let of_peers = |query| {
                     if self.turn.leader == self.warmer.cluster().node_id() {
-                        // A leader lacks the footers of a listing that it has adopted from another node, so it requests them from
-                        // its peers.
+                        // If the leader took over its listing from another node, it has not read these footers itself, so it
+                        // requests them from its peers.
                         Arc::clone(store.peers()).footer(Arc::clone(&id.url), 0, query, None)
                     } else {
                         store.peers().footer_of_node(&self.turn.leader, &id.url, query)
@@ -109,7 +110,8 @@ impl Loader<'_> {
                 };
                 Some(catalog.footers().of_version(&object, &id.version.to_string(), of_peers, self.meter).await?)
             }
-            // A catalog's table may lie outside the sources.
+            // A table from a catalog may be stored outside the configured sources, so load the footer by opening the table's
+            // snapshot.
             Err(_) if self.listing.share.is_some() => {
                 self.plan_share(vec![share_of(id, Vec::new())]).await?;
                 resident()

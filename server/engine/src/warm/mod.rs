@@ -1,13 +1,14 @@
-//! Warm rules: the cluster follows a table, and keeps what a rule selects of it cached.
+//! Warm rules. A rule selects part of a table, and the cluster keeps that part cached as the table changes.
 //!
 //! ```text
 //!  rule --lead.rs, on one node--> listing.rs: files, newest first --to every node--> hold.rs --placement.rs--> store/: load, pin, encode
 //!                                                                                       \--> status.rs: actions and metrics
 //! ```
 //!
-//! - **Tasks.** A node has one task for each rule that it knows, which lists the table if the node leads the rule. It has another for each
-//!   rule that a leader has sent, which holds this node's part. [`Warmer::run`] owns them all, and starts one again that has panicked.
-//! - **Cancel.** A holder's pins are values of its task, so they end with it.
+//! - **Tasks.** A node has one task for each rule that it knows, which lists the table if the node is the rule's leader. It has
+//!   another task for each rule that a leader has sent, which keeps this node's part cached. [`Warmer::run`] owns all tasks,
+//!   and restarts any that panics.
+//! - **Cancellation.** Each task owns its pins, so they are released when the task ends.
 //! - **Locks.** `holdings` and each holding's `state` guard their fields only, and are never held together or across an await.
 //!
 //! Reading order: `listing`, `lead`, `placement`, `hold`, `load`, `status`. docs/decisions/0038-warm-rules.md has the reasons.
@@ -77,7 +78,7 @@ struct Throttle {
 enum PeerMessage {
     /// Asks whether the node knows a rule of this name.
     Knows(String),
-    /// The leader's latest listing of a warm rule's table, of which the receiver keeps its part cached.
+    /// Carries the leader's latest listing of a warm rule's table. The receiver caches the part that it owns.
     Hold(Box<Turn>),
     /// The leader no longer has the rule of this name.
     Release(String),
@@ -116,8 +117,8 @@ impl Warmer {
         })
     }
 
-    /// Returns a meter for the cost of listing a warm rule's table once, or of loading its data once. Neither counts as a
-    /// response to a user.
+    /// Returns a usage meter for one listing or one load of a warm rule's table. This work is not counted as a response to a
+    /// user.
     fn meter(&self) -> Arc<ScanMeter> {
         ScanMeter::charged_to(&self.ledger, &caller())
     }
@@ -255,8 +256,8 @@ impl PeerMessage {
     }
 }
 
-/// Returns whether a node refused `flightcache.warming`, as nodes of earlier releases do. Such a node has no rules, and holds
-/// none.
+/// Returns whether `error` means that a node does not support the `flightcache.warming` action. Such a node runs an earlier
+/// release, and takes no part in warm rules.
 fn is_refusal(error: &Error) -> bool {
     error.kind == ErrorKind::InvalidRequest
 }

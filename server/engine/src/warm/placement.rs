@@ -1,7 +1,7 @@
 //! Decides which part of a listing a node keeps in which tier.
 //!
-//! 1. A node wants the footers of all files, since it may plan any scan, and the row groups that it owns. Of files that the rule
-//!    does not open, it wants only the footers that readers have loaded.
+//! 1. A node caches the row groups that it owns, and the footers of all files, because it may have to plan any scan. For files
+//!    that the rule excludes, it keeps only the footers that queries have already loaded.
 //! 2. Rules divide a tier's room by max-min fairness. With room for 100 and needs of 10, 80 and 200, they get 10, 45 and 45.
 //! 3. A rule fills its quota in each tier with the newest items. So the disk has what is in memory, and older items beyond that.
 
@@ -116,8 +116,8 @@ pub(super) fn quota(mut room_bytes: u64, mut needs: Vec<u64>) -> u64 {
     room_bytes
 }
 
-/// Returns the chunks of placed items that a later listing no longer selects. Chunks whose slot has only moved to another node
-/// are not included.
+/// Returns the keys of the chunks in `items` that the newer `listing` no longer selects. Chunks that are still selected but now
+/// belong to another node are not included.
 pub(super) fn dropped_keys(items: &[Item], listing: &Listing) -> Vec<RecordKey> {
     let files: HashMap<ObjectId, &ListedFile> = listing.files.iter().filter_map(|file| Some((file.id()?, file))).collect();
     let is_selected = |key: &RecordKey| {

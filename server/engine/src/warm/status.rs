@@ -93,7 +93,7 @@ impl Warmer {
             let name = &status.rule.name;
             status.figures = own.remove(name).unwrap_or_default();
             let turn = self.holding(name).map(|holding| holding.turn()).filter(|turn| turn.rule == status.rule);
-            // A rule that has changed is reported as loading until its next turn.
+            // If the rule has changed, report it as loading until its table has been listed again.
             status.figures.behind_ms.take_if(|_| turn.is_none());
             let left_out_bytes = turn.and_then(|turn| turn.listing).map_or(0, |listing| listing.left_out_bytes);
             status.figures.wanted_bytes = status.figures.wanted_bytes.saturating_add(left_out_bytes);
@@ -115,7 +115,8 @@ impl Warmer {
         rules
     }
 
-    /// Returns the status, without statistics, of a rule that this node knows or that its leader has in its configuration file.
+    /// Returns the status of the warm rule `name`, without statistics. The rule may be known to this node, or be defined only
+    /// in the configuration file of the rule's leader.
     fn status(&self, name: &str) -> Option<WarmRuleStatus> {
         let of_leader = || Some(self.holding(name)?.turn()).filter(|turn| turn.is_configured).map(|turn| (turn.rule, true));
         self.rule(name).or_else(of_leader).map(|(rule, is_configured)| self.status_of(rule, is_configured))
@@ -157,8 +158,8 @@ impl Warmer {
 
     /// Sets the gauges to this node's statistics. The labels of removed rules are dropped.
     ///
-    /// Metrics can be read without credentials. So unless the server `is_open`, a rule whose name reveals its table is labelled
-    /// with a number.
+    /// Metrics can be read without credentials. If a rule's name would reveal its table, the rule is therefore labelled with a
+    /// number instead, unless `is_open` says that the server has no access control.
     pub async fn publish_gauges(self: &Arc<Self>, is_open: bool) {
         let rules = self.local_figures().await;
         let metrics = self.store.metrics();

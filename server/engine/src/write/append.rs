@@ -51,7 +51,7 @@ impl Writer {
     /// table.
     pub(super) async fn existing_table(&self, url: &str, directory: &str) -> Result<Option<ExistingTable>> {
         let reader = Caller::within(directory);
-        // `folder_time` is turned off, because no file contains that column and no writer supplies it.
+        // Disable the virtual `folder_time` column, because it is not stored in any file and writers do not supply it.
         let table = TableDefinition::new(url, Vec::new(), Vec::new())?.with_folder_time(Some(false)).to_string();
         let mut restarts = 0;
         loop {
@@ -67,7 +67,7 @@ impl Writer {
 }
 
 impl WriteLayout {
-    /// Leaves out the columns whose values these `key=value` directories state.
+    /// Removes the partition columns whose values are given by the `key=value` names in `directories`.
     pub(super) fn in_partition(mut self, directories: &[(String, Option<String>)]) -> Result<Self> {
         for (name, value) in directories.iter().rev() {
             if let Some(at) = column_position(self.schema().fields(), name) {
@@ -135,7 +135,8 @@ impl WriteLayout {
         Ok(())
     }
 
-    /// Returns a hash of the schema that is equal for layouts that differ only in order and representation.
+    /// Returns a hash of the schema that ignores column order, and ignores differences between Arrow types that Parquet stores
+    /// identically.
     pub(super) fn schema_tag(&self) -> u64 {
         xxh3_64(signature(&DataType::Struct(self.schema().fields)).as_bytes())
     }
@@ -146,7 +147,8 @@ fn matched(new: &Field, table: &Field) -> Option<Field> {
     let data_type = match (new.data_type(), table.data_type()) {
         (DataType::Null, typed) => typed.clone(),
         (_, DataType::Null) => return Some(new.clone().with_name(table.name()).with_nullable(true)),
-        // A variant keeps its own shredding. With the table's shredding, readers would not find its values.
+        // Keep the shredding schema of the new variant column. If the table's shredding schema were used instead, readers would
+        // not find the values.
         (from, to) if (is_variant(new) || is_variant(table)) && signature(from) != signature(to) => {
             (is_variant(new) && is_variant(table)).then(|| from.clone())?
         }

@@ -1,8 +1,8 @@
 //! The resources that all puts of a server share: admission permits, memory and cores.
 //!
-//! An admitted put never waits for another put's input, because that put's client may have stalled, or may share a connection
-//! whose flow-control window the waiting puts fill. So the memory for gathering rows is divided instead of queued for: the more
-//! large puts, the smaller their row groups. Only a complete row group waits, for the memory to encode it. Every permit is
+//! A running put never waits for another put's input. The other client may have stalled, or may share a connection whose
+//! flow-control window is filled by the waiting puts. The memory for buffering rows is therefore divided among the puts, and
+//! more large puts mean smaller row groups. A put waits only for the memory to encode a complete row group. Every permit is
 //! released on drop.
 
 use std::sync::Arc;
@@ -40,8 +40,7 @@ pub(super) struct Budget {
     pub(super) upload_bytes: Arc<Semaphore>,
     pub(super) spool_memory_bytes: Arc<Semaphore>,
     pub(super) spool_file_bytes: Arc<Semaphore>,
-    /// Limits the number of row groups that are copied concurrently from the temporary copies of written objects to this node's
-    /// cache.
+    /// Limits how many row groups of newly written objects are loaded into this node's cache concurrently.
     pub(super) fills: Semaphore,
 }
 
@@ -56,12 +55,12 @@ impl Drop for Admitted<'_> {
     }
 }
 
-/// An equal share of the memory for gathering rows.
+/// A handle that entitles one write to an equal part of the memory for buffering rows.
 pub(super) struct GatheringShare(Arc<()>);
 
 impl GatheringShare {
     pub(super) fn bytes(&self) -> usize {
-        // One reference is the budget's own.
+        // Each active write holds one reference. Subtract the extra reference that the budget itself holds.
         GATHERED_BYTES / (Arc::strong_count(&self.0) - 1).max(1)
     }
 }

@@ -1,6 +1,7 @@
 //! Converts arrays to the types that the Parquet writer is given. A value that would change is an error.
 //!
-//! Arrow's own cast converts all items of a sliced list, and all values of a dictionary. Here the work is bounded by the rows.
+//! Arrow's `cast` converts the whole child array of a sliced list, and every value of a dictionary. The conversions here
+//! process only the values that the given rows use.
 
 use std::sync::Arc;
 
@@ -138,7 +139,8 @@ fn of_list_view<O: OffsetSizeTrait>(list: &GenericListViewArray<O>, item: &Field
 
 fn of_leaf(array: &dyn Array, to: &DataType) -> Result<ArrayRef> {
     let from = array.data_type();
-    // A cast between the widths of offsets looks at the whole buffer of a slice.
+    // Copy the array first, because a cast from 64-bit to 32-bit offsets considers the whole underlying buffer, even for a
+    // small slice.
     let converted = if from != to && matches!(from, DataType::LargeUtf8 | DataType::LargeBinary) {
         cast(&make_array(flightcache_piece::copy(&array.to_data())?), to)?
     } else {
@@ -148,7 +150,8 @@ fn of_leaf(array: &dyn Array, to: &DataType) -> Result<ArrayRef> {
         DataType::Date32 | DataType::Time32(_) if from != to && cast(&converted, from)?.to_data() != array.to_data() => {
             return Err(ArrowError::CastError(format!("a value of {from} is out of range, or is a date with a time of day")));
         }
-        // Parquet has only the bytes that the precision needs, and the library cuts the others off.
+        // Check the precision. Parquet stores only as many bytes as the precision needs, and the writer would silently truncate
+        // larger values.
         DataType::Decimal128(precision, _) => {
             let bound = |sign: i128| {
                 let value = sign * 10_i128.saturating_pow((*precision).into());

@@ -23,8 +23,8 @@ impl Writer {
             ));
         }
         self.check_outside_tables(url).await?;
-        // As for readers, an object takes precedence over a directory of the same name. But an empty object may be that
-        // directory's marker.
+        // An object takes precedence over a directory of the same name, as it does for reads. An empty object is an exception,
+        // because it may just be the directory's marker.
         if url != directory
             && let Some(head) = self.object(url)?.head().await?
             && (head.size > 0 || !self.has_data(&directory).await?)
@@ -54,7 +54,7 @@ impl Writer {
         }
         *change = Some(Change::new(&directory, None));
         sources.delete(&directory, &urls).await?;
-        // A listing does not tell empty objects from the markers of directories.
+        // Do not count empty objects, because a listing cannot distinguish them from directory markers.
         Ok(Deleted { objects: sizes.iter().filter(|size| **size > 0).count() as u64, bytes: sizes.iter().sum() })
     }
 }

@@ -28,20 +28,21 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// Maximum number of column chunks in a file. The footer stays in memory until the end, with nearly a kilobyte for each column
 /// chunk.
 const MAX_COLUMN_CHUNKS: usize = 250_000;
-/// Parquet numbers row groups in 16 bits.
+/// Maximum number of row groups in a file. Parquet stores a row group's ordinal as a 16-bit integer.
 const MAX_ROW_GROUPS: usize = i16::MAX as usize;
-/// A column falls back to plain encoding when its dictionary exceeds the column's bytes divided by this number. Unique values
-/// then cost little hashing.
+/// A column falls back to plain encoding once its dictionary exceeds `1 / DICTIONARY_SHARE` of the column's size. This limits
+/// the time wasted on hashing a column of unique values.
 const DICTIONARY_SHARE: usize = 4;
 const MIN_DICTIONARY_BYTES: usize = 64 << 10;
 const MAX_DICTIONARY_BYTES: usize = 1 << 20;
-/// Number of row groups that are written without a dictionary after a dictionary saved nothing.
+/// If dictionary encoding did not make a column smaller, it is disabled for that column for this many row groups.
 const PLAIN_GROUPS: u8 = 7;
 
-/// A Parquet file, whose bytes are taken as they are written.
+/// A Parquet file writer that returns the encoded bytes incrementally, instead of buffering the whole file.
 pub(super) struct FileEncoder(SerializedFileWriter<Blocks>);
 
-/// A buffer of small allocations, so that leftover bytes that wait for their upload part do not keep a whole row group alive.
+/// An output buffer that consists of small blocks. Bytes that are left over for the next part of a multipart upload then keep
+/// only their own blocks alive, rather than a whole row group.
 #[derive(Default)]
 struct Blocks(Vec<Vec<u8>>);
 
@@ -89,7 +90,8 @@ impl Column {
             let plain_groups = self.plain_groups.load(Ordering::Relaxed);
             let properties = properties().set_dictionary_enabled(plain_groups == 0);
             let properties = Arc::new(properties.set_dictionary_page_size_limit(dictionary_bytes).build());
-            // The library makes writers only for all columns of a file.
+            // The Parquet library can only create writers for all columns of a file at once, so set up a dummy file that has
+            // just this column.
             let alone = SerializedFileWriter::new(io::sink(), root(std::slice::from_ref(self))?, properties)?;
             let schema = Arc::new(Schema::new([Arc::clone(&self.physical)]));
             let mut writers = ArrowRowGroupWriterFactory::new(&alone, schema).create_column_writers(0)?;
@@ -99,7 +101,8 @@ impl Column {
                 }
             }
             let chunks = writers.into_iter().map(close).collect::<Result<Vec<_>, _>>()?;
-            // Plain values take at least four bytes in Parquet, so the Arrow size of narrower values is no basis for comparison.
+            // Do not compare the encoded size with the Arrow size for types narrower than four bytes, because Parquet's plain
+            // encoding widens them to four bytes.
             let is_comparable = !self.physical.data_type().is_nested() && bytes >= 4 * rows;
             let saved_nothing =
                 is_comparable && chunks.iter().all(|chunk| chunk.close().metadata.uncompressed_size() as usize >= bytes);

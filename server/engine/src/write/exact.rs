@@ -30,7 +30,7 @@ pub fn cast_exactly(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowE
     let changed = if from.is_floating() {
         let [before, after] = [array, &back].map(|floats| cast(floats, &DataType::Float64));
         let (before, after) = (before?, after?);
-        // The two zeros are equal, and so are all NaNs.
+        // Treat 0.0 and -0.0 as equal, and treat all NaNs as equal.
         let bits = |value: Option<f64>| value.map(|value| canonical_float(value).to_bits());
         let mut pairs = before.as_primitive::<Float64Type>().iter().zip(after.as_primitive::<Float64Type>());
         pairs.position(|(before, after)| bits(before) != bits(after))
@@ -43,7 +43,7 @@ pub fn cast_exactly(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowE
 }
 
 /// Casts `array`, turning values that are out of range into NULL. Casts between floats and decimals go through text, because
-/// Arrow's scaling invents digits.
+/// Arrow's direct cast introduces spurious digits.
 fn or_null(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let shortest: ArrayRef = match array.data_type() {
         DataType::Float32 if to.is_decimal() => digits(array.as_primitive::<Float32Type>().iter()),

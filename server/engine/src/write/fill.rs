@@ -1,14 +1,16 @@
-//! Notifies the cluster of a change in a store, and fills the owners' caches from the writer's spool. All steps precede the
-//! acknowledgement.
+//! Notifies the cluster of a write, and fills the caches of the owning nodes from the *spool*, the writer's temporary copy of
+//! the object. All steps finish before the write is acknowledged.
 //!
 //! 1. [`Notice::Changed`]: each node invalidates what it knows of the URL.
 //! 2. [`Notice::Offered`]: each node that responded caches the footer, and the row groups that it owns.
-//! 3. [`Notice::Read`]: for that it reads ranges of the spool. Serving them waits for nothing, so two writers cannot block each other.
+//! 3. [`Notice::Read`]: those nodes fetch the bytes from the spool. Serving these reads waits for nothing, so two writers
+//!    cannot block each other.
 //!
 //! A write of many objects sends each of these once for all of them: [`Notice::ChangedObjects`], [`Notice::OfferedObjects`] and
 //! [`Notice::ReadObjects`].
 //!
-//! A node that is not reached finds the change within its source's freshness. A fill that fails leaves the reading to the first scan.
+//! A node that misses the notification still sees the change within the source's freshness bound. If filling a cache fails, the
+//! first scan reads the data from the store.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -36,8 +38,8 @@ const MAX_READ_BYTES: u64 = 8 << 20;
 const TRAILER_BYTES: u64 = 8;
 /// The version of [`Notice::ChangedObjects`].
 pub(crate) const OBJECTS_VERSION: u32 = 1;
-/// Size in bytes up to which an object of a multi-object write is read whole, and only by the owners of its footer and of its
-/// first row group.
+/// Maximum size in bytes of an object that counts as small in a write of many objects. A small object is fetched whole, and
+/// only by the nodes that own its footer or its first row group.
 const SMALL_OBJECT_BYTES: u64 = 1 << 20;
 /// Number of objects that a node caches at a time. Each needs one conditional request to the store.
 const FILLS_AT_A_TIME: usize = 8;
@@ -71,7 +73,8 @@ pub(crate) enum Notice {
     Missed(MissedChanges),
     /// The sender has just started. The response is the receiver's [`MissedChanges`].
     Started,
-    /// Succeeds only if the receiver runs in this incarnation.
+    /// Checks that the receiver has not restarted. The request succeeds only if the receiver's incarnation number is the given
+    /// one.
     IsRunning {
         incarnation: u64,
     },
@@ -117,12 +120,13 @@ impl Change {
 }
 
 impl Writer {
-    /// Publishes a change that this node has invalidated for itself.
+    /// Notifies the other nodes of a changed object or prefix. This node must already have invalidated its own cache.
     pub async fn publish(&self, change: Change) {
         self.publish_all(vec![change]).await;
     }
 
-    /// Publishes changes that this node has invalidated for itself. If there are several, each must be of one object.
+    /// Notifies the other nodes of changes. This node must already have invalidated its own cache. If there are several
+    /// changes, each must refer to a single object.
     pub(crate) async fn publish_all(&self, changes: Vec<Change>) {
         let cluster = self.peers.cluster();
         let map = cluster.all_zones_map();
@@ -157,7 +161,7 @@ impl Writer {
         if objects.len() > 1 {
             let notice = Notice::ChangedObjects { version: OBJECTS_VERSION, objects: objects.to_vec() };
             match self.notify(node, map, &notice, STALL).await {
-                // A node of an earlier release takes one object at a time.
+                // Nodes of earlier releases reject batched notifications, so fall back to one notification per object.
                 Err(error) if error.kind != ErrorKind::Unavailable => {}
                 Ok(_) if !offers.is_empty() && !self.peers.health().set_aside().contains_key(&node.id) => {
                     let told = self.notify(node, map, &Notice::OfferedObjects(offers.to_vec()), FILL_TIMEOUT + STALL).await;
@@ -186,7 +190,7 @@ impl Writer {
             (Ok(_), Some(offer)) if !self.peers.health().set_aside().contains_key(&node.id) => {
                 self.notify(node, map, &Notice::Offered(offer), FILL_TIMEOUT + STALL).await
             }
-            // A node of an earlier release lacks the action.
+            // Nodes of earlier releases do not support this action.
             (Err(error), _) if error.kind != ErrorKind::Unavailable => {
                 let body = serde_json::json!({ "url": url, "passed_on": true }).to_string();
                 self.peers.act_on(node, map, action::EVICT, body.into_bytes(), STALL).await
@@ -201,12 +205,13 @@ impl Writer {
         self.peers.act_on(node, map, action::WRITTEN, body, within).await
     }
 
-    /// Caches this node's share of an offered object.
+    /// Caches the footer of a newly written object, and the row groups that this node owns.
     pub async fn accept(&self, offer: &Offer) {
         self.accept_from(offer, None).await;
     }
 
-    /// Caches this node's share of many offered objects. It reads the small objects together, and skips those that it does not own.
+    /// Caches the parts of many newly written objects that this node owns. Small objects are fetched together, and are skipped
+    /// if other nodes own them.
     pub(crate) async fn accept_all(&self, offers: Vec<Offer>) {
         let cluster = self.peers.cluster();
         let map = cluster.slot_map();
@@ -228,12 +233,12 @@ impl Writer {
             }
             a_few_at_a_time(large.iter().map(|offer| self.accept(offer)).collect()).await;
         };
-        // The first scan reads whatever is not cached by then.
+        // A timeout is harmless: the first scan reads any uncached data from the store.
         let _late = timeout(FILL_TIMEOUT, Box::pin(fills)).await;
     }
 
-    /// Caches this node's share of an offered object, and logs a failure. `whole` holds all bytes of the object, if they were
-    /// already read.
+    /// Caches the parts of a newly written object that this node owns, and logs any failure. `whole` holds the object's bytes
+    /// if they were already fetched.
     async fn accept_from(&self, offer: &Offer, whole: Option<Bytes>) {
         let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("it took more than {FILL_TIMEOUT:?}")));
         if let Err(error) = timeout(FILL_TIMEOUT, Box::pin(self.fill(offer, whole.as_ref()))).await.unwrap_or_else(late) {
@@ -271,7 +276,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Fetches the footer and the trailer of an offered object as one segment.
+    /// Fetches the Parquet footer and trailer of a newly written object, as one contiguous buffer.
     async fn fetch_footer(&self, offer: &Offer, whole: Option<&Bytes>) -> Result<ByteSegments> {
         let missing = || Error::internal("the spool has no footer");
         let end = offer.size.checked_sub(TRAILER_BYTES).ok_or_else(missing)?;

@@ -1,4 +1,5 @@
-//! Keeps writes out of Iceberg, Delta and Hudi tables. Their metadata names their files, so a new file would be ignored and a deleted one missed.
+//! Rejects writes and deletes inside Iceberg, Delta and Hudi tables. Such tables list their files in metadata, so they would
+//! ignore a new file, and would break if a file were deleted.
 
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::future::try_join_all;
@@ -32,12 +33,13 @@ impl Writer {
     async fn check_no_metadata(&self, url: &str, directory: &str, limit: usize) -> Result<()> {
         match self.catalog.sources().objects_below(directory, limit).await {
             Ok(objects) => {
-                // A directory that happens to be called `metadata` may hold tables of its own.
+                // Ignore tables nested inside this directory, because it may be an ordinary directory that just happens to be
+                // called `metadata`.
                 let mut own =
                     objects.iter().filter(|(key, _)| table_of(key).is_some_and(|(table, _)| table.len() < directory.len()));
                 own.try_for_each(|(key, _)| check_not_metadata(url, key))
             }
-            // The credentials may be limited to the writable prefix.
+            // Tolerate a denied listing outside the writable prefix, because the store credentials may cover only that prefix.
             Err(error) if error.kind == ErrorKind::Denied && !self.is_writable(directory) => Ok(()),
             Err(error) => Err(Error::new(error.kind, format!("{url}: checking that it lies in no table failed: {error}"))),
         }

@@ -33,7 +33,8 @@ pub(super) struct WriteLayout {
     /// How many columns the put's batches have.
     pub(super) inputs: usize,
     pub(super) columns: Vec<Column>,
-    /// The input columns that are not stored, each with the single value that its `key=value` directory states.
+    /// The partition columns of the input, which are not stored in the file. Each comes with the value from its `key=value`
+    /// directory.
     pub(super) partitions: Vec<(Column, Option<String>)>,
     pub(super) metadata: HashMap<String, String>,
 }
@@ -130,7 +131,7 @@ fn stored(field: &Field, depth: usize) -> Result<Field, String> {
         T::ListView(item) => stored(&of_type(T::List(Arc::clone(item))), depth),
         T::LargeListView(item) => stored(&of_type(T::LargeList(Arc::clone(item))), depth),
         T::Timestamp(Second, _) | T::Time32(Second) => Ok(of_type(physical_type(data_type))),
-        // The library writes one digit as INT64, which it cannot read as a 32-bit decimal.
+        // The Parquet library writes a decimal of precision 1 as INT64, and cannot read that back as a 32-bit decimal.
         T::Decimal32(1, scale) => Ok(of_type(T::Decimal64(1, *scale))),
         T::Null => Ok(field.clone().with_nullable(true)),
         T::Union(..) => Err("Parquet has no unions; use a struct".to_owned()),
@@ -163,10 +164,10 @@ pub(super) fn with_children(data_type: &DataType, fields: Vec<Field>) -> DataTyp
 
 fn physical_type(leaf: &DataType) -> DataType {
     match leaf {
-        // A copy of views would keep all their buffers alive.
+        // Convert views to plain arrays, because copying a view array would keep all of its data buffers alive.
         DataType::Utf8View => DataType::Utf8,
         DataType::BinaryView => DataType::Binary,
-        // The library would write these as bare integers.
+        // The Parquet library would write `Date64` as plain integers, without a date annotation.
         DataType::Date64 => DataType::Date32,
         DataType::Timestamp(TimeUnit::Second, zone) => DataType::Timestamp(TimeUnit::Millisecond, zone.clone()),
         DataType::Time32(TimeUnit::Second) => DataType::Time32(TimeUnit::Millisecond),

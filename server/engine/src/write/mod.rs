@@ -1,4 +1,5 @@
-//! The one writer: Arrow batches in, Parquet out, to an object store or to the cluster's scratch space.
+//! Handles all writes: encodes Arrow batches as Parquet, and stores the result in an object store or in the cluster's scratch
+//! space.
 //!
 //! ```text
 //!  batches --row_groups.rs--> row groups --encoder.rs--> Parquet --+-- to_store.rs --> object/ --> spool.rs, fill.rs --> the owners' caches
@@ -81,8 +82,8 @@ pub struct Writer {
     config: OnceLock<(WriteConfig, Handle)>,
     budget: Budget,
     offers: Offers,
-    /// Locks that are chosen by the hash of a URL. A put that requires its URL to be unused holds the lock from its last check to
-    /// the end of its commit.
+    /// Striped locks, indexed by the hash of a URL. A write that must not overwrite existing data holds its lock from the final
+    /// existence check until the commit ends.
     commit_locks: [tokio::sync::Mutex<()>; COMMIT_LOCKS],
     tasks: TaskTracker,
     stopping: CancellationToken,
@@ -169,13 +170,15 @@ impl Writer {
         }
     }
 
-    /// Runs a write as a task of the server's runtime. Dropping the future cancels the task's token, and the task goes on.
+    /// Spawns a write on the server's runtime, and waits for it. Dropping the future signals the write's cancellation token,
+    /// but does not abort the task.
     pub async fn run<T, F>(&self, url: &str, write: impl FnOnce(CancellationToken) -> F) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        // The caller may be a statement's job, whose allocations can be refused.
+        // Exempt this code from memory limits. The caller may be a SQL statement, whose allocations can fail once it exceeds
+        // its limit.
         let (task, _cancel_on_drop) = flightcache_guard::exempt(|| {
             let cancel = self.stopping.child_token();
             let runtime = self.config.get().map_or_else(Handle::current, |(_, runtime)| runtime.clone());
@@ -196,7 +199,8 @@ impl Writer {
         if token.as_ref().is_some_and(|token| *mode != PutMode::Append || !(1..=MAX_TOKEN_BYTES).contains(&token.len())) {
             return Err(Error::invalid(format!("{url}: a token needs mode append, and has 1 to {MAX_TOKEN_BYTES} bytes")));
         }
-        // The dataset would take the table's place in every statement, also within granted views.
+        // Reject a scratch dataset that has the name of a discovered table. It would shadow that table in every statement,
+        // including in views that were granted to other users.
         if let Some(name) = url.strip_prefix(SCRATCH_ROOT).filter(|name| flightcache_table::is_table_name(name, &call.caller))
             && self.catalog.tables().names().is_discovered(&name.to_lowercase(), &call.caller)
         {
@@ -245,7 +249,8 @@ impl Writer {
         }
         let directory = as_directory(&url);
         let is_open = |url: &str| self.is_writable(url) && caller.may_write(url);
-        // A URL without a trailing slash is taken as a directory if only the directory is writable for this caller.
+        // Treat a URL without a trailing slash as a directory, if the caller has write access to that directory but not to an
+        // object of the same name.
         let url = if !is_open(&url) && is_open(&directory) { directory } else { url };
         caller.check_write(&url)?;
         if !self.is_writable(&url) {

@@ -1,7 +1,8 @@
-//! A put into `key=value` directories, with one object for each.
+//! Writes a partitioned table, with one object in each `key=value` directory.
 //!
-//! The rows come sorted by their keys, so each partition is one run. Only a few partitions are in flight, however many there are.
-//! Each object is committed on its own. After a failure or a cancellation, no further one begins, and those that are committed stay.
+//! The input is sorted by the partition columns, so the rows of each partition are contiguous. Only a few partitions are
+//! written at a time. Each object is committed separately. After a failure or a cancellation, no new object is started, and the
+//! committed objects remain.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,12 +28,13 @@ use super::{Batches, Change, Destination, PutCall, UNWRITTEN, Writer, about, as_
 
 const PARTITIONS_AT_A_TIME: usize = 8;
 
-/// Number of unpublished changes at which they are published before the write ends.
+/// During a partitioned write, the cluster is notified of the committed objects whenever this many have accumulated.
 const MAX_UNPUBLISHED: usize = 256;
-/// Total bytes in temporary copies of written objects at which the cluster is notified of those objects before the write ends.
+/// During a partitioned write, the cluster is notified of the committed objects whenever their temporary local copies reach
+/// this many bytes.
 const MAX_UNPUBLISHED_BYTES: u64 = 16 << 20;
 
-/// A callback that publishes the objects that may have changed.
+/// A callback that notifies the cluster of objects that may have changed.
 type Publish<'a> = dyn Fn(Vec<Change>) -> BoxFuture<'a, ()> + Sync + 'a;
 
 struct Partition {
@@ -41,9 +43,9 @@ struct Partition {
     batches: Batches,
 }
 
-/// The committed objects of a write that are not yet published to the caches.
+/// The objects that a write has committed, but has not yet announced to the cluster's caches.
 struct Unpublished<'a, 'b> {
-    /// The lock is never held across an await.
+    /// The changes that have yet to be announced. The lock is never held across an await.
     changes: Mutex<Vec<Change>>,
     publish: &'a Publish<'b>,
 }
@@ -209,7 +211,8 @@ struct Key {
     /// The column's index in the batches.
     input: usize,
     name: String,
-    /// The type that the values must fit exactly, so that the table's column keeps its type.
+    /// The type of this partition column in the existing table, if any. New values must convert to it losslessly, so that the
+    /// column's type does not change.
     table_type: Option<DataType>,
 }
 

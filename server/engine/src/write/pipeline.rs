@@ -1,4 +1,5 @@
-//! One put's three stages, which overlap: a row group is gathered while the one before is encoded, and the one before that is sent.
+//! Pipelines the three stages of a write: buffering rows, encoding them, and sending the bytes. The stages work on three
+//! consecutive row groups at once.
 //!
 //! The stages run in the put's task, and the first error drops them all. A stage starts on a row group only when the next stage has taken
 //! its last one, so a slow destination slows the input.

@@ -1,6 +1,6 @@
 //! Gathers batches of any size into row groups.
 //!
-//! 1. Batches queue up until they are worth a task.
+//! 1. Batches are queued until there is enough data to justify spawning a task.
 //! 2. The task copies a *slice* of a few MiB from the queue, in the stored types. That joins small batches and splits large ones.
 //! 3. Slices make a row group, until it has enough rows or bytes.
 
@@ -28,11 +28,12 @@ const MAX_ROWS: usize = 16 * PIECE_ROWS;
 const TARGET_BYTES: usize = 32 << 20;
 const WIDE_LEAVES: usize = 256;
 const SLICES_IN_A_GROUP: usize = 8;
-/// Bytes that the queue collects before it is sliced. A row group may also grow to this size before it needs shared memory.
+/// Number of bytes of input batches that are queued before they are copied into a row group. A row group may also grow to this
+/// size before it counts against the memory that all writes share.
 const OWN_BYTES: usize = 1 << 20;
 /// Approximate bytes that an array takes in addition to its buffers.
 const ARRAY_BYTES: usize = 256;
-/// Interval at which a row group that waits for input checks whether its share of memory has shrunk.
+/// Interval at which a write that is waiting for input checks whether its memory allowance for buffered rows has shrunk.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -86,7 +87,7 @@ impl<'a> RowGroups<'a> {
             }
         }
         if group.bytes > OWN_BYTES {
-            // A huge value is copied several times while it is encoded.
+            // Reserve extra memory for a very large value, which is copied several times during encoding.
             group.reservation = self.budget.reserve_row_group(group.bytes + 3 * group.bytes / group.rows).await;
         }
         Ok((group.rows > 0).then_some(group))
@@ -97,7 +98,7 @@ impl<'a> RowGroups<'a> {
         self.share.as_ref().map_or(alone, |share| share.bytes().min(alone))
     }
 
-    /// Fills the queue. Cancelling it loses nothing.
+    /// Reads input batches into the queue. This method is cancel safe.
     async fn receive(&mut self) -> Result<()> {
         while self.queued_bytes < OWN_BYTES
             && let Some(input) = &mut self.input
@@ -111,7 +112,8 @@ impl<'a> RowGroups<'a> {
                     return Err(Error::invalid(message));
                 }
                 Some(batch) if batch.num_rows() > 0 => {
-                    // The overhead per array is capped, so that single rows of a wide table are still joined.
+                    // Count the per-array overhead for only a limited number of columns. Otherwise one single-row batch of a
+                    // wide table would fill the queue, and such batches would never be merged.
                     self.queued_bytes += held_bytes(batch.columns()) + self.leaves.min(WIDE_LEAVES) * ARRAY_BYTES;
                     self.queue.push_back(batch);
                 }

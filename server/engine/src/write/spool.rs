@@ -1,7 +1,8 @@
-//! A copy of the bytes that a put has sent. They cannot be cached directly, because chunks are cached by version and only the
-//! commit reveals the version.
+//! The *spool* is a temporary local copy of the bytes that a write has uploaded. The bytes cannot be cached directly, because
+//! cache keys include the object's version, which is known only after the commit.
 //!
-//! The first bytes stay in memory, and the rest go to a file without a name. No put fails because of its spool.
+//! The first bytes stay in memory, and the rest go to an anonymous temporary file. A failure of the spool never fails the
+//! write.
 
 use std::fs::File;
 use std::io;
@@ -36,8 +37,8 @@ pub(super) struct Spool {
 }
 
 impl Writer {
-    /// Creates a spool that is limited to the bytes that the cluster caches of one object, assuming that all nodes have this
-    /// node's capacity.
+    /// Creates the buffer for a temporary copy of an object being written. Its size limit is the most that the cluster would
+    /// cache of one object, assuming that all nodes have this node's capacity.
     pub(super) fn spool(&self) -> Spool {
         let each_bytes = self.store.room_for_written(Tier::Memory).max(self.store.room_for_written(Tier::Disk));
         Spool {

@@ -1,4 +1,4 @@
-//! A put to a dataset in the cluster.
+//! Writes to a scratch dataset, which is stored on the cluster's own nodes.
 
 use std::sync::Arc;
 
@@ -48,7 +48,8 @@ impl Writer {
         let mut schema_tag = layout.schema_tag();
         if mode == PutMode::Append {
             let directory = as_directory(&name.url());
-            // The tag is read first: if the dataset is replaced by another schema from here on, the commit fails.
+            // Read the schema hash before the schema itself. If the dataset is replaced with a different schema after this
+            // point, the hash no longer matches and the commit fails.
             if let Some(tag) = scratch.schema_tag(&name)
                 && let Some(table) =
                     call.unless_cancelled(self.existing_table(&directory, &directory)).await.map_err(unwritten)?

@@ -1,4 +1,4 @@
-//! A put through to an object store.
+//! Writes to an object store. The effect depends on the write mode, and on whether the URL names an object or a prefix:
 //!
 //! | mode | an object's URL | a prefix |
 //! |---|---|---|
@@ -35,7 +35,8 @@ pub(super) struct Target {
     pub(super) object: ObjectRef,
     pub(super) if_exists: IfExists,
     pub(super) layout: Arc<WriteLayout>,
-    /// The prefix of an append that found no table. Another put may create a table there before the commit.
+    /// Set to the target prefix if this is an append and no table exists there yet. A concurrent write may create a table there
+    /// before this write commits.
     pub(super) new_table: Option<String>,
 }
 
@@ -80,7 +81,8 @@ impl Writer {
             && let Some(head) = call.unless_cancelled(object.head()).await.map_err(unwritten)?
         {
             let duplicate = exists(url, call, object, head.version.as_ref())?;
-            // The first attempt may have ended before it notified the other nodes.
+            // This is a retry of a write that already committed. Report the change anyway, because the first attempt may have
+            // ended before it notified the other nodes.
             *change = Some(Change::new(object.url(), duplicate.version.clone()));
             while call.unless_cancelled(batches.try_next()).await?.is_some() {}
             return Ok(duplicate);
@@ -220,7 +222,7 @@ impl Writer {
             Ok(Some(head)) if head.size > 0 => Err(Error::invalid(format!(
                 "{directory}: an object of this name already exists, and no rows can be added to it; use a prefix of another name"
             ))),
-            // The credentials may be limited to the directory.
+            // Ignore a denied request, because the store credentials may cover only the contents of the directory.
             Err(error) if error.kind != ErrorKind::Denied => Err(error),
             _ => Ok(()),
         }
@@ -251,7 +253,8 @@ pub(super) fn check_options(url: &str, request: &PutRequest) -> Result<()> {
     Err(Error::invalid(format!("{url}: {cause}")))
 }
 
-/// Returns what an append does if its object already exists. Without a token, the object's name is unique and needs no check.
+/// Returns what an append should do if its target object already exists. An append without an idempotency token uses a unique
+/// object name, and so needs no check.
 pub(super) fn if_appended_exists(object: &ObjectRef, request: &PutRequest) -> IfExists {
     match request.token {
         None => IfExists::Overwrite,
@@ -276,8 +279,8 @@ fn exists(url: &str, call: &PutCall, object: &ObjectRef, version: Option<&Versio
     }
 }
 
-/// Returns the name of an appended object. The name for a token must never change, because a retry after an upgrade has to find
-/// the object.
+/// Returns the object name for an append. The mapping from idempotency token to name must never change, because a retry after
+/// an upgrade has to find the same object.
 pub(super) fn appended_name(token: Option<&str>) -> String {
     match token {
         Some(token) => format!("part-t{:032x}.parquet", xxh3_128(token.as_bytes())),

@@ -52,7 +52,7 @@ impl Bucket {
         let has_own_region = options.has_own(&[Key::Region, Key::DefaultRegion]);
         let of_zone = (is_express && endpoint.is_none() && !has_own_region).then(|| region_of_zone(name)).flatten();
         let region = of_zone.or_else(|| settings.region.clone()).unwrap_or_else(|| DEFAULT_REGION.to_owned());
-        // Cloudflare R2 has the region `auto`, also behind a proxy.
+        // Recognize Cloudflare R2 by its region `auto`, which works even if a proxy hides the host name.
         let needs_equal_parts =
             region == "auto" || endpoint.as_deref().is_some_and(|url| url.contains(".r2.cloudflarestorage.com"));
         Self {
@@ -134,7 +134,8 @@ impl Client {
                 }
                 continue;
             }
-            // The response to a `HEAD` has no error code, and an expired token has the status 400.
+            // Also check the status, because a `HEAD` response has no body with an error code. S3 reports an expired token with
+            // status 400.
             let is_refusal = failure.has_invalid_credentials || failure.status.is_some_and(|it| matches!(it.as_u16(), 400..=403));
             match keys_before.or_else(|| self.keys.latest()).filter(|_| may_renew && is_refusal) {
                 Some(refused) if self.replace_refused(&refused, failure.has_invalid_credentials).await => may_renew = false,

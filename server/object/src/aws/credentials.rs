@@ -31,8 +31,8 @@ use crate::transport::{CREDENTIALS_TIMEOUT, Failure, TokenService, describe};
 use crate::url::Cloud;
 
 const SESSION_NAME: &str = "flightcache";
-/// Maximum duration of a search for credentials. If a renewal times out, its search keeps running and later renewals wait for
-/// that search, because the SDK never kills a `credential_process`.
+/// Maximum time for one run of the AWS credential provider chain. If a renewal times out earlier, the run continues, and later
+/// renewals wait for it. Starting new runs would pile up processes, because the SDK never kills a `credential_process`.
 const MAX_SEARCH_TIME: Duration = Duration::from_mins(5);
 /// The text that identifies a `credential_process` in the SDK's error messages.
 const PROCESS: &str = "external process";
@@ -86,7 +86,8 @@ pub(super) fn find(settings: &AwsSettings) -> Result<RenewedKeys, String> {
 
     let mut variables = settings.variables.clone();
     for (key, name) in CHAIN_VARIABLES {
-        // The chain gets the environment's role. The source's own role is assumed afterwards, with the chain's credentials.
+        // Pass only the role from the environment to the provider chain. A role that is configured on the source is assumed
+        // afterwards, using the credentials from the chain.
         let value = if key == Key::RoleArn && role.is_some() { options.inherited(key) } else { options.get(key) };
         match value {
             Some(value) => variables.insert(name.to_owned(), value.to_owned()),
@@ -150,8 +151,8 @@ struct Chain {
     /// Whether the chain has ever returned credentials. If so, an unresponsive metadata service or a failing
     /// `credential_process` is reported as an outage instead of as missing credentials.
     has_issued: AtomicBool,
-    /// The search that was still running when the last renewal timed out. The lock is held only to take or replace the value.
-    /// Renewals run one at a time.
+    /// The credential lookup that was still running when the last renewal timed out. The lock is held only to take or replace
+    /// the value. Renewals run one at a time.
     unfinished: Mutex<Option<Search>>,
     /// The contents of the config and credentials files when the last renewal began, or `None` if they could not be parsed. The
     /// lock is held only to compare or replace the value.
@@ -176,7 +177,7 @@ impl Chain {
         current != *self.last_profiles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the search that the last renewal left unfinished, or starts a new search.
+    /// Returns the credential lookup that is still running from the last renewal, or starts a new lookup.
     fn search(self: &Arc<Self>) -> Search {
         let unfinished = self.unfinished().take();
         unfinished.filter(|search| Instant::now() < search.ends_at).unwrap_or_else(|| {

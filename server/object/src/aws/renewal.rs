@@ -155,8 +155,9 @@ impl RenewedKeys {
         (self.0.have_files_changed)().then(|| self.state().expire()).is_some()
     }
 
-    /// Forces a renewal after the store has rejected `refused`, if it called the credentials invalid or their files have changed.
-    /// A missing permission alone thus costs the issuer no request. Returns whether different credentials are now available.
+    /// Handles the store's rejection of the credentials `refused`, and returns whether different credentials are now available.
+    /// A renewal is forced only if the store reported the credentials as invalid, or if the credential files have changed. A
+    /// mere lack of permission therefore causes no request to the issuer.
     pub(super) async fn replace_refused(&self, refused: &Arc<AwsCredential>, are_invalid: bool) -> bool {
         if !self.expire_if_files_changed() && are_invalid {
             let mut state = self.state();
@@ -193,7 +194,8 @@ impl RenewedKeys {
     }
 }
 
-/// Credentials for a client that does not report refusals. Their files are checked for changes before each request instead.
+/// A credential provider for clients that do not report when credentials are rejected. It checks the credential files for
+/// changes before each request instead.
 #[derive(Debug)]
 pub(super) struct RecheckedKeys(pub(super) RenewedKeys);
 

@@ -29,8 +29,8 @@ impl AwsSettings {
     /// Merges `options`, `variables` and the profile. Reads the profile files and the CA bundle from disk.
     pub(super) fn read(options: &BTreeMap<String, String>, variables: Variables) -> Result<Self, String> {
         let mut options = Options::<Key>::read(Cloud::S3, options, &[PROFILE, EXTERNAL_ID], &variables)?;
-        // An environment variable may complete half a key pair, so that the secret can stay out of the configuration file. Keys
-        // from two different pairs are never mixed.
+        // The source may set one half of an access key pair and take the other half from the environment, so that the secret
+        // can stay out of the configuration file. Halves of two different pairs are never combined.
         let fits = |key| options.own(key).zip(options.inherited(key)).is_none_or(|(own, inherited)| own == inherited);
         let pair = [Key::AccessKeyId, Key::SecretAccessKey];
         let is_complete = pair.iter().all(|key| options.own(*key).is_some());

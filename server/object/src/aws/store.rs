@@ -90,7 +90,7 @@ impl PaginatedListStore for S3Store {
     }
 }
 
-/// Vended credentials are used for reads only.
+/// Reads may use temporary credentials from a catalog. Writes always use the source's own credentials.
 #[async_trait]
 impl ObjectStore for S3Store {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> object_store::Result<GetResult> {
@@ -177,8 +177,8 @@ mod tests {
         ExpiringKeys { keys: Arc::new(keys), expires_at: Some(SystemTime::now() + lifetime) }
     }
 
-    /// Vends the key `first`, valid for an hour. Each renewal pops its result from the returned script, which must not run
-    /// empty.
+    /// Gives `store` the temporary access key `first` for `prefix`, valid for an hour. Returns a queue from which each renewal
+    /// takes its result. The test must not let the queue run empty.
     fn vend(store: &S3Store, prefix: &str, first: &str) -> Script {
         let script = Script::default();
         let results = Arc::clone(&script);

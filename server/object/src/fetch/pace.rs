@@ -1,4 +1,5 @@
-//! Notices responses that arrive very slowly, and times a read that other nodes can repeat for comparison.
+//! Detects object store responses that arrive very slowly. Also provides a small test read, with which nodes compare their
+//! speed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +12,14 @@ use tokio::time::Instant;
 use super::store_error;
 use crate::source::{ObjectRef, Source};
 
-/// A response body crawls if it delivers fewer bytes a second than this, …
+/// Transfer rate, in bytes per second, below which a response body counts as abnormally slow.
 const CRAWL_BYTES_PER_SECOND: f64 = 262_144.0;
-/// … for at least this long, …
+/// Minimum time for which a response body must stay below `CRAWL_BYTES_PER_SECOND` to be reported as slow.
 const CRAWL_TIME: Duration = Duration::from_millis(500);
-/// … and in at least this many pieces. A single long wait may be a pause of this process.
+/// Minimum number of body frames that must arrive slowly before a response is reported as slow. A single long wait might only
+/// mean that this process was paused.
 const CRAWL_PIECES: usize = 4;
-/// Maximum number of bytes that a sample reads.
+/// Maximum number of bytes that are read to test the speed of a store.
 const SAMPLE_BYTES: u64 = 256 << 10;
 
 fn is_crawling(bytes: usize, pieces: usize, elapsed: Duration) -> bool {
@@ -25,7 +27,7 @@ fn is_crawling(bytes: usize, pieces: usize, elapsed: Duration) -> bool {
 }
 
 impl Source {
-    /// Returns the URL of the last object whose response crawled since the previous call.
+    /// Returns the URL of the most recent object whose download was abnormally slow, if there was one since the previous call.
     #[doc(hidden)]
     pub fn take_crawling_object(&self) -> Option<Arc<str>> {
         self.health.crawling().take()
@@ -33,7 +35,7 @@ impl Source {
 }
 
 impl ObjectRef {
-    /// Wraps the body of a remote store's response, so that the source learns if it crawls.
+    /// Wraps the body of a remote store's response, so that an abnormally slow download is recorded in the source's status.
     pub(super) fn with_pace_watched(&self, mut response: GetResult) -> GetResult {
         response.payload = match response.payload {
             GetResultPayload::Stream(body) if self.source.health.admission.is_some() => {

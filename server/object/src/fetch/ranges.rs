@@ -26,7 +26,8 @@ const COALESCE_GAP_BYTES: u64 = 256 << 10;
 /// Maximum size of a request, in bytes, while few requests are in flight. Larger reads are split, because stores serve several
 /// medium ranges faster than one large range.
 const MAX_REQUEST_BYTES: u64 = 16 << 20;
-/// Number of requests in flight at which splitting a read only adds requests, without making the read faster.
+/// Number of requests in flight at which the store counts as busy. Splitting a large read into more requests then no longer
+/// makes it faster.
 const BUSY_REQUESTS: usize = 6;
 /// Maximum size of a request, in bytes, while many requests are in flight. Larger reads are still split, so that a retry
 /// repeats only a part.
@@ -219,7 +220,8 @@ impl ObjectRef {
             ..GetOptions::default()
         };
         let what = format!("bytes {}..{}", range.start, range.end);
-        // `mapping` owns the parts until the store responds or the request fails. Both futures end, or are dropped together.
+        // The `mapping` future owns the buffers, and pre-faults them until the store responds or the request fails. That future
+        // and the request either both finish or are dropped together.
         let has_responded = &AtomicBool::new(false);
         let (hand_over, mapped) = oneshot::channel();
         let mapping = async move {
@@ -241,7 +243,7 @@ impl ObjectRef {
         let (read, ()) = futures::future::join(reading, mapping).await;
         let (meta, parts) = read.map_err(|error| store_error(&self.url, &what, &error))?;
         if let (Some(expected), Some(found)) = (version, Version::new(meta.e_tag.as_deref(), meta.version.as_deref())) {
-            // Not every store honours If-Match.
+            // Check the version of the response, because some stores ignore `If-Match`.
             if matches!(expected, Version::ETag(_)) && *expected != found {
                 return Err(Error::new(ErrorKind::Changed, format!("{} {what}: now {found}, no longer {expected}", self.url)));
             }

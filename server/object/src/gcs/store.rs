@@ -80,7 +80,7 @@ impl PaginatedListStore for GcsStore {
     }
 }
 
-/// Vended tokens are used for reads only.
+/// Reads may use a temporary token from a catalog. Writes always use the source's own credentials.
 #[async_trait]
 impl ObjectStore for GcsStore {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {

@@ -21,10 +21,11 @@ use super::splits::Outlook;
 pub(super) const MAX_RANGES: usize = 32;
 /// Number of open ranges at which the listing stops spending requests on finding more split points.
 const ENOUGH_RANGES: usize = 8;
-/// Splitting pauses while the listing has wasted more than one range per this many pages.
+/// Key ranges are split further only while at most one range has been wasted per this many listed pages. A range is wasted if
+/// it turns out to be empty, or to start at the same key as another range.
 const PAGES_PER_WASTED_RANGE: usize = 4;
 
-/// The keys that one round has found.
+/// The keys returned by one round of concurrent list requests.
 pub(super) struct Round {
     pub(super) objects: Vec<ObjectMeta>,
     /// The key up to which all keys have been found. `None` in the last round.
@@ -41,7 +42,7 @@ struct KeyRange {
     outlook: Outlook,
 }
 
-/// A page of a range, and the page of directories that was requested with it.
+/// One page of keys from a key range, and the page of subdirectories if they were listed at the same time.
 type Response = (object_store::Result<PaginatedListResult>, Option<PaginatedListResult>);
 
 impl KeyRange {
@@ -60,7 +61,7 @@ impl KeyRange {
             let (prefix, after) = self.outlook.survey().filter(|_| may_survey)?;
             let options =
                 PaginatedListOptions { offset: Some(after.to_owned()), delimiter: Some("/".into()), ..Default::default() };
-            // The survey only helps to split the range, so its errors are ignored.
+            // Ignore errors, because the list of subdirectories is used only to choose split points.
             list(prefix, options).await.ok()
         };
         Some(futures::join!(page, survey))

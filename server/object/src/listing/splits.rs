@@ -11,12 +11,13 @@
 use object_store::ObjectMeta;
 use object_store::list::PaginatedListResult;
 
-/// Target length of a part, in quarter pages. The rest of a part's last page is wasted, so the target is just under four pages.
+/// Target size of each key range when a listing is split, in quarters of a listing page. The target is just under four pages,
+/// because whatever a range's last page returns beyond the range's end is wasted.
 const PART_QUARTERS: usize = 15;
-/// Number of pages within one directory after which a range counts as long.
+/// Number of listing pages within one directory after which a key range is considered worth splitting.
 const LONG_PAGES: usize = 3;
-/// Maximum number of directories per page of keys for which listing the directories with a delimiter helps to split a key
-/// range. With more, one such request would not reach the next split point.
+/// Subdirectories are listed to find split points only if a page of keys spans at most this many directories. With more
+/// directories, one page of directory names would not reach the next split point.
 const MAX_DIRECTORIES_PER_PAGE: usize = 200;
 /// The digit sets for interpreting names as numbers, each in ascending order. The first set that covers the names is used.
 const ALPHABETS: [&[u8]; 5] = [
@@ -26,12 +27,12 @@ const ALPHABETS: [&[u8]; 5] = [
     b"0123456789abcdefghijklmnopqrstuvwxyz",
     b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz",
 ];
-/// Maximum number of digits of a name's number before the first digit that changes within a page. `CHANGING_DIGITS` more digits
-/// follow, and together they fit in 128 bits.
+/// To extrapolate split points, part of each key is read as a number. That number has at most this many digits before the first
+/// position at which the keys of a page differ, followed by `CHANGING_DIGITS` digits. The total fits in 128 bits.
 const LEADING_DIGITS: usize = 12;
 const CHANGING_DIGITS: usize = 4;
 
-/// Information about the keys that a range has yet to list, from which its split points are chosen.
+/// Estimates about the unlisted remainder of a key range, which are used to choose where to split the range.
 #[derive(Clone, Default)]
 pub(super) struct Outlook {
     /// Length in bytes of the prefix that all keys of the listing share.
@@ -97,15 +98,16 @@ impl Outlook {
         self.numbers = Numbers::of(page);
     }
 
-    /// Splits off at most `room` parts that start before `end`. At most `guesses` parts start at a key that is extrapolated
-    /// from numeric names.
+    /// Splits off up to `room` new key ranges that start before `end`. At most `guesses` of them start at a key that is
+    /// extrapolated from numbered file names.
     pub(super) fn split(&mut self, end: Option<&str>, room: usize, guesses: usize) -> Vec<Self> {
         let is_before_end = |key: &String| end.is_none_or(|end| key.as_str() < end);
         let known = self.directories.len();
         self.directories.retain(is_before_end);
         self.has_more &= self.directories.len() == known;
         let step = (self.quarters_per_page * PART_QUARTERS / 16).max(self.directories.len().div_ceil(room)).max(1);
-        // This range keeps its current directory. A last part that is shorter than half a step is not worth a request.
+        // Leave the current directory to this range. Do not split near the end either, because a final range of less than half
+        // the usual size is not worth a request.
         let usable = &self.directories[..self.directories.len().saturating_sub(step / 2)];
         let mut starts: Vec<String> = usable.iter().skip(step - 1).step_by(step).cloned().collect();
         let is_by_number = starts.is_empty() && self.long_pages >= LONG_PAGES && !self.has_subdirectories;
@@ -171,7 +173,7 @@ impl Numbers {
         Some(Self { prefix, alphabet, digits: digits as u32, first: number(first), last: number(last) })
     }
 
-    /// Returns the start keys of further parts, assuming that the keys continue at the same density as in the page.
+    /// Returns start keys for new key ranges, by assuming that the following keys are spaced like the keys in the last page.
     fn starts(&self) -> impl Iterator<Item = String> {
         let radix = self.alphabet.len() as u128;
         let step = self.last.saturating_sub(self.first) * PART_QUARTERS as u128 / 4;

@@ -128,7 +128,8 @@ async fn an_earlier_listing_supplies_the_ranges() {
     let earlier = Bucket::new((0..20_000).map(layout), Quirk::None);
     let starts = || even_starts(earlier.keys.len(), |at| &earlier.keys[at]);
     assert_eq!(earlier.list(starts()).await, (20, 1));
-    // Files were deleted, among them the last of each range, and others were added.
+    // Simulate a bucket that has changed since the first listing: some files were added, and some were deleted, including the
+    // last file of each key range.
     let changed = Bucket::new((0..20_500).filter(|file| file % 10 != 9).map(layout), Quirk::None);
     assert_eq!(changed.list(starts()).await, (21, 2));
 }

@@ -1,10 +1,12 @@
 //! The log of changes: where and when the stores may have changed.
 //!
-//! Every cause of invalidation records a URL and a [`Demand`] here. A cache of what a store said compares the time of its value
-//! with the log whenever it is read (`validity.rs`). So a change also reaches values that were in flight, on disk or at a peer.
+//! Every invalidation records a URL and a [`Demand`] here. Whenever a cache returns metadata from a store, it compares the time
+//! at which that metadata was fetched with this log (`validity.rs`). An invalidation therefore also applies to values that were
+//! in flight, on disk or on a peer.
 //!
-//! The log is a tree of URL segments, and keeps only the latest time of each demand for each URL. When the tree is full, the
-//! least recently changed URL is merged into its parent. A change then covers more than it must, but is never lost.
+//! The log is a tree of URL segments, and keeps only the latest time of each kind of invalidation for each URL. When the tree
+//! is full, the least recently changed URL is merged into its parent. That invalidates more than necessary, but never loses a
+//! change.
 
 use std::sync::{PoisonError, RwLock};
 
@@ -15,11 +17,12 @@ use crate::fixed_beginning;
 
 /// Default maximum number of URLs in a log, including the folders above the changed ones.
 const MAX_URLS: usize = 16_384;
-/// A change of a URL with more segments or more bytes is recorded for a folder above it.
+/// Maximum number of path segments of a URL in the change log. If a URL exceeds this limit or `MAX_URL_BYTES`, its change is
+/// recorded for an ancestor folder instead.
 const MAX_SEGMENTS: usize = 32;
 const MAX_URL_BYTES: usize = 2 << 10;
 
-/// What a change demands of the values that were observed before it.
+/// The kind of invalidation that a change requires for values that were cached before the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Demand {
     /// Listings and table metadata must be checked again. They may still be served during an outage.
@@ -36,7 +39,7 @@ impl Demand {
     pub const ALL: &[Self] = &[Self::Poll, Self::Check, Self::Relist, Self::Drop];
 }
 
-/// The latest time of each [`Demand`].
+/// The time of the most recent invalidation of each kind, indexed by [`Demand`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Times([Option<Instant>; Demand::ALL.len()]);
 
@@ -52,21 +55,23 @@ impl Times {
 
 #[derive(Debug, Default)]
 struct UrlChanges {
-    /// The changes of this URL, which cover everything below it.
+    /// The times of the latest changes to this URL itself. They also apply to everything below the URL.
     own: Times,
-    /// The changes of any URL below it.
+    /// The times of the latest changes to any URL below this URL.
     below: Times,
-    /// The length of the longest fixed beginning among the changed globs directly below this URL.
+    /// Length in bytes of the longest literal prefix (the text before the first wildcard) of any glob that was recorded
+    /// directly below this URL.
     glob_bytes: usize,
 }
 
-/// A bounded record of changes. All its times are of this process's clock.
+/// A size-limited log of which URLs may have changed, and when. All times come from this process's clock.
 ///
-/// A closing slash makes no difference to a URL, and the empty URL covers everything. A glob covers all URLs that begin with
-/// its part before the first wildcard.
+/// Trailing slashes are ignored. A change to the empty URL applies to all URLs. A change to a glob applies to all URLs that
+/// start with the text before its first wildcard.
 #[derive(Debug)]
 pub struct ChangeLog {
-    /// A folder is always more recent than its contents. No other lock is taken while this lock is held.
+    /// The changes by URL. A folder is always more recent in the LRU order than its contents, so it is evicted after them. No
+    /// other lock is taken while this lock is held.
     urls: RwLock<LruCache<String, UrlChanges>>,
     max_urls: usize,
 }
@@ -120,7 +125,8 @@ impl ChangeLog {
         }
     }
 
-    /// Returns the time of the latest change of `url` or of a folder above it, among those with one of `demands`.
+    /// Returns the time of the latest change to `url` or to any of its ancestor folders. Only the kinds of invalidation in
+    /// `demands` are considered.
     pub fn covering(&self, url: &str, demands: &[Demand]) -> Option<Instant> {
         self.at(url).own.latest(demands)
     }
@@ -147,7 +153,8 @@ impl ChangeLog {
         found
     }
 
-    /// Returns each URL that has a change with one of `demands`, and the latest such time. The least recent URL comes first.
+    /// Returns each changed URL with the time of its latest change, least recent first. Only the kinds of invalidation in
+    /// `demands` are considered.
     pub fn records(&self, demands: &[Demand]) -> Vec<(String, Instant)> {
         let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
         urls.iter().rev().filter_map(|(url, changes)| changes.own.latest(demands).map(|at| (url.clone(), at))).collect()

@@ -24,7 +24,8 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// cancelled with its request.
 pub(super) const MAX_BACKGROUND: usize = 64;
 
-/// What is revalidated, by its URL or name. One subject has one background revalidation at most.
+/// Identifies the cached value that is being revalidated, by its URL or name. Each value has at most one background
+/// revalidation at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Subject {
     Footer(Arc<str>),
@@ -138,8 +139,8 @@ impl Origin {
 }
 
 impl OriginState {
-    /// Returns whether the origin counts as down for `subject`. Once the origin has responded to something else, an overdue
-    /// revalidation affects only its own subject, because a large listing may simply be slow.
+    /// Returns whether the store or catalog should be treated as down when revalidating `subject`. An overdue revalidation of
+    /// another value is ignored if any request has had a response since, because a large listing may simply be slow.
     fn is_down(&self, subject: &Subject, now: Instant) -> bool {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.duration_since(at) < QUIET);
         let is_silent = |(other, running): (&Subject, &Background)| {

@@ -61,7 +61,7 @@ impl Fixture {
     }
 
     fn in_flight(&self) -> usize {
-        // Each revalidation holds a receiver.
+        // Each revalidation in flight holds one receiver of this channel.
         self.mode.receiver_count()
     }
 }
@@ -145,7 +145,8 @@ async fn two_seconds_bound_all_waits_of_a_request() {
     assert_eq!(began_at.elapsed().as_secs(), PATIENCE.as_secs());
     assert_eq!(served.iter().filter(|served| **served == FRESH).count(), 64);
     assert_eq!(store.in_flight(), MAX_BACKGROUND);
-    // The store is not down, so other requests wait for it. The next request of the same exchange waits too.
+    // The store is not considered down, so a new request still waits for a fresh value. So does the next request that reuses
+    // the same meter.
     assert_eq!(store.request(5_000).await, (FRESH, 0));
     meter.begin_request();
     assert_eq!(store.serve(5_000, Some(STALE), &meter).await, Ok(FRESH));

@@ -1,4 +1,5 @@
-//! Decides whether a request may use what a store said earlier: by the freshness bound, the log of changes, and the rule for outages.
+//! Decides whether a request may use a cached response from a store, based on the freshness bound, the log of changes, and the
+//! rules for outages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +11,19 @@ use tokio::time::Instant;
 
 use super::{ChangeLog, Demand, Origin, Revalidation, Subject};
 
-/// The smallest step of the clock. It turns "later than" into "no earlier than".
+/// The smallest step of the clock. Adding it turns an exclusive time bound into an inclusive one: `t > x` is the same as
+/// `t >= x + TICK`.
 const TICK: Duration = Duration::from_nanos(1);
 
-/// What a cached value says of its URL. That decides which changes affect the value.
+/// The kind of information that a cached value holds about its URL. The kind determines which changes invalidate the value.
 #[derive(Clone, Copy, Debug)]
 pub enum Observed {
     /// The current version of one object.
     Version,
     /// The contents of a folder: a listing, a table's newest metadata, or a catalog's entry for that table.
     Contents,
-    /// That a table is too large to list at once. This names no file, so only a change of the whole table affects it.
+    /// The fact that a table is too large to list at once. This does not depend on any single file, so only a change to the
+    /// whole table invalidates it.
     Size,
 }
 
@@ -44,7 +47,8 @@ impl Observed {
     }
 }
 
-/// The values of one URL that one request may use. A value is judged by the time at which its request to the store was sent.
+/// Decides whether a cached value for one URL is fresh enough for one request. A value's age is counted from the time at which
+/// it was requested from the store.
 #[derive(Clone)]
 pub struct Validity {
     log: Arc<ChangeLog>,
@@ -52,25 +56,27 @@ pub struct Validity {
     observed: Observed,
     arrived_at: Instant,
     ttl: Duration,
-    /// The earliest time of a fresh value. It is fixed at the start of a read, so a stream of changes cannot starve that read.
+    /// A value is fresh if it was requested from the store at or after this time. The time is fixed when a read starts, so that
+    /// continuous changes cannot make the read retry forever.
     fresh_since: Option<Instant>,
 }
 
 impl Validity {
-    /// Accepts a value that was requested after the last change, and less than `ttl` before the request arrived.
+    /// Creates the freshness rule for a request that arrived at `arrived_at`. A cached value is fresh if it was fetched after
+    /// the last change to `url`, and less than `ttl` before the request arrived.
     pub fn new(log: &Arc<ChangeLog>, url: Arc<str>, observed: Observed, arrived_at: Instant, ttl: Duration) -> Self {
         let fresh_since = arrived_at.checked_sub(ttl.saturating_sub(TICK));
         let changed_at = observed.changed_at(log, &url);
         Self { log: Arc::clone(log), url, observed, arrived_at, ttl, fresh_since }.after(changed_at)
     }
 
-    /// Also requires that a fresh value was requested after a further change.
+    /// Tightens the rule, so that a value is fresh only if it was also requested from the store after `changed_at`.
     #[must_use]
     pub fn after(self, changed_at: Option<Instant>) -> Self {
         Self { fresh_since: self.fresh_since.max(changed_at.map(|at| at + TICK)), ..self }
     }
 
-    /// Counts exactly those values as fresh that were requested at `at` or later.
+    /// Replaces the freshness bound, so that a value is fresh if and only if it was requested from the store at or after `at`.
     #[must_use]
     pub fn since(self, at: Instant) -> Self {
         Self { fresh_since: Some(at), ..self }
@@ -80,7 +86,8 @@ impl Validity {
         Some(asked_at) >= self.fresh_since
     }
 
-    /// Returns whether a change forbids any use of the value. This also sees the changes since the start of the read.
+    /// Returns whether a value fetched at `asked_at` has been invalidated, so that it must not be served even during an outage.
+    /// Changes that happened after the current read started count too.
     pub fn is_dropped(&self, asked_at: Instant) -> bool {
         Some(asked_at) <= self.observed.dropped_at(&self.log, &self.url)
     }

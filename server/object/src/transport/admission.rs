@@ -24,7 +24,7 @@ use super::progress::Progress;
 const FAILURES_IN_A_ROW: u32 = 5;
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between probes of paths that have not failed.
+/// During an outage, the interval between probe requests for object paths that have not failed yet.
 const UNTRIED_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_FAILED_PATHS: usize = 4096;
 /// How long a request waits during a long outage: the time until the next probe, plus one second for the probe's response.
@@ -54,12 +54,14 @@ pub(crate) struct Contact {
 struct AdmissionState {
     /// Number of attempts that await a response, excluding probes and attempts that have been silent for too long.
     in_flight: usize,
-    /// The time of the last response, or of the last attempt that started while none was in flight, whichever is later.
+    /// The time since which requests have been waiting without any response. It is reset by each response, and when an attempt
+    /// starts while no other is in flight.
     silent_since: Option<Instant>,
     failed_at: Option<Instant>,
     throttled: Option<Throttled>,
     failures_in_a_row: u32,
-    /// Total number of responses. A ticket compares it to detect whether the store has responded since the ticket was issued.
+    /// Total number of responses from the store. Each attempt saves this count when it starts, to detect later whether any
+    /// other request has had a response since.
     responses: u64,
     failed_probes: u64,
     /// The time of each path's last failure, keyed by the path's hash. A response for the path removes its entry.
@@ -140,8 +142,8 @@ impl Admission {
         self.state().outage.as_ref().map(|outage| outage.failure.clone())
     }
 
-    /// Returns a request's deadline, shortened during an outage so that it counts from the start of the outage. Otherwise each
-    /// step of a scan would wait for the full time again.
+    /// Returns a request's effective deadline. During an outage, the timeout is counted from the start of the outage, so that
+    /// the successive requests of a scan do not each wait for the full timeout.
     pub(super) fn shorten(&self, deadline: Instant, arrived_at: Instant) -> Instant {
         match &self.state().outage {
             Some(outage) if arrived_at < outage.next_probe_at + self.deadline => {

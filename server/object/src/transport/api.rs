@@ -85,7 +85,7 @@ impl ApiClient {
         if let Some(signer) = signer {
             signer.sign(&mut request).await?;
         }
-        // The semaphore is never closed.
+        // Acquiring the permit cannot fail, because the semaphore is never closed.
         let _permit = self.requests.acquire().await;
         let unreached = |error| self.unreached(request.uri(), &error);
         let (head, mut frames) = self.client.execute(request.clone()).await.map_err(unreached)?.into_parts();

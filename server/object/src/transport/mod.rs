@@ -252,7 +252,8 @@ fn verb_of(request: &HttpRequest) -> Verb {
 }
 
 impl Shared {
-    /// Sends and counts one attempt. Stores bill neither their own errors nor requests that never reached them.
+    /// Sends one attempt, and counts it in the request metrics. Server errors, and requests that never reached the store, are
+    /// not billed by the store.
     async fn execute(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         self.requests.inc();
         self.counter.count_request(verb_of(request));

@@ -31,7 +31,8 @@ impl Secrets {
                 let key_id = text.split_once("Credential=").and_then(|(_, scope)| scope.split('/').next());
                 secrets.extend(key_id.into_iter().chain(text.rsplit("Signature=").next()).map(str::to_owned));
             } else if name == http::header::AUTHORIZATION && !text.starts_with(BEARER) {
-                // The secret follows the scheme, or Azure's `SharedKey account:`.
+                // The secret is the last part of the header value. It follows the authentication scheme, or
+                // `SharedKey account:` on Azure.
                 secrets.extend(text.rsplit([' ', ':']).next().map(str::to_owned));
             }
             if text.starts_with(BEARER) || value.is_sensitive() || is_secret(name.as_str()) {

@@ -139,7 +139,7 @@ impl<T: Send + Sync> CredentialProvider for BoundedCredentials<T> {
             Ok(Err(error)) => Failure::find(&error).cloned().unwrap_or_else(|| Failure::new(ErrorKind::Denied, describe(&error))),
             Err(_) => Failure::silent("the credential service", CREDENTIALS_TIMEOUT),
         };
-        // A metadata service that responds with 503 exists.
+        // A 503 response shows that a metadata service exists, and is only overloaded.
         let is_overloaded = failure.kind == ErrorKind::Unavailable && failure.status.is_some();
         Err(self.cloud.without_credentials(failure, is_overloaded || self.has_issuer.load(Relaxed)).into())
     }

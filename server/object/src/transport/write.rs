@@ -81,7 +81,7 @@ impl Shared {
         if is_completion(&request) {
             policy = RetryPolicy { body_idle: COMPLETION_TIMEOUT, deadline: COMPLETION_TIMEOUT, ..policy };
             if IF_ABSENT.try_with(|()| ()).is_ok() {
-                // The signature need not cover this header.
+                // This header can be added after signing, because S3 does not require the signature to cover it.
                 request.headers_mut().insert(IF_NONE_MATCH, HeaderValue::from_static("*"));
             }
         }

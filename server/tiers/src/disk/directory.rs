@@ -40,7 +40,8 @@ pub(crate) const MIN_SEGMENTS: u64 = 32;
 /// Minimum number of records that must fit in a directory. A record larger than the capacity divided by this is not
 /// written.
 const MIN_LARGEST_RECORDS: u64 = 4;
-/// The memory capacity divided by this value is the room that must be left for the index of another segment.
+/// The index of a new segment is assumed to need `1 / INDEX_SHARE` of the memory capacity when checking whether there is room
+/// for that segment.
 const INDEX_SHARE: u64 = 16;
 /// Maximum number of threads that read from a directory. These threads do the blocking waits for the device.
 const READERS: usize = 8;
@@ -48,8 +49,7 @@ const READERS: usize = 8;
 const INDEXES_AT_A_TIME: usize = 4;
 /// Maximum number of bytes queued for writing.
 const MAX_QUEUED_BYTES: u64 = 64 << 20;
-/// Queued writes may hold at most the memory limit divided by this value, because a hung disk never releases that
-/// memory.
+/// Queued writes may hold at most `1 / MAX_QUEUED_SHARE` of the memory limit, because a hung disk never releases that memory.
 const MAX_QUEUED_SHARE: u64 = 8;
 /// Base timeout of a read. Large records get more time, according to `MIN_BYTES_PER_SECOND`.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,15 +74,15 @@ pub(super) struct Directory {
     /// The ids of the erasures that earlier processes applied to this directory. `None` if those processes left no
     /// segment.
     pub(super) erased_before: Option<HashSet<u64>>,
-    /// The URLs that earlier processes refreshed.
+    /// The URLs that users refreshed before the last restart, as stored in this directory.
     pub(super) refreshed_before: Vec<String>,
     /// Whether the indexes of the segments that earlier processes wrote have been loaded.
     restored: watch::Sender<bool>,
     /// Tombstones of invalidated objects that are not yet on the device. Each invalidation writes all pending
     /// tombstones.
     unwritten: Mutex<Vec<Tombstone>>,
-    /// Held across an await, while a thread of the disk writes the tombstones. The guard moves to that thread, so a caller
-    /// that is cancelled or times out does not release it early.
+    /// Serializes writes to the tombstone file, and is held across an await. The guard moves to the I/O thread, so that the
+    /// lock is not released early if the caller is cancelled or times out.
     writing_tombstones: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -143,8 +143,8 @@ impl Directory {
             }
         }
         segments.sort_unstable();
-        // Start above every record number in use. A segment number spans 2^32 record numbers, more than any process
-        // assigns.
+        // Start numbering above every record number in use. Each segment number corresponds to a range of 2^32 record numbers,
+        // which is more than a process ever assigns.
         let after_forgotten = forgotten.end().div_ceil(1 << 32).min(u32::MAX.into()) as u32;
         let next_segment = segments.last().map_or(0, |(number, _)| number + 1).max(after_forgotten);
         let next_record = u64::from(next_segment) << 32;
@@ -417,7 +417,7 @@ impl Directory {
     /// the applied erasures. Waits for the result.
     pub(super) async fn erase(&self, matches: UrlMatcher, applied: Vec<u64>) -> Result<()> {
         let (done, finished) = oneshot::channel();
-        // If the writer has ended, `done` is dropped.
+        // A send error can be ignored: if the writer thread has ended, `done` is dropped, which the receiver sees as an error.
         let _ = self.queue.send(Command::Erase { matches, applied, done });
         let erased = finished.await.unwrap_or_else(|_| Err(io::Error::other("it is closed")));
         erased.map_err(|error| Error::internal(format!("disk: {}: {error}", self.path().display())))
@@ -465,7 +465,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Replaces the file of refreshed URLs. It takes turns with the writes of tombstones, and has their timeout.
+    /// Replaces the file that lists the refreshed URLs. This uses the same lock and the same timeout as writing tombstones.
     pub(super) async fn write_refreshed(&self, urls: &(dyn Fn() -> Vec<String> + Sync)) {
         let write = async {
             let writing = Arc::clone(&self.writing_tombstones).lock_owned().await;

@@ -26,8 +26,8 @@ pub(super) type InUse = Box<dyn Fn(&RecordKey) -> bool + Send + Sync>;
 pub(super) struct DirectoryState {
     pub(super) files: Files,
     pub(super) room: Room,
-    /// Locked to look up, add or invalidate records. An invalidation holds the indexes of all directories, in their order,
-    /// while it also invalidates memory.
+    /// The in-memory index of the directory's records. It is locked to look up, add or invalidate records. An invalidation
+    /// locks the indexes of all directories, in directory order.
     pub(super) index: Mutex<Index>,
     pub(super) tombstones: TombstoneFile,
     pub(super) reads: Health,

@@ -24,7 +24,8 @@ use super::{DiskCache, blocks};
 
 const NAME: &str = "erased";
 const VERSION: u64 = 1;
-/// How long after `DiskCache::hold` reads wait for `DiskCache::release`. After this time, reads miss until the release.
+/// Maximum time for which reads wait while the disk cache is blocked at startup, counted from `DiskCache::hold`. After that,
+/// reads are treated as misses until `DiskCache::release` is called.
 const HOLD_PATIENCE: Duration = Duration::from_secs(10);
 const ZEROS_BYTES: u64 = 1 << 20;
 
@@ -112,8 +113,8 @@ impl DiskCache {
         timeout_at(deadline, self.held.subscribe().wait_for(Option::is_none)).await.is_ok()
     }
 
-    /// Returns whether earlier processes applied the erasure `id` to all segments that they left, or `None` if they
-    /// left no segments.
+    /// Returns whether the erasure `id` was applied to all cache files before the last restart. Returns `None` if there were no
+    /// cache files at startup.
     pub fn was_erased(&self, id: u64) -> Option<bool> {
         let known = self.directories.iter().filter_map(|directory| directory.erased_before.as_ref());
         known.map(|applied| applied.contains(&id)).reduce(|a, b| a && b)

@@ -233,7 +233,8 @@ impl Index {
             let RecordKey { object, part } = &record.key;
             let Some(written) = open.0.get(&object.url).filter(|written| written.id == *object) else { continue };
             let stored = self.finished.object_in(segment, object);
-            // A record that was dropped after a failed read is still in the file, so its object is tracked in any case.
+            // Always track the object, even if its record was removed from the index after a failed read. The record is still
+            // in the file.
             if let Some(location) = written.records.get(part).filter(|location| location.position == record.position) {
                 stored.records.insert(*part, *location);
             }
@@ -296,8 +297,8 @@ impl Index {
         }
     }
 
-    /// Returns the number and the size in bytes of a finished segment of which at least a quarter has moved to other
-    /// nodes.
+    /// Finds a finished segment in which at least a quarter of the bytes have moved to other nodes. Returns the segment's
+    /// number and its size in bytes.
     pub(super) fn sparse_segment(&self) -> Option<(u32, u64)> {
         self.released.iter().find_map(|(&number, &released)| {
             self.segments.get(&number).map(|segment| (number, segment.bytes)).filter(|(_, bytes)| released >= bytes / 4)

@@ -141,7 +141,7 @@ pub enum WriteReason {
     Loaded,
     /// A second request used the data in memory.
     Reused,
-    /// The data is now encoded better than the record on disk.
+    /// The data has been re-encoded in a better format, and should replace the existing record on disk.
     Improved,
     /// The process is shutting down, so the write limit does not apply.
     Leaving,

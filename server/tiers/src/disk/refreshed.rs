@@ -1,6 +1,6 @@
-//! The URLs that were refreshed while a directory may have held their footers.
+//! Persists the URLs that users have refreshed, because the disk cache may still hold outdated footers for them.
 //!
-//! The footer of an immutable object is taken from disk without a request to the store, so a refresh must outlast the process.
+//! The footer of an immutable object is read from disk without revalidation, so a refresh must be remembered across restarts.
 //! The file `refreshed` holds `{"refreshed":1,"urls":["s3://lake/a.parquet"]}`. Earlier releases ignore the file.
 
 use std::io::{self, BufReader};
@@ -21,7 +21,8 @@ struct RefreshedFile {
     urls: Vec<String>,
 }
 
-/// Returns the stored URLs. If the file cannot be read, returns the empty URL, which covers everything.
+/// Returns the stored list of refreshed URLs. If the file cannot be read, returns a single empty URL, which marks every object
+/// as refreshed.
 pub(super) fn read(files: &Files) -> Vec<String> {
     match files.open(NAME).and_then(|(file, _)| Ok(serde_json::from_reader(BufReader::new(file))?)) {
         Ok(RefreshedFile { version: VERSION, urls }) => urls,
@@ -30,7 +31,8 @@ pub(super) fn read(files: &Files) -> Vec<String> {
     }
 }
 
-/// Replaces the file atomically. If that fails, as on a full device, leaves an empty file, which cannot be read.
+/// Atomically replaces the file of refreshed URLs. If that fails, for example on a full device, an empty file is left, which
+/// makes the next start treat every object as refreshed.
 pub(super) fn write(files: &Files, urls: Vec<String>) -> io::Result<()> {
     let replace = || {
         let file = files.create(PARTIAL_NAME)?;

@@ -420,7 +420,7 @@ async fn a_disk_that_hangs_is_left_alone() {
     let (hanging, released) = (Arc::clone(&hangs), Mutex::new(released));
     let cache = open_with(directory.path(), move |operation| {
         if operation == Operation::Read && hanging.load(Ordering::Relaxed) {
-            // Returns once the sender is dropped.
+            // Block until the test drops the sender.
             let _ = released.lock().unwrap().recv();
         }
         Ok(())

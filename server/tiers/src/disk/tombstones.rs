@@ -75,8 +75,8 @@ pub(super) fn read(files: &Files) -> io::Result<ForgottenObjects> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(error) => return Err(error),
     };
-    // Ignore a partial last line: a full disk leaves one, and its write was never acknowledged. A complete line
-    // followed by another byte than a newline is damage.
+    // Ignore an incomplete last line, which a full disk can leave behind, because that write was never acknowledged. However, a
+    // complete entry that is followed by anything but a newline indicates corruption.
     let last = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
     if text[last..].split_last().is_some_and(|(_, line)| parse(line).is_none()) {
         text.truncate(last);

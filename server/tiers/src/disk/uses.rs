@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::memory::DiskAdmission;
 
-/// The coldest `1 / STALE_DIVISOR` of the segments count as stale. A record is copied out of an evicted segment if it
-/// was read after those segments were last used.
+/// The least recently used `1 / STALE_DIVISOR` of the segments count as stale. When a segment is evicted, a record in it is
+/// preserved if it was read more recently than any stale segment was used.
 const STALE_DIVISOR: usize = 8;
 /// Maximum number of segments that one round of eviction skips because most of their records are in memory.
 pub(crate) const MAX_SPARED: usize = 4;
@@ -95,7 +95,8 @@ impl SegmentUses {
         self.order.iter().map(|((_, number), bytes)| (*number, *bytes))
     }
 
-    /// Returns the logical time after which a record must have been read to be worth copying out of an evicted segment.
+    /// Returns the cutoff on the logical clock for preserving records. When a segment is evicted, its records that were read
+    /// after this time are copied to a new segment.
     pub(crate) fn stale_at(&self) -> u64 {
         self.order.keys().nth(self.order.len() / STALE_DIVISOR).map_or(0, |(used_at, _)| *used_at)
     }

@@ -8,7 +8,8 @@ use super::evict::Memory;
 use super::history::{CAPACITY_TICKS, History, rank};
 use super::policy::Segment;
 
-/// Number of uses without a quick reuse after which a key is assumed to belong to a looping scan.
+/// Number of consecutive uses at long intervals after which a key is assumed to belong to a repeated scan that is larger than
+/// the cache.
 const LOOP_USES: u8 = 2;
 
 /// The admission decision for one use of a key.
@@ -29,8 +30,7 @@ impl Memory {
         self.clock.load(Ordering::Relaxed)
     }
 
-    /// Advances the logical clock in proportion to the share of the capacity that `weight_bytes` is, and returns the
-    /// new tick.
+    /// Advances the logical clock in proportion to `weight_bytes / capacity`, and returns the new time.
     pub(super) fn tick(&self, weight_bytes: u64) -> u64 {
         let share = weight_bytes as f64 / self.capacity_bytes().max(1) as f64;
         let ticks = ((share * CAPACITY_TICKS as f64) as u64).clamp(1, CAPACITY_TICKS);
@@ -63,8 +63,8 @@ impl Judge<'_> {
             let protected_bytes = memory.protected_bytes.load(Ordering::Acquire).saturating_add(weight_bytes);
             protected_bytes as f64 <= memory.budget.unpinned_capacity() as f64 * share
         };
-        // Prefetching slightly reorders the uses of a looping scan. To allow for that, the victim must have been idle
-        // 1.5 times as long as this key.
+        // Prefetching slightly reorders the accesses of a repeated scan. To tolerate that, this key displaces the eviction
+        // candidate only if the candidate has been idle 1.5 times as long.
         let margin = history.tick.saturating_sub(before.tick) / 2;
         let outranks = |segment: Segment, rank: u64| {
             memory.coldest(segment).is_none_or(|(victim, _)| victim.rank.saturating_add(margin) < rank)

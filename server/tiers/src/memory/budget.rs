@@ -37,7 +37,7 @@ pub(super) struct Budget {
     state: Mutex<BudgetState>,
     /// A copy of the capacity in bytes, so that each use of an entry can read the capacity without taking the lock.
     capacity: AtomicU64,
-    /// Notified whenever a waiting reservation may have come to fit.
+    /// Notified whenever memory may have become available for a waiting reservation.
     pub(super) released: Notify,
 }
 
@@ -150,7 +150,8 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Atomically releases the `reserved` bytes of a load, and counts the loaded value's `weight` as streaming.
+    /// Atomically releases the `reserved` bytes of a finished load, and counts the loaded value's `weight` as memory that is in
+    /// use outside the cache.
     pub(super) fn reserved_to_streaming(&self, reserved: u64, weight: u64) {
         {
             let usage = &mut self.lock().usage;
@@ -160,8 +161,8 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Atomically moves `weight` bytes from streaming to resident, and `replaced_weight` bytes the other way. Returns
-    /// `false` and changes nothing if the resident bytes would exceed the capacity.
+    /// Atomically counts `weight` bytes as cached instead of as held only by readers, and does the reverse for
+    /// `replaced_weight` bytes. Returns `false` and changes nothing if the cached bytes would exceed the capacity.
     pub(super) fn streaming_to_resident(&self, weight: u64, replaced_weight: u64) -> bool {
         let mut state = self.lock();
         let resident = (state.usage.resident - replaced_weight).saturating_add(weight);
@@ -207,7 +208,7 @@ impl Budget {
         self.released.notify_waiters();
     }
 
-    /// Adds streaming bytes, even if they exceed the limit.
+    /// Counts `bytes` as memory that readers use outside the cache, even if that exceeds the limit.
     pub(super) fn add_streaming(&self, bytes: u64) {
         self.lock().usage.streaming += bytes;
     }

@@ -18,8 +18,8 @@ use super::reserve::Reservation;
 use super::stats::{CacheStats, Counters};
 
 const METADATA_SHELTER_DIVISOR: u64 = 128;
-/// The protected entries of a cache with a reserved share of the memory are evicted last, as long as they take at most the
-/// capacity divided by this value.
+/// In the caches of metadata and results, reused entries are evicted last as long as they take at most `1 / FAVOURED_DIVISOR`
+/// of the memory capacity.
 const FAVOURED_DIVISOR: u64 = 8;
 
 /// A type that can be used as the key of a cache.
@@ -59,9 +59,9 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     /// Creates an empty cache for entries that are small but expensive to compute, and are therefore sheltered from
     /// eviction.
     ///
-    /// Any reuse protects an entry. Protected entries outrank the hottest entries of other caches while they take at
-    /// most an eighth of the capacity. Entries on probation do so too while they take at most the capacity divided by
-    /// `shelter_divisor`.
+    /// An entry becomes protected on its first reuse. Protected entries are evicted only after all entries of ordinary caches,
+    /// as long as they take at most an eighth of the capacity. Entries that were not reused yet get the same priority, up to
+    /// `1 / shelter_divisor` of the capacity.
     pub fn sheltered(memory: &Arc<Memory>, partitions: usize, shelter_divisor: u64) -> Arc<Self> {
         let partitions = (0..partitions.max(1)).map(|_| (Mutex::new(Partition::new()), OldestTicks::default())).collect();
         let cache = Arc::new(Self {
@@ -192,8 +192,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     #[doc(hidden)]
     pub fn may_grow(&self, key: &K, bytes: u64) -> bool {
         let capacity_bytes = self.memory.capacity_bytes();
-        // The small gap that each eviction leaves does not count as free space, because filling it repeatedly would
-        // evict ever more entries.
+        // Require more free space than the small gap that an eviction leaves. If entries could grow into that gap each time,
+        // they would gradually push out more and more other entries.
         let has_room = self.memory.usage().resident.saturating_add(bytes) <= capacity_bytes - capacity_bytes / 16;
         bytes == 0 || has_room || self.is_hot(key)
     }

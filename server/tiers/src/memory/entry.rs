@@ -10,7 +10,8 @@ use super::reserve::Reservation;
 /// A shared handle that keeps a value in memory, even if the cache evicts the entry.
 pub type Pinned<V> = Arc<Entry<V>>;
 
-/// A value that counts against the budget: as resident while it is cached, and as streaming before and afterwards.
+/// A value that counts against the memory budget. It counts as resident while it is in the cache, and as streaming (held only
+/// by readers) before insertion and after eviction.
 #[derive(Debug)]
 pub struct Entry<V> {
     // Fields are dropped in this order, so the bytes are released only after the value has been freed.
@@ -50,7 +51,7 @@ impl<V> Entry<V> {
         fits
     }
 
-    /// Counts the entry as streaming instead of resident. Only the first call has an effect.
+    /// Counts the entry's bytes as held only by readers, after the entry has left the cache. Only the first call has an effect.
     pub(super) fn detach(&self) {
         if self.charge.resident.swap(false, Ordering::AcqRel) {
             self.charge.budget.resident_to_streaming(self.charge.weight);

@@ -24,10 +24,11 @@ pub struct MemoryConfig {
 
 /// The interface through which the shared memory evicts entries from a cache.
 pub(super) trait Evict: Send + Sync {
-    /// Returns the entry that this cache offers for eviction when the victim is to come from `segment`.
+    /// Returns this cache's next eviction candidate for the given LRU `segment`.
     fn candidate(&self, segment: Segment) -> Option<Victim>;
 
-    /// Evicts the entry that is now last in the victim's list. Returns `false` if that list has become empty.
+    /// Evicts the least recently used entry of the LRU list that `victim` came from. Returns `false` if that list has become
+    /// empty.
     fn evict(&self, victim: Victim) -> bool;
 
     /// Unpins an arbitrary entry. Returns `false` if no entry is pinned.
@@ -101,7 +102,8 @@ impl Memory {
         self.budget.limit()
     }
 
-    /// Creates an empty lease, in which a reader can keep revocable state between two batches.
+    /// Creates an empty lease. A reader stores its state in the lease between two batches, so that the state can be dropped if
+    /// memory is needed.
     pub fn lease<T: Send + 'static>(&self) -> Lease<T> {
         self.leases.lease()
     }

@@ -8,19 +8,19 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
 /// Number of ticks by which the clock advances when entries that fill the whole capacity are each used once.
 pub(super) const CAPACITY_TICKS: u64 = 1 << 24;
-/// Maximum logical time between two uses of a key for the second use to raise the key's protection from eviction by one level.
-/// A loop over more data than the capacity never reuses a key this soon.
+/// Maximum logical time between two uses of a key for the second use to count as a quick reuse. Each quick reuse makes the key
+/// harder to evict. A repeated scan of more data than the cache holds never reuses a key this soon.
 const QUICK_TICKS: u64 = CAPACITY_TICKS * 3 / 5;
-/// Logical time that each level of heat (a count of quick reuses) adds to a key's last use when entries are ordered for
-/// eviction.
+/// Eviction bonus per quick reuse of a key, in ticks of the logical clock. The key is ranked as if it had last been used this
+/// much later.
 const HEAT_TICKS: u64 = 4 * CAPACITY_TICKS;
 pub(super) const MAX_HEAT: u8 = 3;
 
 /// Maximum number of ghosts (histories of evicted keys) per entry of a partition. [`MIN_GHOSTS`] are always allowed.
 const GHOSTS_PER_ENTRY: usize = 6;
 const MIN_GHOSTS: usize = 4_096;
-/// Largest factor by which the hash of an evicted key scales the age of its access history. The longest-lived histories last
-/// this many times as long as the shortest-lived.
+/// When the access histories of evicted keys are pruned, each age is multiplied by a pseudo-random factor from 1 to this value.
+/// Some histories thus survive up to this many times as long as others.
 const MAX_LUCK: u32 = 32;
 
 /// The access history of a key, packed into 12 bytes.
@@ -32,7 +32,7 @@ pub(super) struct History {
     /// A fingerprint of the request that last used the key.
     request: u16,
     pub(super) heat: u8,
-    /// Number of uses since the key's last quick reuse.
+    /// Number of consecutive uses of the key that each came a long time after the previous use.
     pub(super) slow_uses: u8,
 }
 
@@ -84,16 +84,17 @@ impl Ghosts {
         if self.0.is_empty() { None } else { self.0.remove(&fingerprint(key)) }
     }
 
-    /// Resets the count of a key's slow uses.
+    /// Resets an evicted key's count of uses at long intervals, so that the key is no longer treated as part of a repeated scan
+    /// that exceeds the cache.
     pub(super) fn forgive(&mut self, key: &impl Hash) {
         self.0.entry(fingerprint(key)).and_modify(|ghost| ghost.slow_uses = 0);
     }
 
-    /// Stores the history of a key that is not resident. If the ghosts then exceed the limit for a partition with
-    /// `entries` entries, about half of the ghosts are dropped.
+    /// Stores the access history of a key that is not cached. The number of such histories is limited relative to `entries`,
+    /// the number of entries in the partition. If the limit is exceeded, about half of the histories are dropped.
     ///
-    /// The oldest ghosts are dropped, but each age is first multiplied by a factor derived from the key's hash. As a
-    /// result, some keys of a loop are recognised even if the loop has far more keys than there are ghosts.
+    /// The oldest histories are dropped, but each age is first multiplied by a factor derived from the key's hash. Some keys of
+    /// a repeated scan are therefore recognised even if the scan has far more keys than can be remembered.
     pub(super) fn put(&mut self, key: &impl Hash, history: History, entries: usize, now: u64) {
         self.0.insert(fingerprint(key), history);
         if self.0.len() <= MIN_GHOSTS.max(entries * GHOSTS_PER_ENTRY) {

@@ -163,9 +163,9 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         counted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Removes the in-flight record for which `is_own` returns `true`, and inserts the entry if that record still
-    /// existed, the record asked for caching, and the entry fits. Other entries are evicted to make room, unless the
-    /// key is part of a looping scan.
+    /// Finishes a load by removing its in-flight record, which `is_own` identifies. The entry is cached if that record still
+    /// existed, caching was requested, and the entry fits. Other entries are evicted to make room, unless the key belongs to a
+    /// repeated scan that exceeds the cache.
     ///
     /// The decision, the accounting and the insertion happen under one hold of the partition's lock, which is released
     /// only to evict.

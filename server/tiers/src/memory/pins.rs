@@ -53,8 +53,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         let unpinned = self.with_partition(key, |partition| {
             partition.unpin(key, self.memory.tick(0)).inspect(|&weight_bytes| self.add_to(Segment::Probation, weight_bytes))
         });
-        // Update the budget only after the partition has published the entry, so that a waiter that this wakes can
-        // evict the entry.
+        // Update the budget only after the entry has become visible to eviction. The update wakes tasks that wait for memory,
+        // and they must be able to evict the entry.
         if let Some(weight_bytes) = unpinned {
             self.memory.budget.unpin(weight_bytes);
         }

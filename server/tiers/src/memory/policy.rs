@@ -40,9 +40,9 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// Returns the segment to evict from next, or `None` if both segments are empty.
     fn victim(&self, candidates: EvictionCandidates) -> Option<Segment>;
 
-    /// Returns the protected segment's share of the capacity. Once that share is full, a reused entry is protected only
-    /// if it is reused sooner than a protected entry. With `None`, every reuse counts, every loaded entry is admitted,
-    /// and each segment is in plain LRU order.
+    /// Returns the fraction of the capacity for the protected segment. Once that segment is full, an entry joins it only if the
+    /// entry is reused at shorter intervals than an existing member. `None` disables this admission control: every reuse
+    /// counts, every loaded entry is cached, and each segment is a plain LRU list.
     fn guarded_share(&self) -> Option<f64> {
         None
     }
@@ -99,7 +99,7 @@ pub struct DiskAdmission {
 impl DiskAdmission {
     const CAPACITY_TICKS: u64 = 1 << 20;
     const TIME_BITS: u32 = 48;
-    /// Bytes of disk capacity for each load that is tracked. Chunks are usually larger than this.
+    /// The table of recent loads has one slot per this many bytes of disk capacity. Chunks are usually larger than this.
     const BYTES_PER_LOAD: u64 = 128 << 10;
     const LOADS: RangeInclusive<u64> = 1 << 13..=1 << 24;
 
@@ -114,8 +114,8 @@ impl DiskAdmission {
         Self { loads: vec![0; loads as usize].into(), clock: 0, capacity_bytes }
     }
 
-    /// Records a load, and returns whether to write the entry to disk. That is the case if the disk `has_room`, or if
-    /// at most the disk's capacity in bytes has been loaded since the entry's previous load.
+    /// Records a load, and returns whether to write the entry to disk. The entry is written if the disk `has_room`, or if the
+    /// data loaded since the entry's previous load would fit on the disk.
     pub fn on_load(&mut self, key_hash: u64, bytes: u64, has_room: bool) -> bool {
         let loaded_at = self.note_load(key_hash, bytes);
         has_room || loaded_at.is_some_and(|loaded_at| self.clock - loaded_at <= Self::CAPACITY_TICKS)

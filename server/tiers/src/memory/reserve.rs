@@ -117,7 +117,8 @@ impl Memory {
                     return Ok(reservation);
                 }
                 if !self.leases.revoke_paused() {
-                    // Retry after `PAUSE` even without a release, because a reader may count as paused by then.
+                    // Retry after `PAUSE` even if no memory was released. By then a reader may have been idle long enough for
+                    // its memory to be reclaimed.
                     let _ = tokio::time::timeout(PAUSE, released).await;
                 }
             }

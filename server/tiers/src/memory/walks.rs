@@ -11,15 +11,16 @@ use super::evict::Memory;
 
 /// Number of entries above which iterating over a cache takes several milliseconds, and counts as blocking work.
 pub(super) const LONG_WALK_ENTRIES: usize = 50_000;
-/// The pause between repeated walks over a cache, as a multiple of a walk's duration. It limits walks to 2 % of a core.
+/// The pause between two full iterations over a cache, as a multiple of the time that one iteration takes. This limits such
+/// iterations to 2 % of a core.
 pub const WALK_PAUSE_FACTOR: u32 = 50;
 const PARTITION_BYTES: u64 = 1 << 30;
 /// Maximum number of partitions of a cache. The number is limited because each eviction compares all partitions.
 const MAX_PARTITIONS: u64 = 1_024;
 
 impl Memory {
-    /// Returns the number of partitions for a cache that may fill the capacity divided by `share_divisor`: one per GiB,
-    /// but no fewer than `at_least`.
+    /// Returns the number of partitions for a cache that may use `1 / share_divisor` of the memory capacity. There is one
+    /// partition per GiB, and no fewer than `at_least`.
     #[doc(hidden)]
     pub fn partitions(&self, share_divisor: u64, at_least: usize) -> usize {
         at_least.max((self.capacity_bytes() / share_divisor / PARTITION_BYTES).min(MAX_PARTITIONS) as usize)

@@ -104,7 +104,8 @@ struct SizingState {
     /// One disk model for each scale. Empty if the node has no disk.
     disks: Vec<DiskModel>,
     extra: ExtraMisses,
-    /// Store bytes of all sampled uses. `taken_bytes` counts only the uses that the models processed.
+    /// Total size in the object store of all sampled chunk accesses, in bytes. `taken_bytes` is the part that was actually
+    /// simulated.
     offered_bytes: f64,
     taken_bytes: f64,
     period_began: Instant,

@@ -1,4 +1,5 @@
-//! Loads footers through their owner, which also sends the extra bytes of the same read: a small object, or a page index.
+//! Loads a footer through the node that owns it. That node also forwards any data that it fetched together with the footer: a
+//! whole small object, or a page index.
 //!
 //! A response consists of a line of JSON, the extra bytes, and the footer's bytes. The owner reports the footer's age as of the
 //! request's arrival, and the requesting node subtracts that age from the time at which it sent the request. So no footer seems
@@ -29,7 +30,8 @@ use crate::plan::Catalog;
 const FORMAT: u32 = 1;
 /// Maximum time to wait for the owner, including its own requests to the store.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long peer requests are paused after a failure: to all peers for a wrong footer, or to owners for a whole source.
+/// How long this node stops requesting footers from peers after a failure. A wrong footer suspends requests for that object to
+/// all peers. A failed load suspends requests to footer owners for the whole source.
 const PAUSE: Duration = Duration::from_secs(30);
 
 /// Sends a request to the footer's owner. `None` if this node is the owner, or if the owner does not take the request.
@@ -58,16 +60,17 @@ struct ResponseHead {
     table: u64,
     /// Start and length of the bytes that came with the footer.
     along: (u64, usize),
-    /// The hash of all bytes after the head.
+    /// A checksum of the response, excluding this header.
     hash: u64,
-    /// The requests and bytes that the store served for this request.
+    /// The number of requests that the responding node sent to the object store for this footer, and the number of bytes that
+    /// it read.
     reads: (u64, u64),
 }
 
 type Response = Result<ResponseHead, (ErrorKind, String)>;
 
 impl FooterCache {
-    /// Requests a footer from its owner, and on success stores it in `read` in place of the other peers' response.
+    /// Requests a footer from the node that owns it. On success, stores the footer in `read`, so that no other peer is queried.
     ///
     /// Returns the id of the footer's table, and any extra bytes that came with the footer.
     ///
@@ -83,7 +86,8 @@ impl FooterCache {
         let root = object.source().root();
         let is_paused = |key: &str| self.lock().paused.peek(key).is_some_and(|at| at.elapsed() < PAUSE);
         if is_paused(object.url()) {
-            // The data did not match a peer's footer. Any peer would send the same footer again, so only the store is trusted.
+            // A peer recently sent a footer that did not match this object's data. Other peers would send the same footer, so
+            // read it from the store.
             read.answer = ready(None).boxed();
             return Ok((0, None));
         }
@@ -132,8 +136,8 @@ fn parse(response: &Bytes, sent_at: Instant, meter: &ScanMeter) -> Option<Result
 }
 
 impl Catalog {
-    /// Builds the response for another node, which has already checked its caller's rights. `whole` returns the whole object, if
-    /// it should be sent too.
+    /// Builds the response to another node's request for a footer. That node has already checked the user's permissions.
+    /// `whole` returns the object's bytes if they should be sent with the footer.
     pub(crate) async fn footer_for_peer(
         &self,
         request: &OwnerRequest,
@@ -170,7 +174,8 @@ impl Catalog {
     async fn load_for_peer(&self, request: &OwnerRequest, meter: &Arc<ScanMeter>) -> Result<(Arc<PackedFooter>, Duration)> {
         let arrived_at = Instant::now();
         let object = &self.sources().object(&request.url, &Caller::everybody())?;
-        // The requesting node may have started after a refresh, so exclude footers that were confirmed before the refresh.
+        // The requesting node may have started after the table was refreshed, and so may not know of the refresh. Do not send
+        // it a footer that was last validated before the refresh.
         let refreshed_at = self.tables.refreshed_at(&request.url).filter(|_| request.version.is_none());
         let since = request.max_age.and_then(|age| arrived_at.checked_sub(age)).max(refreshed_at);
         let table = request.table.and_then(|(id, age)| Some(TableIdentity { id, known_since: arrived_at.checked_sub(age)? }));

@@ -14,13 +14,14 @@ impl FooterCache {
         self.resident.residency(&object.url)
     }
 
-    /// Returns the id of the Iceberg or Delta table to which a resident footer's version is known to belong, or 0 if there is
-    /// none.
+    /// Returns the id of the Iceberg or Delta table that this object version belongs to, according to its cached footer.
+    /// Returns 0 if the table is unknown.
     pub(crate) fn table_of(&self, object: &ObjectId) -> u64 {
         self.of_id(object).map_or(0, |footer| footer.table.load(Ordering::Relaxed))
     }
 
-    /// Adopts another node's result of [`FooterCache::table_of`], which saves a revalidation with the store.
+    /// Records which Iceberg or Delta table a cached footer belongs to, as reported by [`FooterCache::table_of`] on another
+    /// node. This saves a revalidation with the store.
     pub(crate) fn adopt_table(&self, object: &ObjectId, table: u64) {
         if let Some(footer) = self.of_id(object).filter(|_| table != 0) {
             footer.table.store(table, Ordering::Relaxed);

@@ -48,11 +48,12 @@ pub type PeerFooterFuture = BoxFuture<'static, Option<PeerFooter>>;
 pub(super) struct PeerFooterRead {
     pub(super) answer: PeerFooterFuture,
     pub(super) query: PeerFooterQuery,
-    /// When a listing confirmed the wanted version, regardless of when the peers last confirmed it.
+    /// The time at which a listing showed the requested version to be current. It is used if it is later than the validation
+    /// time that the peer reports.
     pub(super) confirmed_at: Option<Instant>,
     /// Whether the source is immutable, so that the object has only one version.
     pub(super) is_immutable: bool,
-    /// The Iceberg or Delta table to which the footer must be known to belong.
+    /// If set, the footer is accepted only if it is known to belong to this Iceberg or Delta table.
     pub(super) table: Option<TableIdentity>,
 }
 

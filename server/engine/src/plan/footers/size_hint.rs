@@ -3,11 +3,11 @@
 /// Size of the first read of an object of unknown size, which covers the footer and page index of most files. A listed object of
 /// at most this size is read whole.
 const DEFAULT_TAIL_BYTES: u64 = 64 << 10;
-/// The first read of a listed object covers its size divided by this, and at least `MIN_TAIL_BYTES`. The read is kept small,
-/// because the object's rows may never be needed.
+/// When an object's size is known from a listing, the first read for its footer covers the last `1 / LISTED_TAIL_SHARE` of the
+/// object, and at least `MIN_TAIL_BYTES`. The read is kept small, because the object's rows may never be needed.
 const LISTED_TAIL_SHARE: u64 = 1_024;
 const MIN_TAIL_BYTES: u64 = 16 << 10;
-/// Maximum size of a first read that is guessed from other objects' footers.
+/// Maximum size in bytes of the first read for a footer, when that size is estimated from the footers of other objects.
 const MAX_TAIL_BYTES: u64 = 4 << 20;
 /// Maximum size of an object whose footer and data are read in one request, once its directory is known to hold small objects. At
 /// 100 MB/s, that costs less than a second request.
@@ -21,15 +21,18 @@ pub(super) enum ObjectSize {
     /// The size in bytes, from a listing or a table's metadata.
     Listed(u64),
     Unknown,
-    /// The size is unknown, but the request names the object itself, so its rows are read next.
+    /// The size is unknown. The request names this single object and will read its rows next, so a small object is worth
+    /// fetching whole.
     MayBeSmall,
-    /// The number of bytes that the node which requests the footer would read.
+    /// The footer is read on behalf of another node. The value is the number of bytes that this other node would have read from
+    /// the end of the object.
     OfPeer(u64),
 }
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct SizeHint {
-    /// Slightly more than the size of the longest recent metadata, in bytes from the end of the object.
+    /// Number of bytes to read from the end of an object to get its metadata. This is slightly more than the largest metadata
+    /// seen recently.
     tail_bytes: u64,
     /// Size of the last small object, in bytes.
     small_size: u64,
@@ -38,16 +41,16 @@ pub(super) struct SizeHint {
 }
 
 impl SizeHint {
-    /// Returns the directory whose objects share an estimate of their footer size, which is the parent of all `key=value`
-    /// directories.
+    /// Returns the directory under which the footer size estimate for `url` is stored. All `key=value` partitions of a table
+    /// share the estimate of their common parent directory.
     pub(super) fn directory_of(url: &str) -> &str {
         let directory = url.rsplit_once('/').map_or("", |(directory, _)| directory);
         let table = directory.split_once('=').and_then(|(before, _)| before.rsplit_once('/'));
         table.map_or(directory, |(table, _)| table)
     }
 
-    /// Returns the estimate of the footer size, updated with an object of `size` bytes, whose metadata takes the last
-    /// `tail_bytes`.
+    /// Returns the footer size estimate after observing one more object. `size` is the object's size, and `tail_bytes` is the
+    /// size of the metadata at its end.
     pub(super) fn after(self, tail_bytes: u64, size: u64) -> Self {
         // The effect of one long footer decays over a few dozen short footers.
         let tail_bytes = (tail_bytes + tail_bytes / 8).max(self.tail_bytes - self.tail_bytes / 16).min(MAX_TAIL_BYTES);

@@ -1,4 +1,4 @@
-//! Footers during an outage of their store (`object/revalidation.rs`).
+//! Serves cached footers while their object store is down (see `object/revalidation.rs`).
 //!
 //! [`FooterCache::get`] takes a footer that is within the stale-if-error window from memory, from disk or from another server, each with its true
 //! age. If that footer is not fresh, it is revalidated here.
@@ -31,8 +31,8 @@ impl ResidentFooter {
 }
 
 impl FooterCache {
-    /// Returns a footer that is fresh according to its source's bound and the log of changes, or the resident footer if the store
-    /// does not respond.
+    /// Returns a footer that is fresh, revalidating the cached footer with the store if it has expired or its object may have
+    /// changed. If the store does not respond, returns the stale footer from memory.
     pub(in crate::plan) async fn revalidate(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -61,7 +61,8 @@ impl FooterCache {
         validity.read(source, (source.store(), Subject::Footer(object.shared_url())), cached, confirm, meter).await
     }
 
-    /// Invalidates a resident footer that the store has refused to confirm. Other servers learn of a deleted object.
+    /// Invalidates a cached footer after the store rejected the request to revalidate it. If the object was deleted, also
+    /// notifies the other servers.
     pub(super) fn note_failure(&self, load: &FooterLoad, error: &Error) {
         let FooterLoad { object, stale, .. } = load;
         if stale.is_none() || !object.source().revalidation().is_invalidated_by(error) {
@@ -81,7 +82,8 @@ impl FooterCache {
         }
     }
 
-    /// Returns when this process last confirmed a footer that is on disk, if that is recent enough for the request `asked`.
+    /// Returns the time at which this process last validated a footer that is cached on disk. Returns `None` if that time is
+    /// unknown, or too long ago for the request `asked`.
     pub(super) fn last_confirmed(&self, footer: &PackedFooter, asked: Option<&PeerFooterRead>) -> Option<Instant> {
         let (version, at) = self.lock().confirmed.peek(footer.object.url())?.clone();
         (footer.version() == Some(&version) && asked?.query.accepts(&version, at)).then_some(at)

@@ -18,7 +18,8 @@ impl FooterCache {
 
     /// Caches a footer from the last bytes of a written object. Returns `None` if the object has already been overwritten.
     ///
-    /// Notices of two puts may arrive in any order. So the store confirms the version, by a conditional request that transfers no data.
+    /// Notifications of two writes to the same object may arrive in either order. The version is therefore checked with the
+    /// store, by a conditional request that transfers no data.
     pub(crate) async fn adopt(
         self: &Arc<Self>,
         object: &ObjectRef,

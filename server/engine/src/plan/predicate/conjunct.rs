@@ -1,4 +1,5 @@
-//! One operand of a filter's `AND`: the unit that is evaluated, proven by statistics, and named in the key of a reusable result.
+//! A conjunct is one operand of a filter's top-level `AND`. Each conjunct is evaluated separately, is checked against
+//! statistics separately, and has its own part in the cache key of a result.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -47,7 +48,8 @@ pub(crate) struct Conjunct {
     /// Numbers of rows that were recently tested, and that matched. They affect only the order of evaluation, never a result.
     tested: AtomicU64,
     matched: AtomicU64,
-    /// Whether the last index lookup of this conjunct's values left few rows. This never affects a result either.
+    /// Whether the last index lookup for this condition left only a few candidate rows. This is only a performance hint, and
+    /// never affects results.
     pub(crate) has_few_candidates: AtomicBool,
 }
 
@@ -98,19 +100,20 @@ impl Conjunct {
         self.sought.get_or_init(|| on_stack(self.is_deep, || sought_values(&self.expr, field.data_type()))).as_ref()
     }
 
-    /// Returns whether the conjunct comes from a join or a top-k. The client checks the rows again, so the scan may keep rows
-    /// that do not match.
+    /// Returns whether this condition is an optional dynamic filter from a join or a top-k. The client checks the rows again,
+    /// so the scan may return rows that fail the condition.
     pub(crate) fn is_hint(&self) -> bool {
         self.is_hint
     }
 
-    /// Returns whether the conjunct may take unbounded time or memory, so that it has to be evaluated under a guard.
+    /// Returns whether evaluating this condition may take unbounded time or memory, in which case it must run under resource
+    /// limits.
     pub(crate) fn is_open_ended(&self) -> bool {
         self.is_open_ended
     }
 
-    /// Returns the columns that states must be grouped by for this conjunct to be evaluated on their keys, or `None` if that is
-    /// impossible.
+    /// Returns the columns that an aggregate must be grouped by, so that this condition can filter its groups instead of the
+    /// input rows. Returns `None` if the condition cannot be applied to groups.
     pub(crate) fn uses(&self) -> Option<Vec<ColumnUse>> {
         self.canonical().filter(|_| !self.is_open_ended && !self.columns.is_empty())?;
         (0..self.columns.len()).map(|column| ColumnUse::exact(&self.schema, column)).collect()
@@ -140,8 +143,8 @@ impl Conjunct {
     }
 
     fn write_canonical(&self) -> Option<Vec<u8>> {
-        // A function is encoded by its name, so the name must fully determine its behavior. The name of a Bloom filter's function
-        // does not.
+        // A function is encoded by its name alone, so the name must fully determine its behavior. That is not true of a
+        // function that tests a Bloom filter, for example.
         let is_opaque = |expr: &Expr| matches!(expr, Expr::ScalarFunction(call) if !is_known_by_name(call.func.name()));
         if self.is_hint || depends_on_time(&self.expr) || self.expr.exists(|expr| Ok(is_opaque(expr))).ok()? {
             return None;
@@ -168,12 +171,12 @@ impl Conjunct {
             let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), arrays, &options);
             let value = batch.map_err(DataFusionError::from).and_then(|batch| self.evaluate_lazily(&batch)?.into_array(rows));
             let value = value.map_err(|error| {
-                // The message travels in a header, which must be short.
+                // Truncate the filter, because error messages are sent in a gRPC header of limited size.
                 let filter: String = self.expr.to_string().chars().take(MAX_EXCERPT_CHARS).collect();
                 of_expression(&error).about(&format!("filter {filter}"))
             })?;
             let Some(value) = value.as_boolean_opt() else { return Ok(BooleanBuffer::new_unset(rows)) };
-            // NULL is not true.
+            // A row for which the condition is NULL does not match.
             Ok(value.nulls().map_or_else(|| value.values().clone(), |nulls| value.values() & nulls.inner()))
         })
     }
@@ -222,7 +225,8 @@ pub(super) fn referenced_columns(expr: &Expr, table: &Schema) -> Result<(Vec<usi
         columns.push(column);
     }
     columns.sort_unstable();
-    // Partition and merged columns may be NULL where the file says otherwise.
+    // Make all fields nullable. Partition columns and columns merged from several files can be NULL even if one file declares
+    // them as required.
     let fields: Vec<_> = columns.iter().map(|&column| table.field(column).clone().with_nullable(true)).collect();
     let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| of_expression(&e).error)?;
     Ok((columns, schema))

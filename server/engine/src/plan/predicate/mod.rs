@@ -59,11 +59,11 @@ const SHALLOW_OPERATORS: usize = 64;
 /// Maximum number of conjuncts into which a filter is split; any further operands stay joined by `AND`. A request's filter,
 /// predicate and hints together have at most 64 conjuncts, one for each bit of [`Predicate::proven`].
 const MAX_CONJUNCTS: usize = 24;
-/// Maximum number of operators in a filter that is simplified without a guard. That is quick even if each operator doubles the
-/// filter.
+/// Maximum number of operators in a filter that is simplified without time and memory limits. Simplifying such a short filter
+/// is fast, even if each operator doubles its size.
 const UNGUARDED_OPERATORS: usize = 16;
-/// Simplification may grow a filter to twice its size plus this many bytes. The limit is needed because the result outlives its
-/// guard, in the scan's plan.
+/// A simplified filter may be at most twice its original size plus this many bytes. The limit is needed because the filter is
+/// then stored in the scan's plan, where the memory limit for simplification no longer applies.
 const MAX_GROWTH_BYTES: usize = 4 << 20;
 const NODE_BYTES: usize = 512;
 /// Maximum number of hints (optional filters from joins and top-k) in a predicate. Further hints are ignored.
@@ -79,8 +79,8 @@ pub(crate) struct Predicate {
     depends_on_time: bool,
     announced: OnceLock<Arc<dyn PhysicalExpr>>,
     pruning: OnceLock<Option<Pruning>>,
-    /// The state for deciding whether to add filter columns to the group keys. The first scan that computes partial aggregates
-    /// sets it, since all scans of a statement share their aggregate and their filter.
+    /// Per-statement state that decides whether to also group by the filter's columns, so that cached aggregates can serve
+    /// other filters. All scans of a statement share this state, and the first scan that aggregates initializes it.
     pub(crate) family: OnceLock<Arc<Family>>,
 }
 
@@ -94,14 +94,14 @@ struct Binder<'a> {
     /// Whether the expressions may nest too deeply for a thread's regular stack. If so, the caller has switched to a larger
     /// stack.
     is_deep: bool,
-    /// Whether the filter is SQL text, in which overflow is always an error. A serialized predicate specifies that for each
-    /// operation, to match its sender's own plan.
+    /// Whether the filter was given as SQL text, in which case arithmetic overflow is always an error. A serialized predicate
+    /// instead states the overflow behavior of each operation, so that the server behaves like the client's query plan.
     is_text: bool,
 }
 
 impl Binder<'_> {
-    /// Binds expressions to `columns`, which begin with the binder's table. Nested fields that the expressions use are added to
-    /// `columns`.
+    /// Binds filter expressions to `columns`, which must start with the table's columns. Any nested field that the expressions
+    /// use is appended to `columns`.
     fn predicate(self, exact: Option<Expr>, hints: Vec<Expr>, columns: &mut FieldColumns) -> Result<Predicate> {
         let depends_on_time = exact.iter().chain(&hints).any(depends_on_time);
         for column in exact.iter().chain(&hints).flat_map(Expr::column_refs) {
@@ -198,7 +198,7 @@ impl Predicate {
             .map_err(|e| Error::new(e.kind, format!("predicate: {}", e.message)))
     }
 
-    /// Returns whether a serialized predicate compares a string literal with one of `columns` that is not of a string type.
+    /// Returns whether the serialized predicate in `bytes` compares a string literal with a non-string column from `columns`.
     pub(crate) fn takes_for_text(bytes: &[u8], columns: &[Field]) -> bool {
         let is_text = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Utf8(_), _));
         let has_other_type = |expr: &Expr| {
@@ -243,8 +243,8 @@ impl Predicate {
         guarded_if(needs_guard, bytes, || Ok(on_deep_stack(bind))).unwrap_or_default()
     }
 
-    /// Returns the conjunction of a request's filter, which has no optional dynamic filters, and its predicate `other`, which
-    /// must have been bound later.
+    /// Combines a request's SQL filter (`self`) and its serialized predicate (`other`) with `AND`. `self` must have no dynamic
+    /// filters, and `other` must have been bound after `self`.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.conjuncts.extend(other.conjuncts);
         Self::new(self.conjuncts, other.table, self.depends_on_time || other.depends_on_time)
@@ -255,7 +255,8 @@ impl Predicate {
         &self.conjuncts
     }
 
-    /// Returns the conjuncts that have to be evaluated in a row group, given what [`Predicate::proven`] returned for it.
+    /// Returns the conjuncts that must still be evaluated in a row group. `proven` is the bit set from [`Predicate::proven`],
+    /// which marks the conjuncts that statistics show to be true for every row.
     pub(crate) fn unproven(&self, proven: u64) -> impl Iterator<Item = &Arc<Conjunct>> {
         self.conjuncts.iter().enumerate().filter(move |(at, _)| proven >> at & 1 == 0).map(|(_, conjunct)| conjunct)
     }
@@ -275,7 +276,7 @@ impl Predicate {
         &self.columns
     }
 
-    /// Returns the names of the columns that a function finds in the conjuncts.
+    /// Calls `find` on each conjunct of the filter, and returns the column names that it collects.
     pub(super) fn columns_found_by(&self, find: fn(&Expr, &DFSchema, &mut Vec<String>)) -> BTreeSet<String> {
         let mut names = Vec::new();
         on_stack(self.is_deep(), || {
@@ -308,7 +309,8 @@ impl Predicate {
     /// Returns a mask of the rows for which the filter is true. `arrays` are the columns of [`Predicate::columns`], in that order
     /// and in the table's types.
     ///
-    /// As in a scan, a conjunct that can fail sees only the rows that match all comparisons and the conjuncts before it.
+    /// The evaluation order is the same as in a scan. Simple comparisons run first. A condition that can fail then runs only on
+    /// the rows that passed those comparisons and all earlier conditions.
     pub(crate) fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> Result<BooleanArray> {
         let mut conjuncts: Vec<_> = self.conjuncts.iter().collect();
         conjuncts.sort_by_key(|conjunct| conjunct.shape().can_fail());
@@ -351,7 +353,8 @@ fn may_be_deep(expr: &Expr) -> bool {
     expressions > SHALLOW_OPERATORS
 }
 
-/// Returns whether binding a SQL filter needs a guard. A short filter without calls, lists or patterns has nothing to compute.
+/// Returns whether a SQL filter must be bound under time and memory limits. A short filter without function calls, lists or
+/// patterns is always cheap to bind.
 fn may_be_open_ended(sql: &str, operators: usize) -> bool {
     operators > UNGUARDED_OPERATORS || sql.contains(['(', '[', '{', '~'])
 }

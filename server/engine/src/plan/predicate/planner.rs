@@ -31,17 +31,17 @@ use crate::plan::StepBound;
 const MAX_FILTER_BYTES: usize = 1 << 20;
 /// Maximum number of operators in a filter. `a OR b OR c …` nests as deep as it is long, and is cloned and dropped recursively.
 pub(super) const MAX_FILTER_OPERATORS: usize = 1_500;
-/// Maximum number of operators in a short item of `IN (…)`, such as `CAST(-1 AS DECIMAL(9, 2))`. A short item that is followed by
-/// another item does not count towards `MAX_FILTER_OPERATORS`.
+/// Maximum number of operators for an item of an `IN` list to count as short, such as `CAST(-1 AS DECIMAL(9, 2))`. Short items
+/// do not count towards `MAX_FILTER_OPERATORS`, except for the last item of the list.
 const MAX_ITEM_OPERATORS: usize = 16;
 /// Size of a stack that is large enough for an expression of `MAX_FILTER_OPERATORS` levels.
 const STACK_BYTES: usize = 16 << 20;
 
-/// Reads filters. Holds `DataFusion`'s functions and rules.
+/// Parses and simplifies filter expressions, using `DataFusion`'s functions and rewrite rules.
 pub(crate) struct Planner {
     state: Opaque<SessionState>,
-    /// A session without the corrections that `state` applies to SQL text, so that a client's predicate means the same as in the
-    /// client's `DataFusion`.
+    /// A session with the default behavior of `DataFusion`, without this server's overrides in `state`. It is used for
+    /// serialized predicates, so that they mean the same here as in the client.
     plain: Opaque<SessionState>,
 }
 
@@ -56,7 +56,8 @@ impl Default for Planner {
 }
 
 impl Planner {
-    /// Resolves the names of a SQL expression. An unquoted name finds a column of any letter case, if there is only one.
+    /// Resolves the column names in a SQL expression. An unquoted name is matched case-insensitively, provided that the match
+    /// is unique.
     pub(super) fn logical(&self, mut expr: SqlExpr, schema: &DFSchema) -> Result<Expr, DataFusionError> {
         flightcache_functions::bind_arrows_of_expr(&mut expr);
         let checked =
@@ -77,7 +78,7 @@ impl Planner {
         Ok(expr.unalias_nested().data)
     }
 
-    /// Coerces types, folds constants and `now()`, and bounds `levenshtein`.
+    /// Simplifies an expression: coerces types, folds constants and `now()`, and limits the work that `levenshtein` may do.
     pub(super) fn simplified(
         &self,
         expr: Expr,
@@ -91,7 +92,7 @@ impl Planner {
             .with_config_options(Arc::clone(options))
             .with_query_execution_start_time(Some(asked_at))
             .build();
-        // Bound the functions first, because constant folding evaluates them.
+        // Limit the work of expensive functions first, because constant folding evaluates them.
         let expr = expr.transform_up(|expr| StepBound.rewrite(expr, schema, options))?.data;
         let expr = exact_literals(expr, schema, options)?;
         let simplifier = ExprSimplifier::new(context);
@@ -100,7 +101,7 @@ impl Planner {
         flightcache_corrections::simplify_filter(&simplifier, expr, schema, is_text)
     }
 
-    /// Returns the session that holds the SQL functions, with their corrections.
+    /// Returns the session that holds the SQL functions, including this server's overrides of the `DataFusion` functions.
     pub(crate) fn functions(&self) -> &SessionState {
         &self.state
     }
@@ -136,7 +137,8 @@ fn count_operators(tokens: &[Token]) -> usize {
     let is = |token: &Token, keywords: &[Keyword]| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
     let mut count = 0;
     let mut depth = 0_usize;
-    // For the outermost open list: the depth of its items, and the count before the current item.
+    // While inside an `IN` list, this holds the nesting depth of the outermost list's items, and the operator count at the
+    // start of the current item.
     let mut list: Option<(usize, usize)> = None;
     let mut is_after_in = false;
     for token in tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))) {
@@ -154,7 +156,8 @@ fn count_operators(tokens: &[Token]) -> usize {
                 count = if count - *before <= MAX_ITEM_OPERATORS { *before } else { count };
                 *before = count;
             }
-            // Further commas may be those of a type or of a subquery, which nest.
+            // Stop treating commas as list separators. After these tokens, a comma may belong to a nested type or a subquery,
+            // which does add depth.
             (Token::Lt | Token::VerticalBarRightAngleBracket, _) => list = None,
             _ if is(token, &[Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS]) => list = None,
             _ => {}
@@ -172,8 +175,8 @@ fn is_operator(token: &Token) -> bool {
     )
 }
 
-/// Returns the exact part of a `flightcache.v1.Predicate`, if it has one, and its optional dynamic filters. If `typed` is
-/// given, `bytes` is only a placeholder.
+/// Splits a `flightcache.v1.Predicate` into its mandatory condition, if any, and its optional dynamic filters. If the already
+/// decoded predicate `typed` is given, `bytes` is only a placeholder.
 pub(super) fn read_parts(bytes: &[u8], typed: Option<&TypedPredicate>) -> Result<(Option<Expr>, Vec<Expr>)> {
     let decoded = || predicate::read_parts(&flightcache_proto::predicate::Predicate::parse(bytes)?);
     let (exact, hints) = typed.map_or_else(decoded, TypedPredicate::parts)?;
@@ -181,8 +184,8 @@ pub(super) fn read_parts(bytes: &[u8], typed: Option<&TypedPredicate>) -> Result
     Ok((exact.map(plain).transpose()?, hints.into_iter().map(plain).collect::<Result<_>>()?))
 }
 
-/// Turns a string literal of any type into a plain string, which is coerced to the type of what it is compared with. Otherwise the column
-/// would be cast to the type that a client chose.
+/// Converts a string literal of any Arrow string type to a plain string. Type coercion then casts the literal to the column's
+/// type, instead of casting the column to the type that the client chose.
 fn plain_literal(expr: Expr) -> Transformed<Expr> {
     let plain = match expr {
         Expr::Literal(ScalarValue::Utf8View(value) | ScalarValue::LargeUtf8(value), metadata) => {

@@ -17,7 +17,7 @@ use flightcache_table::ColumnSource;
 use super::{Conjunct, ConjunctShape, Predicate};
 use crate::plan::candidates::Candidates;
 
-/// The statistics of one column from which a filter's conjuncts can be proven true for all rows of a row group.
+/// One column's statistics, used to prove that a filter condition is true for every row of a row group.
 struct ColumnProof {
     /// The row groups that are known to have no NULL.
     no_nulls: BooleanBuffer,
@@ -33,7 +33,8 @@ impl Predicate {
                 &[column] => ColumnProof::new(candidates, column).prove(conjunct),
                 _ => None,
             });
-            // The files of one partition follow each other, and share their sources.
+            // Remember the result for the previous file, because the files of a partition are adjacent and have the same
+            // partition values.
             let mut last: Option<(&[ColumnSource], Option<bool>)> = None;
             let mut start = 0;
             for file in candidates.files {
@@ -54,7 +55,8 @@ impl Predicate {
     }
 }
 
-/// Returns one row of a conjunct's columns, if all of them are constant in the file, as partition values are.
+/// Returns the values of the columns that `conjunct` reads, as arrays of one row. Returns `None` unless each column is constant
+/// throughout the file, as a partition column is.
 fn constants(conjunct: &Conjunct, sources: &[ColumnSource]) -> Option<Vec<ArrayRef>> {
     let constant = |&column: &usize| match &sources[column] {
         ColumnSource::Constant(value) => value.to_array().ok(),
@@ -96,7 +98,8 @@ impl ColumnProof {
                     |at: usize| least.is_valid(at) && greatest.is_valid(at) && keys.covers(low.value(at), high.value(at));
                 BooleanBuffer::collect_bool(least.len(), is_covered)
             }
-            // An unknown bound is NULL, for which such a conjunct is not true.
+            // A monotonic condition holds for all rows if it holds for the minimum and the maximum. An unknown bound is NULL,
+            // so it proves nothing.
             ConjunctShape::Monotone => &is_true_of(least)? & &is_true_of(greatest)?,
             // If the minimum equals the maximum, any conjunct can be evaluated on that single value.
             _ => &holds(cmp::eq(least, greatest)).filter(|is_one| is_one.count_set_bits() > 0)? & &is_true_of(least)?,

@@ -1,4 +1,4 @@
-//! A filter as a test against statistics.
+//! Converts a filter into a pruning predicate, which is evaluated on row group statistics.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,16 +19,18 @@ use super::Predicate;
 
 type Expr = Arc<dyn PhysicalExpr>;
 
-/// `DataFusion`'s test of a filter against statistics. A predicate builds it once.
+/// The `DataFusion` pruning predicate of a filter, which rules out row groups by their statistics. It is built once per filter.
 pub(in crate::plan) struct Pruning {
     pub(in crate::plan) predicate: PruningPredicate,
     pub(in crate::plan) nan_matches: NanMatches,
 }
 
-/// The float columns in which a NaN may match a filter, by whether the filter sorts that NaN below or above all numbers.
+/// The float columns in which a NaN could satisfy a filter. They are listed separately for NaNs that sort below all numbers and
+/// NaNs that sort above.
 ///
-/// SQL makes floats canonical, so any NaN is above all numbers. A client's predicate may compare them as Arrow does, which puts a
-/// NaN with a sign bit below all numbers. So `a < 5` in SQL needs no NaN count, and neither does `a > 1 AND a < 5` anywhere.
+/// In a SQL filter, every NaN sorts above all numbers. A client's serialized predicate may use Arrow's order, in which a
+/// negative NaN sorts below all numbers. For example, no NaN satisfies `a < 5` in SQL, and no NaN satisfies `a > 1 AND a < 5`
+/// in either order, so pruning by these filters needs no NaN counts.
 #[derive(Default)]
 pub(in crate::plan) struct NanMatches {
     pub(in crate::plan) below: HashSet<String>,
@@ -49,7 +51,7 @@ impl NanMatches {
         let mut canonical = HashSet::new();
         let mut plain = HashSet::new();
         for conjunct in &filter.conjuncts {
-            // The walk never fails.
+            // The result can be ignored, because the closure never returns an error.
             let _ = conjunct.physical().apply(|expr| {
                 if let Some((Marker::Canonical, operand)) = Marker::of_physical(expr) {
                     canonical.extend(collect_columns(operand).iter().map(|column| column.name().to_owned()));
@@ -78,7 +80,7 @@ impl NanMatches {
     }
 }
 
-/// Any NaN of one sign, in one column.
+/// A hypothetical positive or negative NaN in a column, used to check whether a filter could match such a value.
 #[derive(Clone, Copy)]
 struct Nan<'a> {
     column: &'a str,
@@ -86,7 +88,7 @@ struct Nan<'a> {
 }
 
 impl Nan<'_> {
-    /// Returns whether a condition is known not to be true for a row with this NaN.
+    /// Returns `true` if a row that contains this NaN certainly does not satisfy `condition`.
     fn fails(self, condition: &Expr) -> bool {
         if let Some(list) = condition.downcast_ref::<InListExpr>() {
             return !list.negated() && self.is_below_numbers(list.expr()).is_some() && list.list().iter().all(is_number);
@@ -110,8 +112,8 @@ impl Nan<'_> {
         )
     }
 
-    /// Returns whether `operand` sorts below all numbers for this NaN. Returns `None` unless `operand` is the NaN's column, as
-    /// any float type.
+    /// Returns whether this NaN sorts below all numbers when it is read through `operand`. Returns `None` unless `operand` is
+    /// the NaN's column, possibly converted to another float type.
     fn is_below_numbers(self, operand: &Expr) -> Option<bool> {
         match (Marker::of_physical(operand), operand.downcast_ref::<CastExpr>()) {
             (Some((Marker::Canonical, inner)), _) => self.is_below_numbers(inner).map(|_| false),

@@ -1,4 +1,4 @@
-//! The shapes of conjuncts that can be evaluated on encoded chunks and on statistics.
+//! Recognizes the simple forms of filter conditions that can be evaluated directly on encoded data and on statistics.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use flightcache_pipeline::barrier::is_harmless;
 const MAX_COMPARED_VALUES: usize = 8;
 /// Maximum number of values that are looked up in an index.
 const MAX_SOUGHT_VALUES: usize = 256;
-/// Bytes that the key set of a list may take for each of its values.
+/// Maximum bytes of memory per value when an `IN` list is converted to a set of integer keys.
 const KEY_SET_BYTES_PER_VALUE: usize = 64;
 
 /// The kind of test that a conjunct applies to its columns. Values are arrays of the column's type in the table, and are never
@@ -38,7 +38,8 @@ pub(crate) enum ConjunctShape {
     /// An order-preserving function of the column is compared with a value, as in `date_trunc('day', ts) >= …`. If the conjunct
     /// is true for two values, it is true for all values between them.
     Monotone,
-    /// Another expression that [only compares](only_compares), such as one of floats or an `OR`.
+    /// Any other expression that consists [only of comparisons](only_compares), such as a comparison of floats, or comparisons
+    /// joined by `OR`.
     Comparisons,
     /// Any other expression.
     General,
@@ -73,7 +74,7 @@ impl ConjunctShape {
                 let comparison = if like.negated { Comparison::NotLike } else { Comparison::Like };
                 Some(Self::Compare(comparison, value(&like.pattern, data_type)?.to_array().ok()?))
             }
-            // The simplifier writes short lists this way.
+            // The `DataFusion` simplifier rewrites a short `IN` list as equalities joined by `OR`.
             Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => {
                 Self::of_list(alternatives(expr)?.into_iter(), false, data_type)
             }
@@ -105,8 +106,8 @@ impl ConjunctShape {
     }
 }
 
-/// Returns whether a condition cannot fail, and has no pattern or function call, which may be expensive. A scan evaluates such
-/// conditions first, wherever they are written.
+/// Returns whether a condition is cheap and cannot fail, which excludes pattern matches and function calls. A scan evaluates
+/// such conditions first, regardless of their position in the filter.
 pub fn only_compares(expr: &Expr, schema: &DFSchema) -> bool {
     let is_costly = |part: &Expr| matches!(part, Expr::Like(_) | Expr::ScalarFunction(_)) && Marker::of(part).is_none();
     is_harmless(expr, schema) && expr.exists_dyn(|part| Ok(is_costly(part))).is_ok_and(|is_found| !is_found)

@@ -71,7 +71,7 @@ fn names_work_folded_quoted_and_as_written() {
 
 #[test]
 fn long_filters_work_or_are_refused() {
-    // On a thread with the stack of a Tokio worker.
+    // Run this on a thread with the same stack size as a Tokio worker.
     let work = || {
         let chain = |term: &str, times: usize| vec![term; times].join(" OR ");
         let sql = [

@@ -1,4 +1,4 @@
-//! What happens when an object turns out overwritten or deleted under a plan.
+//! Handles objects that are overwritten or deleted after a scan was planned.
 //!
 //! 1. The read that detects the change fails. [`Catalog::invalidate_after`] drops the object's cached data, and turns the error
 //!    into `Changed`.
@@ -32,7 +32,8 @@ pub async fn restart_on_change<S: Send, T>(
 }
 
 impl Catalog {
-    /// Invalidates what a failed read of an object's data shows to be outdated. Returns the error to report.
+    /// Handles a failed read of an object's data by invalidating any cached metadata that the failure shows to be outdated.
+    /// Returns the error to report.
     ///
     /// - If the object was overwritten or deleted, its footer and the listings that name it are invalidated, here and on other
     ///   servers.
@@ -50,7 +51,8 @@ impl Catalog {
             ErrorKind::Unsupported if footer.schema.is_encrypted => error,
             ErrorKind::Corrupt | ErrorKind::Unsupported if footer.is_of_peer => {
                 self.footers.invalidate_known(footer.id.as_deref(), true);
-                // A cached plan would still match, since the version is the same, and would keep treating the footer as a peer's.
+                // Drop the cached plans too. The object's version has not changed, so they would be reused, and would still
+                // treat the footer as coming from a peer.
                 self.invalidate_plans();
                 Error::new(ErrorKind::Changed, format!("{message} (by a footer that another server sent)")).into()
             }
@@ -58,7 +60,8 @@ impl Catalog {
         }
     }
 
-    /// Invalidates an object that a listing, a plan or a ticket names and the store no longer has. Returns the error to report.
+    /// Invalidates an object that was deleted from the store, although a listing, a plan or a ticket still refers to it.
+    /// Returns the error to report.
     pub(super) fn deleted(&self, object: &ObjectRef) -> Error {
         self.footers.invalidate_everywhere(object.url());
         Error::new(
@@ -67,7 +70,8 @@ impl Catalog {
         )
     }
 
-    /// Invalidates objects and the listings that name them on this server only, after one of the objects has turned out outdated.
+    /// Invalidates the objects at `urls`, and the listings that contain them, on this server only. This is called when one of
+    /// the objects turns out to have changed.
     ///
     /// The server that detected the change reports the changed object to the others.
     pub fn invalidate_objects<'a>(&self, urls: impl Iterator<Item = &'a str>) {
@@ -95,8 +99,8 @@ impl Catalog {
                 Ticket::Share(share)
             }
         };
-        // The caller's rights were checked for this URL, and they cover any object that it later expands to. But a newer snapshot
-        // of an Iceberg or Delta table may name files elsewhere.
+        // The caller's permission for this URL was already checked, and covers any object that appears under the URL later.
+        // However, a newer snapshot of an Iceberg or Delta table may refer to files outside the URL.
         let location = plan.snapshot.summary.as_ref().filter(|_| matches!(ticket, Ticket::Scan(_))).map(|table| &table.location);
         let caller = location.map_or_else(Caller::everybody, |location| Caller::within(location));
         let again = self.plan_once(&ticket, super::Purpose::Read, &caller, meter).await.map_err(|error| match location {
@@ -112,7 +116,7 @@ impl Catalog {
         Ok(again)
     }
 
-    /// Returns whether a plan reads an object that can change, and whose version the store has not confirmed since `since`.
+    /// Returns whether `plan` reads any mutable object that has not been revalidated with the store since `since`.
     pub(crate) fn is_unconfirmed(&self, plan: &ScanPlan, since: Instant) -> bool {
         let is_unconfirmed = |object: &ObjectPlan| {
             let object = &object.footer;

@@ -85,7 +85,8 @@ impl Catalog {
         columns.iter().zip(values).map(keep).collect()
     }
 
-    /// Returns each object's statistics for a column, where the arrays of a related description have them.
+    /// Returns each object's statistics for a column, if they can be copied from an earlier cached description of the same
+    /// table.
     fn earlier_values(
         &self,
         table: &TableDescription,
@@ -127,7 +128,7 @@ mod tests {
 
     const URL: &str = "s3://lake/t/";
 
-    /// A directory that each statement lists anew.
+    /// A test table in a directory that is listed again for every statement.
     struct Lake {
         store: Arc<InMemory>,
         engine: Arc<Engine>,
@@ -180,13 +181,13 @@ mod tests {
 
     #[tokio::test]
     async fn only_new_columns_and_new_files_parse_footers() {
-        // All their statistics would take more than a sixteenth of the capacity.
+        // With this many files and columns, the statistics of all columns would exceed a sixteenth of the cache capacity.
         let lake = Lake::new(100, 30).await;
         assert_eq!(lake.statement(0).await.0, (0..100).collect::<Vec<_>>());
         assert_eq!(lake.statement(0).await, ((0..100).collect(), 0));
         assert_eq!(lake.statement(7).await, ((7..107).collect(), 99));
         lake.put(100, 100).await;
-        // The new footer is parsed for its object, for the column, and for the scan.
+        // The new file's footer is parsed three times: to describe the file, to read the column's statistics, and to scan it.
         assert_eq!(lake.statement(0).await, ((0..101).collect(), 3));
         lake.put(1, -5).await;
         lake.store.delete(&"t/0000.parquet".into()).await.unwrap();
@@ -197,7 +198,7 @@ mod tests {
     #[tokio::test]
     async fn a_wide_table_whose_footers_do_not_all_fit_parses_none_once_warm() {
         let lake = Lake::new(6, 400).await;
-        // Once their share of memory is full, only every eighth footer is admitted.
+        // Repeat eight times, because a full cache of parsed footers admits only every eighth footer.
         for _ in 0..8 {
             lake.statement(399).await;
         }

@@ -1,8 +1,9 @@
-//! A table as the server's own SQL sees it: its objects, and what its scans are planned from. Their statistics are in
-//! `column_statistics.rs`.
+//! Describes a table for the server's SQL engine: the table's objects, and the metadata needed to plan scans. Column statistics
+//! are in `column_statistics.rs`.
 //!
-//! A statement names the row groups that it reads in shares, as any client does. Those shares are planned from the statement's
-//! description. Rights and versions were checked when the description was looked up, so no footer is looked up again.
+//! Like any client, a SQL statement splits its scan into *shares*, each of which lists some row groups. The shares are planned
+//! from the statement's table description. Permissions and versions were checked when the description was looked up, so no
+//! footer is looked up again.
 
 use std::collections::HashMap;
 use std::hash::Hash as _;
@@ -29,7 +30,7 @@ use super::{ObjectPlan, OpenTable, Purpose, ScanPlan};
 /// Estimated bytes of a described object, apart from its URL and row groups.
 const OBJECT_BYTES: usize = 384;
 
-/// Some or all objects of one snapshot.
+/// The metadata that SQL planning needs about some or all objects of one table snapshot.
 pub struct TableDescription {
     /// The plan of the described objects, without row groups.
     pub(super) plan: Arc<ScanPlan>,
@@ -45,11 +46,12 @@ pub struct TableDescription {
     snapshot: TableSnapshot,
     fingerprint: Option<u128>,
     pub(super) lineage: Lineage,
-    /// The lineages whose cached statistics may have values for this description's objects.
+    /// The ids of related descriptions of this table. Their cached column statistics may be reusable for this description's
+    /// objects.
     pub(super) relatives: Vec<Lineage>,
 }
 
-/// An id shared by descriptions that replace each other. Their column statistics are cached under this id.
+/// An id that successive descriptions of a table share as the table changes. Column statistics are cached under this id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Lineage(u64);
 
@@ -123,7 +125,8 @@ impl TableDescription {
         self.positions.contains_key(url)
     }
 
-    /// Returns the URL of an object that both descriptions have, but in different versions.
+    /// Returns the URL of an object whose version differs between this table description and `other`, if there is such an
+    /// object.
     pub fn disagreement<'a>(&'a self, other: &Self) -> Option<&'a str> {
         let (own_range, other_range) = self.url_range.as_ref().zip(other.url_range.as_ref())?;
         if own_range.1 < other_range.0 || other_range.1 < own_range.0 {
@@ -160,8 +163,8 @@ impl TableDescription {
         self.plan.snapshot.header.id != earlier.plan.snapshot.header.id && earlier.urls().all(|url| self.has_object(url))
     }
 
-    /// Returns the existing description of another plan's object, if it is unchanged. That plan's table must have the same
-    /// schema.
+    /// Returns this description's entry for the object `other`, if the object is unchanged. `other` must come from a plan of a
+    /// table with the same schema.
     pub(super) fn described(&self, other: &ObjectPlan) -> Option<(DescribedId, Arc<TableObject>)> {
         let is_same_source = |(a, b): (&ColumnSource, &ColumnSource)| match (a, b) {
             (ColumnSource::File(a), ColumnSource::File(b)) | (ColumnSource::Converted(a, _), ColumnSource::Converted(b, _)) => {
@@ -199,12 +202,14 @@ pub(in super::super) fn fingerprint(plan: &ScanPlan) -> Option<u128> {
 }
 
 impl Catalog {
-    /// Binds a request to a described table, once for all shares with the same columns, predicate and aggregation. The plan has no objects.
+    /// Binds a request's columns, predicate and aggregation to a table. The returned plan has no objects, and serves as a
+    /// template for all parts of the scan.
     pub fn bind_to(&self, table: &TableDescription, request: ScanRequest) -> Result<ScanPlan> {
         self.bind_typed(table, request, None)
     }
 
-    /// Like `bind_to`, for a request whose predicate may be a placeholder for `typed`.
+    /// Like `bind_to`, but accepts an already decoded predicate in `typed`. If that is given, the request's own predicate is
+    /// only a placeholder.
     #[doc(hidden)]
     pub fn bind_typed(
         &self,
@@ -216,8 +221,8 @@ impl Catalog {
         self.bind(&Ticket::Scan(scan), typed, Purpose::Read, Arc::clone(&table.plan.snapshot), asked_at_us)
     }
 
-    /// Plans a part of a scan that the table [covers](TableDescription::covers). `bound` is from [`Catalog::bind_to`]. The plan
-    /// holds the footers, so the share should be of few objects.
+    /// Plans one part of a scan from a table description, which must [cover](TableDescription::covers) that part. `bound` is
+    /// the result of [`Catalog::bind_to`]. The plan keeps its footers in memory, so the part should have few objects.
     pub async fn plan_described(
         self: &Arc<Self>,
         table: &TableDescription,
@@ -242,7 +247,7 @@ impl Catalog {
 
     /// Plans a scan of some objects of a described table, so that their versions can be confirmed.
     ///
-    /// Versions that are named by a listing requested no earlier than `since` are marked as confirmed right away.
+    /// If the table was listed at or after `since`, the versions in that listing are marked as confirmed immediately.
     #[doc(hidden)]
     pub async fn plan_to_confirm(
         self: &Arc<Self>,

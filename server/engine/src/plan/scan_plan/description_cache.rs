@@ -32,8 +32,8 @@ use super::description::{Lineage, TableDescription, fingerprint, object_bytes};
 use super::held_footers::{DescribedId, HeldFooters};
 use super::{FileFilter, NeededFiles, OpenTable, ScanPlan};
 
-/// Maximum number of earlier partial descriptions of a table that a new description reuses objects from, besides the full
-/// description.
+/// Maximum number of recent partial descriptions of a table that are searched for reusable entries when a new description is
+/// built. The description of the whole table is searched too.
 const RECENT_PARTS: usize = 8;
 
 pub(in super::super) struct DescriptionCache {
@@ -47,11 +47,11 @@ enum Key {
     Description(Arc<str>, Part),
     RecentParts(Arc<str>),
     Column(Lineage, usize),
-    /// A hash of the table, and of the first object in the message.
+    /// The key of one message of a table description for clients. It is a hash of the table and of the message's first object.
     Message(u64),
 }
 
-/// The objects of a table that a description has.
+/// Identifies which subset of a table's objects a description covers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Part {
     All,
@@ -87,7 +87,7 @@ fn hash_of(value: impl Hash) -> u64 {
 
 struct CachedDescription {
     description: Arc<TableDescription>,
-    /// The lock guards this field only.
+    /// The listing against which this description was last validated. The lock guards only this field.
     validation: Mutex<Option<Validation>>,
 }
 
@@ -95,8 +95,8 @@ struct CachedDescription {
 #[derive(Clone, Copy)]
 struct Validation {
     listing_id: u64,
-    /// When the listing was requested, if some footer's version differs from the listed version. The validation then holds only
-    /// for that request.
+    /// Set to the time of the listing if some footer has a different version than the listing reported. The description is then
+    /// valid only for that one list request, and not for a later listing with the same contents.
     only_at: Option<Instant>,
     /// See `FooterCache::invalidations`.
     invalidations: u64,
@@ -141,7 +141,8 @@ impl DescriptionCache {
         if let Some(Entry::RecentParts(parts)) = entry.as_ref().map(|entry| &***entry) { parts.clone() } else { Vec::new() }
     }
 
-    /// Returns the descriptions that may have objects of a plan: those of the same part, of the whole table, and of recent parts.
+    /// Returns the cached table descriptions that may already describe some objects of `plan`. These are the descriptions of
+    /// the same subset of files (`part`), of the whole table, and of other recently used subsets.
     fn earlier(&self, table: &Arc<str>, part: Part, plan: &ScanPlan) -> Vec<(Part, Arc<TableDescription>)> {
         let others = [Part::All].into_iter().chain(self.recent_parts(table)).filter(|&other| other != part);
         let resident = [part].into_iter().chain(others).filter_map(|part| {
@@ -236,14 +237,15 @@ impl Catalog {
             }
             _ => None,
         };
-        // Other parts can be identified only after planning, by the objects that it finds.
+        // Compute the cache key now if the request determines it. Otherwise the key depends on which objects planning selects,
+        // and is computed afterwards.
         let part = match (needed, &matching) {
             (Some(needed), _) => Some(Part::Needed(needed.keyed_hash())),
             (None, Some(matching)) => Some(Part::Matching(matching.keyed_hash())),
             (None, None) => matches!(what, Described::Objects(None)).then_some(Part::All),
         };
-        // A description may have newer footers than its listing names. A transaction has to notice that, so it does not trust the
-        // listing.
+        // A cached description may contain newer object versions than its listing. A transaction must detect such changes, so
+        // it cannot validate the description by the listing alone.
         let trusts_listing = part.is_some() && open.footers.kept.is_none();
         let listing = || open.table().versioned_listing().filter(|_| trusts_listing);
         if trusts_listing {
@@ -276,7 +278,7 @@ impl Catalog {
             None => self.plan_to_describe(open, what).await?,
         };
         count_plan(&plan);
-        // Planning may have listed more folders.
+        // Get the listing again, because planning may have listed more folders.
         let validation = listing().map(|(listing_id, asked_at)| Validation {
             listing_id,
             only_at: (!open.footers.are_as_listed()).then_some(asked_at),
@@ -294,7 +296,8 @@ impl Catalog {
         }
         let earlier = self.descriptions.earlier(&table, part, &plan);
         let mut description = self.describe_anew(plan, &earlier, meter).await?;
-        // Replace the description of the same part in an earlier snapshot, so that a growing table leaves no old copies behind.
+        // Remove the description that this one supersedes from an earlier snapshot, so that old descriptions of a growing table
+        // do not pile up in the cache.
         let is_replaced = |(other, earlier): &&(Part, Arc<TableDescription>)| {
             *other == part || matches!((other, part), (Part::Objects(_), Part::Objects(_))) && description.extends(earlier)
         };

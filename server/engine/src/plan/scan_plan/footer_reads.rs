@@ -34,8 +34,8 @@ pub(super) struct FooterReads {
     arrived_at: Instant,
     /// The state of the table that a transaction has pinned. Finding another version of one of its files is an error.
     pub(super) kept: Option<Arc<KeptTable>>,
-    /// The text that the table was opened with, and the caller who opened it. `None` for the ticket of a partial scan, and for
-    /// a transaction's pinned state.
+    /// The name or URL by which the table was opened, and the caller who opened it. `None` if the table comes from the ticket
+    /// of a partial scan, or from a transaction's snapshot.
     pub(super) asked: Option<(String, Caller)>,
     /// See [`FooterReads::are_as_listed`].
     are_as_listed: AtomicBool,
@@ -74,8 +74,8 @@ impl FooterReads {
         Self { shares, is_for_peer, ..Self::new(catalog, meter) }
     }
 
-    /// Returns the footer of a file. The reference keeps the footer in memory, unless `is_of_many` says that the plan has many
-    /// files.
+    /// Returns a reference to a file's footer. The reference keeps the footer in memory unless `is_of_many` is set, which
+    /// indicates a plan with many files.
     pub(super) async fn footer(&self, file: &DataFile, is_of_many: bool) -> Result<FooterRef> {
         if let Some(known) = self.lock().get(file.object.url()) {
             return known.clone();
@@ -108,8 +108,8 @@ impl FooterReads {
             _ => {
                 let listed = file.listed.as_ref().map(|(version, at)| (version, *at));
                 match catalog.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await {
-                    // Check for a refresh only if no listing or ticket names the version. A named version is as fresh as its
-                    // listing or ticket.
+                    // Check whether the object was refreshed only if neither a listing nor a ticket specifies its version.
+                    // Otherwise the freshness of that listing or ticket applies.
                     Ok(footer) if listed.is_none() && named.is_none() => {
                         catalog.since_refresh(object, footer, self.arrived_at, meter).await
                     }
@@ -134,8 +134,8 @@ impl FooterReads {
         Ok(footer)
     }
 
-    /// Wraps a footer in a reference, or refines its `NotFound` error to distinguish a vacuumed or deleted file from a file that
-    /// never existed.
+    /// Converts the result of a footer lookup into a reference. A `NotFound` error is refined to distinguish a vacuumed or
+    /// deleted file from a file that never existed.
     fn found(&self, file: &DataFile, footer: Result<Arc<PackedFooter>>, is_of_many: bool) -> Result<FooterRef> {
         let object = &file.object;
         match footer {

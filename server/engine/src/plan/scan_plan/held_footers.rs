@@ -13,17 +13,20 @@ use super::super::candidates::FileFacts;
 use super::super::footer::Footer;
 use super::ObjectPlan;
 
-/// Parsed footers take at most the capacity divided by this, unless a single footer is larger.
+/// Parsed footers may take at most `1 / CAPACITY_SHARE` of the memory capacity, unless a single footer is larger.
 const CAPACITY_SHARE: u64 = 16;
-/// A footer larger than the capacity divided by this is never cached, so each statement parses it again.
+/// A parsed footer larger than `1 / MAX_FOOTER_SHARE` of the memory capacity is never cached, so each statement parses it
+/// again.
 const MAX_FOOTER_SHARE: u64 = 4;
 /// While the footers' share of memory is full, only one in this many footers is admitted. Otherwise a repeated scan of more files
 /// than fit would evict each footer before its next use.
 const ADMISSION_INTERVAL: u64 = 8;
-/// Estimated fixed size of the statistics that filters cache for a few columns, excluding the bytes for each row group.
+/// Estimated fixed size in bytes of the column statistics that are cached with a parsed footer, assuming that filters use a few
+/// columns. The size per row group is added separately.
 const FACTS_BYTES: usize = 4 << 10;
 
-/// Identifies one version of an object, together with its deleted rows and the sources of its table's columns.
+/// Identifies an object as a table sees it: the object's version, its deleted rows, and the mapping from the table's columns to
+/// the file's columns.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct DescribedId(u64);
 
@@ -77,8 +80,8 @@ impl HeldFooters {
 }
 
 impl Catalog {
-    /// Returns the parsed footer of a described object. It is cached only if `is_reused` says that it will be needed again soon,
-    /// as for a scanned file.
+    /// Returns the parsed footer of an object in a table description. The parsed footer is cached only if `is_reused` is set,
+    /// which means that it will be needed again soon, for example to scan the file.
     pub(super) async fn held_footer(
         self: &Arc<Self>,
         id: DescribedId,

@@ -62,22 +62,23 @@ use super::predicate::Predicate;
 /// Everything that is decided about a scan before its data is read.
 pub struct ScanPlan {
     pub request: ScanRequest,
-    /// The request's predicate, if the server's own SQL built it. `request` then holds a placeholder, so tickets must use
-    /// `encoded_request`.
+    /// The decoded predicate, if the scan comes from the server's own SQL engine. In that case `request` holds only a
+    /// placeholder for the predicate, so use `encoded_request` to build a ticket.
     typed: Option<Arc<TypedPredicate>>,
-    /// Whether the reader may resume the scan by skipping the number of rows that it has. Every run must then return the same rows.
-    /// Only the server's own SQL is known not to resume a scan.
+    /// Whether the reader may resume an interrupted scan by running it again and skipping the rows already received. If so,
+    /// every run must return the same rows. This is false only for the server's own SQL engine, which never resumes a scan.
     is_resumable: bool,
     /// The schema of the scan's rows.
     pub schema: SchemaRef,
     /// All columns of the table, followed by the fields that the scan reads as columns.
     pub(crate) table: SchemaRef,
-    /// The paths of the fields at the end of `table`, each with the calls that are applied to it.
+    /// The paths of the nested fields and computed columns that are appended to `table`. A computed column also has the
+    /// function calls that produce it.
     fields: Arc<[(FieldPath, Option<BoundCalls>)]>,
     /// The output columns, in order, as indexes into `table`.
     pub(crate) output: Vec<usize>,
     pub(crate) predicate: Option<Arc<Predicate>>,
-    /// If set, the scan returns this aggregate's states instead of rows.
+    /// If set, the scan returns the partial results of this aggregate instead of rows.
     pub(crate) aggregate: Option<Arc<Aggregate>>,
     pub(crate) objects: Vec<ObjectPlan>,
     /// A hash of the objects' URLs and versions; zero if an object has no version.
@@ -89,7 +90,8 @@ pub struct ScanPlan {
     pub(crate) was_confirmed: AtomicBool,
     /// See [`ScanPlan::answer_format`].
     answer_format: OnceLock<Arc<dyn Any + Send + Sync>>,
-    /// The digests for the keys of reusable results, set by the first request that may reuse results (`scan/reuse_keys.rs`).
+    /// Hashes of the plan's expressions, which are part of the keys in the result cache. The first request that uses that cache
+    /// computes them (`scan/reuse_keys.rs`).
     pub(crate) digests: OnceLock<crate::reuse::PlanDigests>,
 }
 
@@ -146,8 +148,8 @@ pub struct RowGroupPlan {
 }
 
 impl RowGroupPlan {
-    /// Returns a copy in which the conjuncts in the bit set `conjuncts` are also skipped, as if statistics had proven them true
-    /// for all rows.
+    /// Returns a copy of this row group's plan that skips the filter conditions in the bit set `conjuncts`, as if statistics
+    /// had shown them to be true for all rows.
     pub(crate) fn without(self, conjuncts: u64) -> Self {
         Self { proven: self.proven | conjuncts, ..self }
     }
@@ -265,26 +267,28 @@ impl ScanPlan {
         self.of_objects(units.chunk_by(|a, b| a.object == b.object).map(of_object).collect())
     }
 
-    /// Returns the plan for a scan that continues another node's response.
+    /// Marks the plan as resumable, so that every run returns the same rows. This lets one node continue a response that
+    /// another node started.
     pub(crate) fn resumable(self) -> Self {
         Self { is_resumable: true, ..self }
     }
 
-    /// Returns whether an optional dynamic filter that removes few rows may be skipped. That depends on earlier row groups, so
-    /// it varies between runs.
+    /// Returns whether the scan may skip optional dynamic filters that remove few rows. Skipping depends on the row groups seen
+    /// so far, so the returned rows can then differ between runs.
     pub(crate) fn may_skip_hints(&self) -> bool {
         !self.is_resumable || self.aggregate.is_some()
     }
 
-    /// Returns a plan of one row group for another aggregate over `columns`, without the conjuncts in the bit set `left_out`.
+    /// Returns a plan that computes a different `aggregate` over `columns` for the single row group `unit`. The filter
+    /// conditions in the bit set `left_out` are not applied.
     pub(crate) fn regrouped(&self, unit: Unit, aggregate: Arc<Aggregate>, columns: Vec<usize>, left_out: u64) -> Result<Self> {
         let mut plan = Self { aggregate: Some(aggregate), ..self.of_units(&[unit]).of_columns(columns)? };
         plan.objects[0].row_groups = vec![self.row_group(unit).without(left_out)];
         Ok(plan)
     }
 
-    /// Returns a plan that looks up single `rows`, which lie in these row groups of one object. It has no filter, and outputs
-    /// all columns that this plan reads.
+    /// Returns a plan that fetches the given row numbers from the row groups `units`, which must belong to one object. The new
+    /// plan has no filter, and outputs every column that this plan reads.
     pub fn of_rows(&self, units: &[Unit], rows: Vec<u64>) -> Result<Self> {
         let part = self.of_units(units).of_columns(self.read_columns())?;
         // If all columns are read, omit the list of names, because two columns may have the same name.
@@ -300,8 +304,8 @@ impl ScanPlan {
         self.snapshot.ticket_schema.get_or_init(|| schema::write_with_header(&self.snapshot.header, &self.snapshot.schema))
     }
 
-    /// Returns a value that responses derive from the plan's schema. `make` computes it on first use, and later responses of the
-    /// plan share it.
+    /// Returns the response format for this plan's schema. The first call computes the format with `make`, and later calls
+    /// return the cached value.
     pub fn answer_format<T: Any + Send + Sync>(&self, make: impl FnOnce() -> Result<T>) -> Result<Arc<T>> {
         if let Some(Ok(made)) = self.answer_format.get().map(|made| Arc::clone(made).downcast()) {
             return Ok(made);

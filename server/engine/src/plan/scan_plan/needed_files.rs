@@ -37,10 +37,10 @@ pub enum FileFilter {
 }
 
 impl NeededFiles {
-    /// No files. The table then has the columns of its first and last file.
+    /// Selects no files. The table's schema is then inferred from its first and last file.
     pub const NONE: Self = Self::Rows(0);
 
-    /// Returns the files that two scans need together.
+    /// Returns a selection that includes the files of both `self` and `other`.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         match (self, other) {
@@ -70,7 +70,7 @@ impl NeededFiles {
     }
 }
 
-/// Matches the files that one of a statement's filters may match.
+/// A file filter that keeps a file if any of a statement's scan filters may match it.
 struct AnyFilter<'a> {
     catalog: &'a Catalog,
     filters: &'a BTreeSet<FileFilter>,
@@ -176,7 +176,8 @@ impl Catalog {
         let filter = self.filter_of(needed, asked_at_us);
         let wanted = Wanted { names_columns: true, rows: needed.rows(), filter: filter.as_ref().map(|filter| filter as _) };
         let definition = Some(table.definition());
-        // All descriptions of the table have the same ticket. Its entry in the plan cache is reserved for the plan of all files.
+        // Bypass the plan cache. Plans for different subsets of the table's files would have the same cache key, and that key
+        // is reserved for the plan of all files.
         let planning = Planning { ticket, kind: PlanKind::Objects, definition, footers, asked_at_us, is_cached: false };
         let snapshot = directory.snapshot(wanted, footers).await.inspect_err(|error| footers.note_failure(error))?;
         self.plan_snapshot(snapshot, planning).await

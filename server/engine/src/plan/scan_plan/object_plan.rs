@@ -60,8 +60,8 @@ impl Catalog {
         Ok(object)
     }
 
-    /// Prunes the row groups that statistics have `kept` by their Bloom filters, and records in `object` how many of the
-    /// `candidates` were pruned in all.
+    /// Applies Bloom filters to `kept`, the row groups that remain after pruning by statistics. Records in `object` how many of
+    /// the original `candidates` were pruned in total.
     pub(super) async fn finish_pruning(
         &self,
         plan: &ScanPlan,
@@ -81,7 +81,8 @@ impl Catalog {
 }
 
 impl ScanPlan {
-    /// Returns the sources of the table's columns in a file, followed by the sources of the plan's fields.
+    /// Extends `sources`, which maps the table's columns to a file's columns, with an entry for each nested field that the plan
+    /// reads.
     pub(super) fn with_fields(&self, sources: Arc<Vec<ColumnSource>>, footer: &Footer) -> Arc<Vec<ColumnSource>> {
         let table = self.snapshot.schema.fields();
         if self.fields.is_empty() && sources.len() == table.len() {
@@ -108,7 +109,8 @@ impl ScanPlan {
         self.predicate.as_deref().filter(|_| self.request.rows.is_none())
     }
 
-    /// Returns for each file the row groups that its statistics do not rule out, each with the bits of its proven conjuncts.
+    /// Returns, for each file, the row groups that statistics do not rule out. Each row group comes with a bit set of the
+    /// filter conditions that are true for all its rows.
     pub(super) fn prune(&self, files: &[FileCandidates<'_>]) -> Vec<Vec<(u32, u64)>> {
         match self.pruning_predicate() {
             Some(predicate) => prune_by_statistics(files, predicate),
@@ -148,9 +150,10 @@ fn span(group: &RowGroupMetaData) -> (u64, u64) {
     (start, start.max(last + length))
 }
 
-/// Returns the row groups that a share names for an object, or `None` if all are to be read.
+/// Returns the row groups of an object that a ticket requests in `share`, or `None` if all row groups are to be read.
 ///
-/// Row group numbers are valid for one version only, so this fails unless the share and the footer have the same version.
+/// Row group numbers are valid for only one version of an object, so this fails if the ticket and the footer have different
+/// versions.
 fn requested_row_groups(footer: &Footer, share: Option<&ObjectShare>) -> Result<Option<Vec<u32>>> {
     let Some((share, row_groups)) = share.and_then(|share| Some((share, share.row_groups.clone()?))) else { return Ok(None) };
     if share.version != footer.version().map(ToString::to_string) {

@@ -35,7 +35,8 @@ pub(super) struct ScannedObject {
 pub enum Purpose {
     /// The plan's rows are read.
     Read,
-    /// The plan's chunks are loaded, or its objects are described to a planner. Columns without a common type are not an error.
+    /// The plan is used to warm the cache, or to describe its objects to a query planner. A column with incompatible types in
+    /// different files is not an error.
     Describe,
     /// The plan's objects are shown to a user. Like `Describe`, but unreadable files are counted as left out instead of failing.
     Show,
@@ -58,7 +59,8 @@ impl OpenTable {
     }
 }
 
-/// Returns the limit of a request that any rows can satisfy, because it has no filter, row numbers or aggregate.
+/// Returns the request's row limit if it does not matter which rows are returned, that is, if the request has no filter, row
+/// numbers or aggregate.
 pub(super) fn bare_limit(request: &ScanRequest) -> Option<u64> {
     let picks_rows = request.filter.is_some() || request.predicate.is_some() || request.rows.is_some();
     request.limit.filter(|_| !picks_rows && request.aggregation.is_none())
@@ -119,7 +121,7 @@ impl Catalog {
         Ok(OpenTable { table, footers })
     }
 
-    /// Opens a table in the state that an earlier request has kept.
+    /// Opens a table at the snapshot that an earlier request saved.
     #[doc(hidden)]
     pub async fn reopen_table(
         self: &Arc<Self>,
@@ -142,7 +144,7 @@ impl Catalog {
         }
         let snapshot = table.snapshot(Wanted::default(), &footers).await?;
         let location = snapshot.summary.map(|summary| summary.location).unwrap_or_default();
-        // A catalog's table may be readable although its location is not.
+        // The caller may be allowed to read a table through its catalog without having access to the table's storage location.
         let whole = self.sources().resolve(&location, caller).ok();
         let mut elsewhere = snapshot.files;
         elsewhere.retain(|file| whole.is_none() || !file.object.url().starts_with(&location));

@@ -52,12 +52,13 @@ pub(super) struct Planning<'a> {
     pub(super) definition: Option<&'a TableDefinition>,
     pub(super) footers: &'a FooterReads,
     pub(super) asked_at_us: i64,
-    /// Whether the plan cache is used. Another server's share usually has a single row group, so its plan is not cached.
+    /// Whether to use the plan cache. This is false for scans requested by other servers, which usually cover a single row
+    /// group and are not worth caching.
     pub(super) is_cached: bool,
 }
 
 impl Catalog {
-    /// Plans a scan, or one share of a scan.
+    /// Plans the scan that `ticket` describes, which may be one part of a larger scan.
     ///
     /// A cached plan for the same ticket is reused while the snapshot and the footers are unchanged. Tickets confer no rights:
     /// the caller needs the right to read every object that the ticket names.
@@ -74,7 +75,8 @@ impl Catalog {
     ) -> Result<Arc<ScanPlan>> {
         let started = std::time::Instant::now();
         let mut planning = (self, ticket, caller, meter);
-        // A share that names all its row groups is tied to its versions, so planning it again would fail the same way.
+        // Retry if an object has changed, unless the ticket lists specific row groups of every object. Such a ticket is valid
+        // only for the old versions, so a retry would fail again.
         let plan = restart_on_change(
             &mut planning,
             |(catalog, ticket, caller, meter)| catalog.plan_once(ticket, purpose, caller, meter).boxed(),
@@ -160,7 +162,8 @@ impl Catalog {
         ticket: &Ticket,
         kind: PlanKind,
     ) -> Result<Arc<ScanPlan>> {
-        // A client writes its predicate for the table's description, which has the key types of the whole listing.
+        // The client built its predicate for partition column types that were inferred from the full listing. The types
+        // inferred from a sample of a large directory may differ.
         if let Some(predicate) = &ticket.request().predicate
             && let Some(directory) = open.table.partial_directory()
             && directory.is_large()
@@ -169,8 +172,8 @@ impl Catalog {
             open.list_all_keys(true).await?;
         }
         let mut plan = self.try_plan_table(open, ticket, kind, false).await;
-        // The sample of a large table may lack a partition key that the scan names, or give a key a type that does not match the
-        // filter.
+        // The partition columns of a large table are inferred from a sample of its folders. The sample may miss a column that
+        // the scan uses, or infer a type that does not match the filter.
         for (failure, with_types) in [(ErrorKind::NotFound, false), (ErrorKind::InvalidRequest, true)] {
             if plan.as_ref().is_err_and(|error| error.kind == failure) && open.list_all_keys(with_types).await? {
                 plan = Box::pin(self.try_plan_table(open, ticket, kind, true)).await;
@@ -192,7 +195,8 @@ impl Catalog {
         let request = ticket.request();
         let asked_at_us = chrono::Utc::now().timestamp_micros();
         let filter = RequestFilter { planner: &self.planner, request, asked_at_us };
-        // Row numbers count the rows of all objects, whatever the filter.
+        // Do not prune files if the request selects rows by number, because rows are numbered across all objects, regardless of
+        // the filter.
         let is_filtered = (request.filter.is_some() || request.predicate.is_some()) && request.rows.is_none();
         let wanted = Wanted {
             names_columns: request.columns.is_some(),
@@ -301,7 +305,8 @@ impl Catalog {
         asked_at_us: i64,
     ) -> Result<ScanPlan> {
         let request = ticket.request().clone();
-        // Nodes of earlier releases cannot read nested fields as columns, and any node may get a share of a scan.
+        // Nodes of earlier releases cannot read nested fields as separate columns. Any node may be sent a part of this scan, so
+        // all nodes must support the feature.
         let takes_fields = matches!(ticket, Ticket::Share(_)) || self.predicate_version() >= FIELDS_VERSION;
         let mut columns = if takes_fields { FieldColumns::new(&snapshot.schema) } else { FieldColumns::closed(&snapshot.schema) };
         let is_real = snapshot.schema.fields().find(ROW_INDEX_COLUMN).is_some();
@@ -330,7 +335,7 @@ impl Catalog {
                 request.url
             )));
         }
-        // Lookups by row number run without a guard, which computed columns need.
+        // Computed columns must be evaluated under time and memory limits, which lookups by row number do not provide.
         if request.rows.is_some() && columns.paths().any(|path| !path.calls.is_empty()) {
             return Err(Error::invalid(format!("{}: row numbers cannot be combined with computed columns", request.url)));
         }
@@ -366,7 +371,7 @@ impl Catalog {
 }
 
 impl ScanPlan {
-    /// Fails if an object whose rows are read has a needed column that cannot be converted to the table's type.
+    /// Fails if any scanned object stores a required column in a type that cannot be converted to the table's type.
     pub(super) fn check_columns(&self) -> Result<()> {
         let read = self.read_columns();
         for object in self.objects.iter().filter(|object| !object.row_groups.is_empty()) {
@@ -416,8 +421,8 @@ fn output_columns(
     columns: &mut FieldColumns,
 ) -> Result<Vec<usize>> {
     let Some(names) = names else { return Ok((0..table.fields().len()).collect()) };
-    // A linear search for each of thousands of names would take longer than the scan. Inserting in reverse makes the first of
-    // equal names win.
+    // Build a hash map if there are many names, because thousands of linear searches would take longer than the scan. Insert in
+    // reverse order, so that the first column wins if names are duplicated.
     let indexed = if names.len() > MAX_SEARCHED_COLUMNS { &table.fields()[..] } else { &[] };
     let exact: HashMap<&String, usize> = indexed.iter().enumerate().rev().map(|(at, field)| (field.name(), at)).collect();
     let find = |name: &String| {

@@ -15,7 +15,7 @@ use flightcache_table::{FooterReader as _, MixedTypes, TableDefinition};
 use super::ScanPlan;
 use super::footer_reads::FooterReads;
 
-/// The subjects of an unreadable table's problem, each of which names the step that failed.
+/// Labels for the step at which reading a table failed: opening the table, reading its footers, or decoding its rows.
 pub(super) const OPENING: &str = "opening";
 const FOOTERS: &str = "footers";
 const ROWS: &str = "rows";
@@ -34,12 +34,14 @@ impl FooterReads {
         }
     }
 
-    /// Removes the table's problems that are disproved, unless they occurred during this request.
+    /// After a successful read, clears the table's recorded problems for which `is_disproved` returns `true`. Problems that
+    /// occurred during this request are kept.
     pub(super) fn note_success(&self, table: &TableDefinition, is_disproved: impl Fn(&TableProblem) -> bool) {
         if let Some(((text, caller), problems)) = self.asked.as_ref().zip(self.meter().table_problems())
             && let Some(asked) = self.catalog.tables.url_of_latest(text, caller)
         {
-            // The two URLs differ if a name resolves to the folder of a run, or to a catalog's location.
+            // Clear the problems under both the requested URL and the resolved URL. They differ if the table resolves to the
+            // folder of its latest run, or to a location from a catalog.
             for url in [&asked, table.url()] {
                 problems.remove(url, |problem| problem.met_at < self.arrived_at() && is_disproved(problem));
             }
@@ -48,15 +50,16 @@ impl FooterReads {
 
     /// Records that the footers of all files were read, which clears earlier problems.
     ///
-    /// A problem about mixed types stays while `mixed` is not empty, because only a request that uses such a column repeats the
-    /// warning.
+    /// A warning about columns whose type differs between files is kept while `mixed` lists such columns. Only requests that
+    /// use those columns raise the warning, so its absence does not show that the problem is fixed.
     pub(super) fn note_all_footers(&self, table: &TableDefinition, mixed: &MixedTypes) {
         self.note_success(table, |problem| problem.subject != ROWS && (problem.code != MixedTypes::CODE || mixed.is_empty()));
     }
 }
 
 impl ScanPlan {
-    /// Records an error of the plan's execution, if a file is at fault. An error with a `cause` comes from an expression instead.
+    /// Records a scan error as a problem of the table, if a file caused the error. Errors that have a `cause` come from
+    /// evaluating an expression, and are not recorded.
     pub(crate) fn note_failure(&self, error: &CausedError, meter: &ScanMeter) {
         if error.cause.is_none() && matches!(error.kind, ErrorKind::Corrupt | ErrorKind::Unsupported) {
             meter.table_problems().inspect(|problems| problems.add(self.table_url(), UNREADABLE, ROWS, &error.message));

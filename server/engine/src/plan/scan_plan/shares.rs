@@ -1,4 +1,4 @@
-//! Cutting a plan into shares, which clients read concurrently and from several servers.
+//! Splits a scan into parts, called *shares*, that clients can read concurrently from several servers.
 
 use arrow::datatypes::Schema;
 use flightcache_datafusion::predicate::TypedPredicate;
@@ -8,17 +8,18 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{ObjectPlan, RowGroupPlan, ScanPlan, Unit};
 
-/// Maximum number of objects in one share, which keeps tickets small.
+/// Maximum number of objects in the ticket for one part of a scan. The limit keeps tickets small.
 pub(crate) const MAX_SHARE_OBJECTS: usize = 4_096;
-/// Maximum total size of a scan's shares if it is cut by owner. The shares are sent in one message, and clients accept at most 4
-/// MiB.
+/// Maximum total size in bytes of a scan's Flight endpoints when the scan is split by owning node. All endpoints are sent in
+/// one message, and clients accept at most 4 MiB.
 const MAX_SHARES_BYTES: usize = 2 << 20;
 /// Estimated bytes of one Flight endpoint of a scan, apart from the request, the schema, the object's URL and the owners'
 /// locations.
 const SHARE_BYTES: usize = 400;
 
 impl ScanPlan {
-    /// Cuts the scan into shares, in order. Each share comes with the slot whose owners should serve it.
+    /// Splits the scan into consecutive parts, called *shares*. Each share is returned with a hash slot, and should be read
+    /// from the nodes that own that slot.
     ///
     /// 1. A share ends once its row groups take about `target_bytes` as Arrow, or more if there would be more than `max_shares`.
     /// 2. A share also ends where the next row group has other owners, unless there would be too many shares for one message.
@@ -35,7 +36,7 @@ impl ScanPlan {
         let mut filled_bytes = 0;
         for object in &self.objects {
             let url = object.footer.object.url();
-            // Whether the last share does not name this object yet.
+            // Whether this object has yet to be added to the ticket that is being built.
             let mut is_new = true;
             for group in &object.row_groups {
                 let slot = Slot::of(url, Part::RowGroup(group.number));
@@ -56,8 +57,8 @@ impl ScanPlan {
                 }
                 is_new = false;
             }
-            // A share that has all row groups of an object omits their numbers, so that it can be read even if the object is
-            // overwritten.
+            // If a ticket covers all row groups of an object, omit the row group numbers, so that the ticket stays valid if the
+            // object is overwritten.
             let last = shares.last_mut().and_then(|(share, _)| share.objects.last_mut());
             let is_all = |numbers: &Vec<u32>| numbers.iter().copied().eq(object.row_groups.iter().map(|group| group.number));
             if let Some(part) = last.filter(|part| part.row_groups.as_ref().is_some_and(is_all) && part.url == url)
@@ -66,7 +67,7 @@ impl ScanPlan {
                 part.row_groups = None;
             }
         }
-        // A scan without row groups still has one share, whose response carries the schema.
+        // Return one ticket even if the scan has no row groups, so that the client still receives the schema.
         if let (true, Some(object)) = (shares.is_empty(), self.objects.first()) {
             let (mut share, slot) = new_share(Slot::of(object.footer.object.url(), Part::Footer));
             let row_groups = (!object.whole || !object.row_groups.is_empty()).then(Vec::new);
@@ -76,19 +77,21 @@ impl ScanPlan {
         if shares.is_empty() {
             return vec![(Ticket::Scan(self.encoded_request()), Slot::of(&self.request.url, Part::Footer))];
         }
-        // Only a scan that is not cut can have more objects than a share may name. Its ticket is the request itself.
+        // A scan that was not split may have more objects than a ticket can list. In that case, use the original request as the
+        // ticket.
         let ticket = |share: Share| {
             if share.objects.len() > MAX_SHARE_OBJECTS { Ticket::Scan(self.encoded_request()) } else { Ticket::Share(share) }
         };
         shares.into_iter().map(|(share, slot)| (ticket(share), slot)).collect()
     }
 
-    /// Returns the row groups of the scan, for a client that cuts its own shares. `schema` is the plan's schema as Flight
-    /// serializes it.
+    /// Returns the row groups of the scan, for a client that splits the scan into parts itself. `schema` is the plan's schema
+    /// as Flight serializes it.
     #[doc(hidden)]
     pub fn layout(&self, schema: Vec<u8>) -> (LayoutHeader, Vec<LayoutObject>) {
         let mut share = Share { schema_hash: answer_hash(&self.request, &self.schema), ..self.share_of(Vec::new()) };
-        // Without a filter the time is unused. Clear it, so that layouts of the same snapshot are equal.
+        // Only a filter uses the request time. Without a filter, clear the time, so that responses for the same snapshot are
+        // identical.
         if self.predicate.is_none() {
             share.asked_at_us = 0;
         }
@@ -102,7 +105,7 @@ impl ScanPlan {
         (header, self.objects.iter().filter(|object| !object.row_groups.is_empty()).map(object).collect())
     }
 
-    /// Returns a ticket for all units of the plan, with which another server reads them on behalf of this server's users.
+    /// Returns a ticket that requests all row groups of this plan from another server, on behalf of this server's user.
     ///
     /// The ticket has no schema hash, because the reader checks the response's schema itself.
     pub(crate) fn relayed_ticket(&self) -> Ticket {
@@ -113,8 +116,8 @@ impl ScanPlan {
         Ticket::Share(share)
     }
 
-    /// Returns each unit with its position among the row groups of the ticket that the plan was made for. Positions have gaps
-    /// where row groups were pruned. Returns `None` unless the ticket names all of the plan's row groups.
+    /// Returns each planned row group with its index in the list of row groups in `ticket`. Indexes have gaps where row groups
+    /// were pruned. Returns `None` unless the ticket lists all of the plan's row groups.
     pub(crate) fn positions_in(&self, ticket: &Ticket) -> Option<Vec<(u32, Unit)>> {
         let Ticket::Share(share) = ticket else { return None };
         let named = share.objects.iter().flat_map(|object| object.row_groups.iter().flatten().map(move |group| (object, *group)));
@@ -150,7 +153,8 @@ impl ScanPlan {
         TypedPredicate::encode_into(self.typed_predicate(), self.request.clone())
     }
 
-    /// Returns whether one message has room for one share per row group, which is the worst case of cutting by owner.
+    /// Returns whether the scan can be split by owning node. In the worst case that produces one ticket per row group, and all
+    /// tickets must fit in one message.
     fn may_cut_by_owner(&self, map: &SlotMap, schema_bytes: usize) -> bool {
         let location_bytes = map.nodes().iter().map(|node| node.uri.as_ref().map_or(0, String::len)).max().unwrap_or(0);
         let owners = map.ranges().iter().map(|range| range.owners.len()).max().unwrap_or(0);
@@ -161,7 +165,7 @@ impl ScanPlan {
 }
 
 impl ObjectPlan {
-    /// Returns the entry by which a ticket names these row groups of the object.
+    /// Builds the ticket entry that selects `row_groups` of this object.
     pub(super) fn share(&self, row_groups: Vec<u32>) -> ObjectShare {
         ObjectShare {
             url: self.footer.object.url().to_owned(),
@@ -171,7 +175,8 @@ impl ObjectPlan {
     }
 }
 
-/// Returns a hash that identifies the response's format: of the schema for rows, or of the aggregation for states.
+/// Returns a hash that identifies the response's format. It hashes the request's aggregation if there is one, and `schema`
+/// otherwise.
 pub(super) fn answer_hash(request: &ScanRequest, schema: &Schema) -> u64 {
     request.aggregation.as_deref().map_or_else(|| schema_hash(schema), aggregation::schema_hash)
 }

@@ -1,4 +1,4 @@
-//! Snapshots with deleted rows.
+//! Tests scans of table snapshots that have deleted rows.
 
 use std::sync::Arc;
 
@@ -92,7 +92,8 @@ async fn deleted_rows_are_in_no_answer_count_limit_or_row_number() {
     let live: Vec<i64> = (0..ROWS).filter(|&row| !is_deleted(row)).collect();
     let last = live.len() as u64 - 1;
     for (request, expected) in [
-        // The same ticket and footer as before, in a snapshot that only deletes.
+        // This repeats an earlier request on the same file. Only the snapshot's deleted rows differ, so the earlier plan must
+        // not be reused.
         (all.clone(), live.clone()),
         (ScanRequest { limit: Some(3), ..all.clone() }, vec![2, 3, 4]),
         (ScanRequest { limit: Some(GROUP_ROWS as u64), ..all.clone() }, live[..GROUP_ROWS as usize].to_vec()),

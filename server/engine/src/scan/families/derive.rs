@@ -1,4 +1,4 @@
-//! Derives a unit's states from the cached states of a finer aggregate, and counts the reuse.
+//! Computes a row group's partial aggregate by rolling up a cached aggregate with finer groups, and counts that as a reuse.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,8 +26,8 @@ impl Scanner {
         let (published, kept, states) = finer.iter().find_map(|(published, rollup)| {
             let kept = |applied: u64| Some((applied, self.results.get::<KeptStates>(&published.key(unit, applied)?, request)?));
             let applied = rollup.applied(unit);
-            // The finer statement may have applied the whole filter to its rows, even the conjuncts that could be applied to its
-            // keys.
+            // Also look for a cached aggregate whose input rows were already filtered by all conditions, including the
+            // conditions that could be applied to its group keys.
             let (applied, kept) = kept(applied).or_else(|| (applied != 0).then(|| kept(0))?)?;
             let states = rollup.derive(unit.plan, &kept.states, applied).filter(|states| suits_hints(unit, states))?;
             Some((published, kept, states))
@@ -49,7 +49,8 @@ impl Scanner {
         Some(derived)
     }
 
-    /// Caches states that are derived for the second time, so that a refreshed dashboard panel need not derive them again.
+    /// Caches a rolled-up partial aggregate the second time that it is computed, so that a repeated query need not roll it up
+    /// again.
     fn publish_if_repeated(&self, unit: PlannedUnit<'_>, derived: &KeptStates, request: u64) -> Option<()> {
         let key = self.states_key(unit).filter(|key| self.results.sightings().note(key))?;
         let Reuse::Compute(publisher) = self.results.look_up::<KeptStates>(&key, request).now_or_never()? else { return None };

@@ -1,8 +1,10 @@
-//! Cached states that serve a family of statements, which differ in the filters on their keys, use coarser keys, or need only
-//! some of the aggregates.
+//! Reuses cached partial aggregates across a *family* of similar statements. The statements may filter the group keys
+//! differently, group more coarsely, or need only some of the aggregate functions.
 //!
-//! 1. The scanner remembers the layouts of recently published states, a fixed number for each table.
-//! 2. A scan whose own states are not cached tries to derive them from the states of these layouts (`derive.rs`, `rollup.rs`).
+//! 1. For each table, the scanner remembers the *layouts* (group keys and functions) of a fixed number of recently cached
+//!    aggregates.
+//! 2. If a scan's own aggregate is not cached, the scan tries to roll it up from one of those aggregates (`derive.rs`,
+//!    `rollup.rs`).
 //! 3. If that fails too, and its filter keeps changing on columns with few values, the scan also groups by these columns
 //!    (`widen.rs`).
 //!
@@ -37,7 +39,7 @@ const MAX_TRIED: usize = 8;
 /// guards one list, and is never held across an await.
 pub(super) struct Layouts([Mutex<VecDeque<Arc<Published>>>; TABLES]);
 
-/// An aggregate whose states were published.
+/// Describes an aggregate whose partial results were stored in the result cache.
 pub(super) struct Published {
     layout: Arc<StateLayout>,
     aggregate: Digest,
@@ -74,8 +76,9 @@ impl Layouts {
         list.push_front(published);
     }
 
-    /// Returns the remembered aggregates from which a plan's partial states can be derived. Those that can apply the most
-    /// conjuncts of the filter come first, and among them those with the fewest group keys.
+    /// Returns the recently cached aggregates that can be rolled up into the aggregate of `plan`. They are sorted by how many
+    /// of the plan's filter conditions can be applied to their groups (most first), and then by their number of group keys
+    /// (fewest first).
     pub(super) fn usable_for(&self, plan: &ScanPlan) -> Vec<(Arc<Published>, Rollup)> {
         let list: Vec<_> = self.of(plan).iter().cloned().collect();
         let with_rollup = |published: Arc<Published>| Rollup::new(plan, &published.layout).map(|rollup| (published, rollup));
@@ -87,10 +90,11 @@ impl Layouts {
 }
 
 impl Published {
-    /// Returns the cache key of this aggregate's states for `unit`, ignoring the row group's conjuncts whose bits are set in
-    /// `left_out`.
+    /// Returns the cache key of this aggregate's partial result for the row group `unit`. The filter conditions in the bit set
+    /// `left_out` are omitted from the key.
     pub(super) fn key(&self, unit: PlannedUnit<'_>, left_out: u64) -> Option<ResultKey> {
-        // A plan has only the fields that it reads itself. Any other field is likely to be where it was in the earlier file.
+        // The cached aggregate may use a nested field that the current plan does not read, and so cannot locate. Assume that
+        // the field has the same position as in the file for which the aggregate was recorded.
         let source = |(name, earlier): &(String, KeyWriter)| match unit.plan.table.fields().find(name) {
             Some((column, _)) => unit.source(column),
             None => Some(earlier.clone()),
@@ -99,8 +103,8 @@ impl Published {
     }
 }
 
-/// Hashes the names of a table's columns. The hash identifies the table, because a partial scan names only some files and the
-/// snapshot changes.
+/// Identifies a table by a hash of its column names. Files and snapshots cannot serve as its identity, because a partial scan
+/// lists only some files, and the snapshot changes over time.
 fn table_hash(plan: &ScanPlan) -> u64 {
     plan.snapshot.schema.fields().iter().fold(0, |hash, field| xxh3_64_with_seed(field.name().as_bytes(), hash))
 }

@@ -1,7 +1,7 @@
-//! Derives a scan's states from the states of a finer aggregate.
+//! Computes a scan's partial aggregate by rolling up a cached aggregate with finer groups.
 //!
-//! The scan's filter is applied to the finer keys, and the scan's own keys are computed from the finer keys. The derived states
-//! may have several rows for a group, which are merged like the states of several row groups.
+//! The scan's filter is applied to the cached group keys, and the scan's own keys are computed from them. The result may have
+//! several rows for one group. Those rows are merged later, like the partial aggregates of different row groups.
 
 use std::sync::Arc;
 
@@ -19,19 +19,21 @@ use crate::scan::{PlannedUnit, record_batch};
 pub(in crate::scan) struct Rollup {
     keys: Vec<Key>,
     states: Vec<usize>,
-    /// For each conjunct of the plan's filter, the keys that hold its columns. `None` if it cannot be applied to the states.
+    /// For each condition of the plan's filter, the indices of the group keys that it is evaluated on. `None` if the condition
+    /// cannot be evaluated on group keys.
     conjuncts: Vec<Option<Vec<usize>>>,
     drops_all_keys: bool,
 }
 
 enum Key {
     Same(usize),
-    /// The key's formula is evaluated on these columns of the more finely grouped aggregate.
+    /// The group key is computed by an expression over these columns of the more finely grouped aggregate.
     Computed(Vec<usize>),
 }
 
 impl Rollup {
-    /// Returns `None` if the plan's states cannot be derived from the states of `finer`.
+    /// Plans how to compute the aggregate of `plan` from the more finely grouped aggregate `finer`. Returns `None` if that is
+    /// impossible.
     pub(in crate::scan) fn new(plan: &ScanPlan, finer: &StateLayout) -> Option<Self> {
         let aggregate = plan.aggregate.as_ref()?;
         let (own, formulas) = aggregate.layout()?;
@@ -44,8 +46,8 @@ impl Rollup {
             if let Some(at) = finer.keys.iter().position(|(other, _)| other == digest) {
                 return Some(Key::Same(at));
             }
-            // States without keys have a row even if no row matched, and that row must not create a group. An open-ended key
-            // would have to run under a guard.
+            // Do not compute a key from an ungrouped aggregate: it has one row even if no input matched, which would create a
+            // spurious group. Also reject key expressions of unbounded cost, which would need resource limits.
             let formula = formula.as_ref().filter(|_| !finer.keys.is_empty() && !aggregate.is_open_ended)?;
             formula
                 .columns
@@ -69,10 +71,11 @@ impl Rollup {
         self.conjuncts.iter().flatten().count()
     }
 
-    /// Returns a bit mask of the row group's conjuncts that are evaluated on the keys of the more finely grouped aggregate.
-    /// That aggregate must cover exactly the rows that match the other conjuncts.
+    /// Returns a bit set of the filter conditions to evaluate on the group keys of the cached aggregate. The input of that
+    /// aggregate must already have been filtered by exactly the remaining conditions.
     pub(in crate::scan) fn applied(&self, unit: PlannedUnit<'_>) -> u64 {
-        // Conjuncts that can fail must keep their order, so one is applied to the states only if all later ones are too.
+        // Conditions that can fail must be evaluated in their original order. Such a condition can therefore be applied after
+        // aggregation only if all later ones are too.
         let mut is_last = true;
         let mut bits = 0;
         for (at, conjunct) in unit.numbered_conjuncts().rev().filter(|(_, conjunct)| !conjunct.is_hint()) {
@@ -86,8 +89,8 @@ impl Rollup {
         bits
     }
 
-    /// Derives a plan's states, applying the conjuncts whose bits are set in `applied`. Returns `None` if an expression fails, in
-    /// which case the caller aggregates the rows instead.
+    /// Rolls up the batches in `finer` into the partial aggregate of `plan`, filtering them by the conditions in the bit set
+    /// `applied`. Returns `None` if an expression fails, in which case the caller aggregates the original rows instead.
     pub(in crate::scan) fn derive(&self, plan: &ScanPlan, finer: &[RecordBatch], applied: u64) -> Option<Vec<RecordBatch>> {
         let aggregate = plan.aggregate.as_ref()?;
         let conjuncts = plan.predicate.iter().flat_map(|predicate| predicate.conjuncts()).zip(&self.conjuncts);
@@ -132,7 +135,7 @@ impl Rollup {
     }
 }
 
-/// Returns a mask of the states whose `keys` match a conjunct.
+/// Evaluates `conjunct` on the group key columns `keys` of a partial aggregate, and returns a mask of the matching groups.
 fn matching(conjunct: &Conjunct, keys: &[usize], states: &RecordBatch) -> Option<BooleanBuffer> {
     let columns = keys.iter().zip(conjunct.schema().fields()).map(|(at, field)| (states.column(*at), field.data_type()));
     if let [(column, data_type)] = columns.clone().collect::<Vec<_>>()[..]
@@ -159,7 +162,7 @@ fn converts(from: &DataType, to: &DataType) -> bool {
 fn converted(column: ArrayRef, to: &DataType) -> Option<ArrayRef> {
     Some(match (column.data_type(), to) {
         (from, _) if from == to => column,
-        // The count of an average is unsigned, and NULL where that of `count` is zero.
+        // Convert the state of `count` to the count that `avg` keeps, which is unsigned and uses NULL instead of zero.
         (DataType::Int64, DataType::UInt64) => {
             let counts = column.as_primitive::<Int64Type>().values().iter();
             Arc::new(counts.map(|&count| (count > 0).then_some(count.unsigned_abs())).collect::<UInt64Array>())

@@ -1,9 +1,10 @@
-//! Decides when the columns of a filter become group keys.
+//! Decides when to *widen* an aggregate by adding the filter's columns to its group keys, so that the cached result can serve
+//! other filter values.
 //!
 //! A conjunct *varies* if the same aggregate was requested with another conjunct on the same columns. A row group is then
 //! aggregated without that conjunct, and is also grouped by the conjunct's columns, provided that:
 //!
-//! - the footer promises few enough groups;
+//! - the footer's statistics suggest that there will be few enough groups;
 //! - all remaining conjuncts were requested before. Otherwise the wider states would not be requested again either;
 //! - if a remaining conjunct varies too, an earlier statement has wanted the same wider states. A constant may recur by chance;
 //! - no attempt at these states has found too many groups, and the statement's states leave room for other results.
@@ -20,30 +21,33 @@ use crate::scan::aggregate::MAX_EXCESS_BYPASSES;
 use crate::scan::reused_states::ROWS_PER_STATE;
 use crate::scan::{PlannedUnit, Scanner};
 
-/// Maximum ratio of the product of the keys' distinct counts to the number of rows. It exceeds 1 because most combinations are
-/// rare and the estimates are too high.
+/// Filter columns are added to the group keys only if the estimated number of groups is at most this multiple of the row count.
+/// The estimate is the product of the keys' distinct counts. The factor exceeds 1 because those counts are overestimates, and
+/// most combinations are rare.
 const SPARSENESS: u64 = 2;
-/// One statement's partial aggregates that are also grouped by filter columns may take the result cache's capacity divided by
-/// this number. Larger states would evict each other whenever a dashboard's filter changes.
+/// A statement stops adding filter columns to its group keys once the resulting aggregates exceed `1 / SHARE_DIVISOR` of the
+/// result cache. Larger aggregates would evict each other whenever a dashboard's filter changes.
 const SHARE_DIVISOR: u64 = 2;
 
-/// The state that the scans of one statement share: the history of its filter, and the counters of the partial aggregates that
-/// it also groups by filter columns.
+/// Per-statement state for deciding whether to add filter columns to the group keys. It records which filter conditions were
+/// seen before, and the outcome for the row groups so far. All scans of the statement share it.
 #[derive(Default)]
 pub(crate) struct Family {
     /// A hash of the statement without its filter.
     statement: u64,
-    /// The history of each conjunct of the filter.
+    /// For each condition of the filter, how it compares with the conditions of earlier statements.
     conjuncts: Vec<History>,
-    /// The wider aggregates by the hash of their added columns and remaining conjuncts. `None` marks an aggregate that is not to
-    /// be computed. The lock is held during planning, so that a statement records each aggregate once.
+    /// Variants of the statement's aggregate that also group by filter columns, keyed by a hash of the added columns and the
+    /// remaining filter. `None` marks a variant that should not be computed. The lock is held while a variant is planned, so
+    /// that each is recorded only once.
     wider: Mutex<Vec<(u64, Option<Arc<Aggregate>>)>>,
-    /// Number of row groups that had too many groups to cache when also grouped by filter columns, minus the number that were
-    /// cached.
+    /// Failures minus successes among the attempts to cache a row group's aggregate with filter columns added to its group
+    /// keys. An attempt fails if it produces too many groups.
     pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
-    /// Bytes of the computed or reused partial aggregates that are also grouped by filter columns.
+    /// Total size in bytes of this statement's partial aggregates that have filter columns as extra group keys, whether they
+    /// were computed or reused.
     pub(in crate::scan) bytes: AtomicU64,
-    /// Number of rows for which the statement has wanted to add filter columns to the group keys.
+    /// Total number of rows in the row groups that qualified for adding filter columns to the group keys.
     pub(in crate::scan) rows: AtomicU64,
 }
 
@@ -65,7 +69,8 @@ impl Family {
             let statement = with_names(plan, xxh3_64_with_seed(digest, table_hash(plan)), &plan.output);
             let sightings = results.sightings();
             let filtered = conjuncts.iter().map(|conjunct| with_names(plan, statement, conjunct.columns()));
-            // Two conjuncts of this filter may have the same columns, so all are looked up before any is noted.
+            // Look up all conditions before recording any of them. Otherwise two conditions on the same columns would mistake
+            // each other for conditions of an earlier statement.
             let filtered: Vec<_> = filtered.map(|hash| (hash, sightings.contains(hash))).collect();
             let history = |(conjunct, (columns, were_filtered)): (&Arc<Conjunct>, (u64, bool))| {
                 let Some(canonical) = conjunct.canonical() else { return History { is_new: true, varies: false } };
@@ -82,18 +87,19 @@ impl Family {
         }))
     }
 
-    /// Returns whether the statement has a conjunct that was not requested before.
+    /// Returns whether the statement's filter has a condition that no earlier statement used.
     pub(in crate::scan) fn has_new_conjunct(&self) -> bool {
         self.conjuncts.iter().any(|history| history.is_new)
     }
 
-    /// Returns whether further row groups of the statement should be widened.
+    /// Returns whether it is still worthwhile to add filter columns to the group keys for the statement's remaining row groups.
     pub(in crate::scan) fn is_hopeful(&self, results: &ResultCache) -> bool {
         self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES
             && self.bytes.load(Ordering::Relaxed) <= results.capacity_bytes() / SHARE_DIVISOR
     }
 
-    /// Records the groupings by filter columns that this statement has abandoned, so that later statements do not attempt them.
+    /// Records that this statement gave up on adding filter columns to its group keys, so that later statements do not try the
+    /// same groupings.
     pub(in crate::scan) fn note_failures(&self, results: &ResultCache) {
         if self.excess_bypasses.load(Ordering::Relaxed) >= MAX_EXCESS_BYPASSES {
             for (hash, _) in self.wider.lock().unwrap_or_else(PoisonError::into_inner).iter() {
@@ -137,8 +143,8 @@ impl Family {
         Some((aggregate?, columns))
     }
 
-    /// Returns the additional columns to group by, sorted by name. The list is empty if the varying conjuncts read only key
-    /// columns.
+    /// Returns the filter columns to add to the group keys, sorted by name. The list is empty if the conditions that change
+    /// between statements use only columns that are group keys already.
     fn added_keys(&self, unit: PlannedUnit<'_>, footer: &Footer, keys: &[usize]) -> Option<Vec<usize>> {
         let plan = unit.plan;
         let mut varying = Vec::new();
@@ -155,7 +161,8 @@ impl Family {
         let values = |&column: &usize| distinct_values(footer, &unit.object.columns[column], unit.row_group.number);
         let few_values = |column: &usize| values(column).filter(|values| *values <= max_values);
         let groups_of = |columns: &[usize]| columns.iter().try_fold(1_u64, |groups, it| groups.checked_mul(few_values(it)?));
-        // The footer cannot count the values of computed keys. If they make too many groups, the attempt shows that.
+        // Leave computed keys out of the estimate, because the footer has no distinct counts for them. If they produce too many
+        // groups, that is detected during aggregation.
         let mut groups = groups_of(&keys.iter().copied().filter(|key| values(key).is_some()).collect::<Vec<_>>())?;
         varying.sort_by_cached_key(|(is_new, columns)| (!is_new, groups_of(columns)));
         let mut added = None::<Vec<usize>>;
@@ -180,8 +187,8 @@ fn with_names(plan: &ScanPlan, seed: u64, columns: &[usize]) -> u64 {
     columns.iter().fold(seed, |hash, &column| xxh3_64_with_seed(plan.table.field(column).name().as_bytes(), hash))
 }
 
-/// Returns the hash under which the cache records that the aggregate `wider`, which also groups by filter columns, has too many
-/// groups.
+/// Returns the marker hash that records that an aggregate produced too many groups to cache. `wider` is the hash of that
+/// aggregate.
 fn failure(wider: u64) -> u64 {
     xxh3_64_with_seed(b"failed", wider)
 }

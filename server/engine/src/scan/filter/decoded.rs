@@ -41,7 +41,7 @@ pub(super) fn matching(
             _ => false,
         };
         let (source, read_as) = if is_text && columns.len() == 1 && chunk.is_dictionary() {
-            // The decoder makes no dictionaries of views.
+            // The Parquet decoder cannot produce a dictionary of string views, so use a plain string type for the values.
             let values = if *data_type == DataType::LargeUtf8 { DataType::LargeUtf8 } else { DataType::Utf8 };
             (ColumnSource::File(file), DataType::Dictionary(Box::new(DataType::Int32), Box::new(values)))
         } else {
@@ -78,7 +78,8 @@ fn evaluate_dictionary(conjunct: &Conjunct, array: &ArrayRef) -> Result<BooleanB
     let data_type = conjunct.schema().field(0).data_type();
     let evaluate = |values: &ArrayRef| conjunct.evaluate(vec![cast(values, data_type).map_err(failed)?], values.len());
     let dictionary = array.as_any_dictionary_opt().filter(|dictionary| dictionary.values().len() < array.len());
-    // Values that no selected row has may fail. Only an error of the rows themselves counts.
+    // Evaluation may fail on a dictionary value that no selected row uses. In that case, ignore the error and evaluate the rows
+    // themselves.
     if let Some(dictionary) = dictionary
         && let Ok(of_values) = evaluate(dictionary.values())
         && let Ok(of_null) = evaluate(&new_null_array(data_type, 1))

@@ -1,4 +1,4 @@
-//! Evaluates conjuncts on chunks that are cached as encoded pieces.
+//! Evaluates filter conditions directly on column chunks in the cache's in-memory encoding.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use flightcache_table::ColumnSource;
 use super::FilterColumn;
 use crate::plan::{Conjunct, ConjunctShape};
 
-/// A column whose chunk is cached as pieces.
+/// A column chunk that is cached in the in-memory encoding, rather than as Parquet pages.
 struct EncodedColumn<'a> {
     pieces: &'a PieceList,
     /// The column's type in the file.
@@ -61,7 +61,8 @@ impl<'a> EncodedColumn<'a> {
         Ok(found)
     }
 
-    /// Removes the first conjunct whose comparison is `included` or `excluded`, and returns its value as a bound.
+    /// Finds the first condition that uses the comparison operator `included` or `excluded`, and removes it from `conjuncts`.
+    /// Returns its literal as an inclusive or exclusive range bound, respectively.
     fn take_bound(&self, conjuncts: &mut Vec<&Conjunct>, included: Comparison, excluded: Comparison) -> Bound<ArrayRef> {
         let bound = |(at, conjunct): (usize, &&Conjunct)| match conjunct.shape() {
             ConjunctShape::Compare(comparison, value) if *comparison == included => {
@@ -90,13 +91,14 @@ impl<'a> EncodedColumn<'a> {
             ConjunctShape::InList { list, is_negated } if let Some(list) = self.in_file(list) => {
                 self.pieces.rows_in_list(&list, *is_negated, within)
             }
-            // An integer keeps its value when it is widened.
+            // The set can be tested on the file's integers even if the table's type is wider, because widening does not change
+            // a value.
             ConjunctShape::InSet(keys)
                 if self.data_type == table_type || self.data_type.is_integer() && table_type.is_integer() =>
             {
                 self.pieces.rows_in_set(keys, self.data_type, within)
             }
-            // Text can be decoded as any of its types.
+            // Strings can be decoded directly into any Arrow string type, so they need no conversion.
             _ if is_text => return self.rows_where(conjunct, table_type, within, &|values| Ok(Arc::clone(values))),
             _ => {
                 let convert = |values: &ArrayRef| self.source.values(values.len(), |_| Ok(Arc::clone(values)));
@@ -114,8 +116,8 @@ impl<'a> EncodedColumn<'a> {
         within: Option<&BooleanBuffer>,
         convert: &dyn Fn(&ArrayRef) -> flightcache_proto::Result<ArrayRef>,
     ) -> Result<BooleanBuffer> {
-        // The pieces propagate an error without its cause. They may continue after an error, so the cause of the last evaluation
-        // counts.
+        // `rows_where` drops the cause of an error, so save the cause here. It may call the closure again after an error, so
+        // keep only the cause from the last call.
         let mut cause = None;
         let found = self.pieces.rows_where(decoded_as, within, &mut |values| {
             let found = conjunct.evaluate(vec![convert(values)?], values.len());

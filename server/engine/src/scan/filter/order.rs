@@ -1,7 +1,7 @@
 //! The order in which conjuncts are evaluated.
 //!
-//! Conjuncts that cannot fail come first: those that removed the most rows for their cost in earlier row groups lead. The others follow in the
-//! order in which they were written, so `b <> 0 AND a / b > 1` never divides by zero.
+//! Conjuncts that cannot fail come first, ordered by how many rows they removed in earlier row groups relative to their cost.
+//! The others follow in the order in which they were written, so `b <> 0 AND a / b > 1` never divides by zero.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints:
             && !row_group.is_multiple_of(HINT_PROBE_INTERVAL)
             && conjunct.selectivity().is_some_and(|share| share > MAX_HINT_SELECTIVITY)
     };
-    // Other threads change the ranks, so each is read once.
+    // Compute each rank once before sorting, because other threads concurrently update the statistics that it is based on.
     let mut ranked: Vec<_> =
         conjuncts.iter().filter(|conjunct| !is_useless(conjunct)).map(|conjunct| (rank(conjunct), conjunct)).collect();
     ranked.sort_by(|(a, _), (b, _)| a.total_cmp(b));
@@ -51,8 +51,8 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints:
     steps
 }
 
-/// Splits `steps` at the first step that needs a computed column which the very first step does not load. Returns the conjuncts
-/// of the removed steps.
+/// Defers the filter steps that need additional computed columns. Truncates `steps` at the first step that needs a computed
+/// column not used by `steps[0]`, and returns the conditions that were removed.
 pub(super) fn postpone_calls(steps: &mut Vec<ConjunctGroup>, sources: &[ColumnSource]) -> Vec<Arc<Conjunct>> {
     let has_call_beyond = |step: &ConjunctGroup, loaded: &[usize]| {
         step[0].columns().iter().any(|at| sources[*at].is_computed() && !loaded.contains(at))

@@ -15,11 +15,11 @@ use crate::plan::{Conjunct, ConjunctShape, Predicate, clustering};
 use crate::scan::{PlannedUnit, Scanner};
 use crate::store::RowGroupRef;
 
-/// Maximum fraction of a column's values that a filter may keep for the page index to be read, if the row groups are clustered by
-/// that column.
+/// If the row groups are clustered by the filtered column, the page index is read only if the filter is estimated to keep at
+/// most this fraction of the values.
 const MAX_CLUSTERED_SHARE: f64 = 0.5;
-/// The same maximum if the row groups are not clustered, or if there is only one. Then only rare values are confined to few
-/// pages.
+/// If the row groups are not clustered by the filtered column, or there is only one, the page index is read only if the filter
+/// is estimated to keep at most this fraction of the values. In unordered data, only rare values are confined to a few pages.
 const MAX_SCATTERED_SHARE: f64 = 0.001;
 /// Minimum size of the dictionary, in bytes, for a chunk to be assumed to have many distinct values.
 const MIN_DICTIONARY_BYTES: i64 = 64 << 10;
@@ -45,7 +45,8 @@ impl Scanner {
         let pageable = self.store.pageable(group, &unit.object.file_columns(&unit.plan.read_columns()));
         columns.sort_unstable();
         columns.dedup();
-        // The bounds of cached columns count too, or a repeated scan would need more pages than the first.
+        // Also prune by the page statistics of columns that are already cached. Otherwise a repeated scan would prune less than
+        // the first scan, and would have to fetch more pages.
         let of_filter: Vec<usize> = conjuncts.iter().flat_map(|conjunct| conjunct.columns()).copied().collect();
         let of_filter = unit.object.file_columns(&of_filter);
         let of_column =
@@ -58,7 +59,8 @@ impl Scanner {
         if !is_asked {
             return Ok(None);
         }
-        // The offsets of the other columns come with the same request.
+        // Page statistics are needed only for the filtered columns. The page offsets of the other columns are fetched in the
+        // same request.
         let bounded: Vec<usize> = columns.iter().copied().filter_map(leaf_of).collect();
         let leaves: Vec<usize> = bounded.iter().copied().chain(pageable.iter().flat_map(|&own| footer.leaves_of(own))).collect();
         let indexes = self.catalog.page_indexes(footer, group.row_group, &leaves, &bounded, &group.meter).await?;

@@ -11,8 +11,8 @@ use super::TopScan;
 use crate::plan::{Footer, Unit};
 
 impl TopScan {
-    /// Returns for each row group a lower bound on the encoded keys of its rows. A bound ends before the first key that has no
-    /// known bound.
+    /// Returns, for each row group, a lower bound on the encoded sort keys of its rows. The bound covers only the leading sort
+    /// columns for which a bound is known.
     pub(super) async fn bounds(&self, units: &[Unit]) -> Result<Vec<Vec<u8>>> {
         let plan = &self.reader.plan;
         let mut files = Vec::new();
@@ -38,13 +38,14 @@ impl TopScan {
         Ok(bounds)
     }
 
-    /// Returns the bound of the first key, if its column is a cached chunk of floats. Statistics seldom show whether there is a
-    /// NaN.
+    /// Computes a bound on the first sort column from cached data, if that column holds floats. Parquet statistics are rarely
+    /// enough, because they seldom say whether the column contains NaN.
     async fn float_bound(&self, unit: Unit, footer: &Footer) -> Option<Vec<u8>> {
         let key = self.keys.first()?;
         let planned = self.reader.planned(unit);
         let ColumnSource::File(column) = planned.object.columns[key.column] else { return None };
-        // Whether a filter sees a row on which it fails must not depend on the state of the cache.
+        // Do not skip rows based on cached data if the filter can fail. Otherwise the contents of the cache would decide
+        // whether the query returns an error.
         if planned.conjuncts().any(|conjunct| !conjunct.is_hint() && conjunct.shape().can_fail()) {
             return None;
         }

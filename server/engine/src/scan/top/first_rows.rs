@@ -28,7 +28,8 @@ pub(super) struct KeyChunks<'a> {
 }
 
 impl KeyChunks<'_> {
-    /// Adds to `leaders` at least the first `places` of `rows` in sort order. This call is CPU-bound.
+    /// Finds the first `places` of `rows` in sort order, and adds them to the top-k heap `leaders`. More rows may be added.
+    /// This call is CPU-bound.
     pub(super) fn offer(&self, mut rows: Selection, places: usize, leaders: &mut Leaders) -> Result<()> {
         let step = self.step_rows(&rows)?;
         while !rows.is_empty() {
@@ -85,19 +86,19 @@ pub(super) fn failed(error: &ArrowError) -> Error {
     Error::internal(format!("finding the top rows: {error}"))
 }
 
-/// Returns the row numbers, within the row group, of the rows set in `found`, which has a bit for each row selected in `rows`.
+/// Converts `found`, a mask over the selected `rows`, to row numbers within the row group.
 fn numbers(rows: &Selection, found: &BooleanBuffer) -> Vec<usize> {
     let found = rows.mask().map_or_else(|| found.clone(), |mask| expand_mask(&mask, found));
     found.set_indices().map(|row| rows.range().start + row).collect()
 }
 
-/// Returns masks of the values that sort before the value of rank `place`, and of the values that equal it. `place` counts from
-/// 1, and must not exceed the number of values.
+/// Finds the `place`-th value in sort order, and returns two masks: the values that sort before it, and the values that equal
+/// it. `place` counts from 1, and must not exceed the number of values.
 fn split(values: &ArrayRef, options: SortOptions, place: usize) -> Result<[BooleanBuffer; 2], ArrowError> {
     let at_place =
         |values: &ArrayRef| take(values, &sort_to_indices(values, Some(options), Some(place))?.slice(place - 1, 1), None);
-    // The sample's value of that rank sorts no earlier than the true value. This stride leaves about as many values as the sample
-    // has.
+    // Narrow the search with a sample: values that sort after the sample's `place`-th value cannot be among the first `place`
+    // values. With this stride, about as many values remain as were sampled.
     let stride = (values.len() / place).isqrt();
     let sample = take(values, &UInt64Array::from_iter_values((0..values.len() as u64).step_by(stride)), None)?;
     let left = !&before(values, &at_place(&sample)?, !options)?;

@@ -10,7 +10,7 @@ use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
 use flightcache_piece::canonical_float;
 
-/// One key of the order.
+/// One column of an `ORDER BY` clause.
 pub(super) struct SortKey {
     /// The index of the key's column in the plan's table.
     pub(super) column: usize,
@@ -39,8 +39,8 @@ pub(super) fn canonical(values: ArrayRef) -> ArrayRef {
     }
 }
 
-/// A row's keys, its row group's place in the plan, and its number in the row group. The last two break ties, so the result
-/// does not depend on which row groups were cached, or on the order in which they were read.
+/// A top-k candidate: its encoded sort key, the index of its row group in the plan, and its row number in that row group. The
+/// two numbers break ties, so the result depends on neither caching nor the order in which row groups are read.
 pub(super) type Leader = (Box<[u8]>, usize, usize);
 
 pub(super) struct Leaders {

@@ -1,13 +1,15 @@
-//! The first rows of an order, for `ORDER BY … LIMIT`. They come in the order of the plan, and the reader sorts them.
+//! Finds the top-k rows for `ORDER BY … LIMIT`. The rows are returned in plan order, and the reader sorts them.
 //!
-//! 1. Units whose first rows are cached compete at once (`unit.rs`, `leaders.rs`).
-//! 2. The others are visited in the order of their bounds (`bounds.rs`), until a bound cannot win. Tasks read their filter's
-//!    columns and their keys (`first_rows.rs`), or test a few rows whose keys are known (`unfiltered.rs`).
-//! 3. The answer's columns are read for the winners only.
+//! 1. The cached top rows of individual row groups are merged first (`unit.rs`, `leaders.rs`).
+//! 2. The other row groups are visited in the order of their lower bounds (`bounds.rs`), until no remaining row group can
+//!    contribute. A task either reads the filter and sort columns (`first_rows.rs`), or filters a few rows whose sort keys are
+//!    cached (`unfiltered.rs`).
+//! 3. The output columns are read only for the final top rows.
 //!
-//! In a cluster, the units of another owner are visited together, with one request (`owners.rs`).
+//! In a cluster, all row groups that another node owns are visited with one request (`owners.rs`).
 //!
-//! No task waits for the reader. Dropping the stream aborts the tasks, and a request that waited for one's result takes over.
+//! No task waits for the reader. Dropping the stream aborts the tasks. If another request was waiting for the result of an
+//! aborted task, that request computes the result itself.
 
 mod bounds;
 mod first_rows;
@@ -43,7 +45,7 @@ use crate::plan::{ScanPlan, Unit, task_panicked};
 use crate::reuse::{Digest, KeyWriter};
 use crate::store::{Demand, RowGroupRef};
 
-/// The row counts that a cached result can have. A result serves every limit up to its row count.
+/// The values of k for which top-k results are cached. A cached result serves any `LIMIT` up to its k.
 const SIZES: [usize; 3] = [32, 128, MAX_TOP_ROWS];
 /// Maximum total bytes of the batches that are concatenated into one. Fewer batches are faster, since the sort builds a new
 /// filter for each batch.
@@ -55,17 +57,18 @@ struct TopScan {
     top: Arc<Top>,
     read_at: ReadAt,
     keys: Arc<[SortKey]>,
-    /// The keys' columns.
+    /// The indexes of the sort columns.
     columns: Vec<usize>,
     rows: usize,
     /// The types and directions of the sort keys, as a part of the cache keys of results.
     order: KeyWriter,
-    /// The sizes of cached results that can serve this scan, ascending, each with the digest of the order. Empty if reuse is off.
+    /// The values of k, in ascending order, whose cached top-k results can serve this scan. Each comes with the hash of the
+    /// sort order for its cache key. Empty if result caching is off.
     sizes: Vec<(usize, Digest)>,
 }
 
 impl Scanner {
-    /// Returns the rows of a plan that are among its `top`.
+    /// Runs `plan` as a top-k scan, with the sort order and the limit given by `top`.
     #[doc(hidden)]
     pub fn top_rows(
         self: &Arc<Self>,
@@ -92,19 +95,19 @@ struct Winners {
     values: Values,
 }
 
-/// The source of the output columns for the rows of one row group that are among the top rows.
+/// Where to get the output columns for a row group's rows in the top-k result.
 enum Values {
-    /// The columns are read from this node's chunks. Holds the store reads that were already counted while the top rows were
-    /// found.
+    /// The columns are read locally. The value holds the object store reads that the top-k search has already counted, so that
+    /// they are not counted twice.
     Here(Demand),
     Owner(Arc<OwnerRows>),
 }
 
-/// The top rows so far, and the row groups that they may belong to.
+/// The state of a top-k search: the best rows so far, and the row groups that have contributed candidates.
 struct Contest {
     leaders: Leaders,
-    /// The row groups by their place in the plan, each with the number of its first rows that were already compared with the
-    /// top rows.
+    /// The row groups that have contributed candidates, keyed by their index in the plan. Each comes with the number of its
+    /// rows that were already merged into the top-k heap.
     entered: BTreeMap<usize, (Winners, usize)>,
     /// Accounts for the memory of `leaders`.
     held: Option<Charge>,
@@ -113,14 +116,15 @@ struct Contest {
 /// A row group whose rows may still enter the top rows.
 #[derive(Clone)]
 struct Candidate {
-    /// A lower bound on the row group's rows that were not yet compared with the top rows. Its keys are empty if nothing is
-    /// known.
+    /// A lower bound on the sort keys of the row group's rows that have not been examined yet. The key bytes are empty if no
+    /// bound is known.
     bound: Leader,
     unit: Unit,
     owner: Option<Owner>,
 }
 
-/// A step of the search: either one row group of this node, or all candidates of another owner, with the best bound first.
+/// One step of a top-k search. It covers either one local row group, or all candidate row groups of one remote node, with the
+/// most promising first.
 struct Visit(Vec<Candidate>);
 
 /// The result of searching one local row group, or the row groups of another node, for top rows.
@@ -150,7 +154,7 @@ impl Contest {
         self.leaders.admits(keys, *at, *row)
     }
 
-    /// Returns the winners in the order of the plan.
+    /// Returns the final top-k rows, grouped by row group in plan order.
     fn finish(mut self) -> Vec<Winners> {
         for leader in self.leaders.into_sorted() {
             self.entered.entry(leader.1).and_modify(|(winners, _)| winners.rows.push(leader));
@@ -175,7 +179,7 @@ impl TopScan {
             let column = plan.schema.index_of(name).ok().and_then(|at| plan.output.get(at)).copied();
             let column = column.filter(|&column| Top::supports_key(plan.table.field(column).data_type()));
             let column = column.ok_or_else(|| invalid(&format!("the scan returns no sortable column {name:?}")))?;
-            // A repeated key never breaks a tie.
+            // Skip a column that already appears earlier in the sort order, because it cannot affect the result.
             if keys.iter().all(|key| key.column != column) {
                 let data_type = plan.table.field(column).data_type();
                 order.bytes(format!("{data_type} {options:?}").as_bytes());
@@ -235,15 +239,15 @@ impl TopScan {
         let mut current_run = None;
         let max_ahead = self.reader.max_ahead();
         for (visited, Visit(candidates)) in visits.iter().enumerate() {
-            // This also drops the errors of later row groups that were begun, so that timing does not decide whether the scan
-            // fails.
+            // Stopping here also discards any errors from row groups that were started ahead, so that timing does not decide
+            // whether the scan fails.
             if !contest.admits(&candidates[0]) {
                 let unvisited = visits[visited + running.len()..].iter().flat_map(|visit| &visit.0);
                 scanner.catalog.count_pruned(unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
                 break;
             }
-            // The first row groups may be enough, so few row groups are started at first. A row group without a bound is needed
-            // in any case.
+            // Start only a few row groups at first, because they may already contain all top rows. A row group without a known
+            // bound must be searched in any case.
             for visit in &visits[visited + running.len()..] {
                 let ahead = if visit.0[0].bound.0.is_empty() { max_ahead } else { max_ahead.min(visited + 1) };
                 if running.len() >= ahead || !contest.admits(&visit.0[0]) {
@@ -318,7 +322,7 @@ impl TopScan {
                     }
                 }
             }
-            // Dictionaries may have too many values to be joined.
+            // Concatenation can fail if the combined dictionaries have too many values.
             match concat_batches(&scan.reader.plan.schema, batches.iter().map(|batch| &batch.rows)) {
                 Ok(rows) => yield Batch { rows, held: Some(Arc::new(batches)) },
                 Err(_) => for batch in batches {
@@ -344,8 +348,8 @@ impl TopScan {
         })
     }
 
-    /// Loads and encodes the whole chunks of the output columns, if an earlier request has read some of their pages and memory is
-    /// free. Winners tend to win again, and a whole page would otherwise be decoded for one row.
+    /// Loads and encodes the output columns of a row group in full, if an earlier request has read some of their pages and
+    /// memory is free. The same top-k rows tend to be requested again, and each would otherwise require decoding a whole page.
     async fn complete_chunks(&self, unit: Unit, group: &RowGroupRef) -> Result<()> {
         let store = &self.reader.scanner.store;
         let planned = self.reader.planned(unit);

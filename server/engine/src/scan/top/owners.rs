@@ -1,12 +1,15 @@
-//! Top rows in a cluster: the request to another owner, the owner's response, and the copies of that response.
+//! Distributed top-k: requests the top rows from the node that owns the row groups, builds that node's response, and caches the
+//! response locally.
 //!
-//! 1. The request names the owner's units that may still win, and the greatest keys that may still get a place.
-//! 2. The owner finds its own top rows. For each unit it returns a prefix of the unit's order, and a bound on the other rows.
-//! 3. A node that needs the same unit again keeps that prefix, with all columns. Later scans ask the owner only if the bound shows
-//!    that another row of the unit may win.
+//! 1. The request lists the row groups that may still contribute, and the greatest sort key that could still enter the result.
+//! 2. The owner finds its own top rows. For each row group, it returns the first rows in sort order, and a lower bound on the
+//!    remaining rows.
+//! 3. A node that needs the same row group again caches those first rows, with all columns. Later scans contact the owner only
+//!    if the bound shows that another row could enter the result.
 //!
-//! Example: the ten largest orders since some time. After a few statements, the node has the first ten rows of each unit that has
-//! had a winner, and the largest order of each other unit. Only the unit at the window's edge still needs its owner.
+//! Example: the ten largest orders since a given time. After a few statements, the node has the first ten rows of each row
+//! group that has contributed, and the largest order of every other row group. Only the row group at the start of the time
+//! range still needs a request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -38,19 +41,19 @@ use crate::store::Demand;
 /// row group that contributes to the result.
 const MAX_COPIED_ROWS: usize = 128;
 
-/// The first rows of a row group, as its owner has sent them.
+/// The top-k rows of one row group, as received from the node that owns it.
 pub(super) struct OwnerRows {
     /// The rows in their sort order.
     pub(super) rows: Vec<Leader>,
-    /// No other matching row sorts before this one. It is `None` if no other row matches.
+    /// A lower bound on the matching rows that are not in `rows`, or `None` if there are no further matching rows.
     pub(super) rest: Option<Leader>,
-    /// The answer's columns for `rows`, in the order of the rows' numbers.
+    /// The output columns of `rows`, ordered by row number.
     values: Vec<Batch>,
     demand: Demand,
 }
 
 impl OwnerRows {
-    /// Returns the answer's columns for the first `count` rows, with the names of `schema`.
+    /// Returns the output columns of the first `count` rows in sort order, using the column names of `schema`.
     pub(super) fn first(self: &Arc<Self>, count: usize, schema: &SchemaRef) -> Result<Vec<Batch>> {
         let mut by_number: Vec<(usize, bool)> = self.rows.iter().enumerate().map(|(rank, row)| (row.2, rank < count)).collect();
         by_number.sort_unstable();
@@ -77,8 +80,8 @@ impl OwnerRows {
 /// The locally cached copies of other nodes' top rows that one scan uses.
 pub(super) struct Copies<'a> {
     scan: &'a TopScan,
-    /// The digest of the order and of the answer's types, and the columns of both. It is computed for the first remote row
-    /// group.
+    /// The common part of the cache keys: a hash of the sort order and the output types, and the indexes of the sort and output
+    /// columns. It is computed when the first remote row group is reached.
     identity: Option<(Digest, Vec<usize>)>,
     last_keys: LastKeys,
     /// The cached top rows that have saved a request to another node so far, by their row group's position in the plan.
@@ -93,7 +96,8 @@ impl TopScan {
     fn copy_identity(&self) -> (Digest, Vec<usize>) {
         let plan = &self.reader.plan;
         let mut identity = self.order.clone();
-        // Results of this node's own row groups have their size here, which is never 0.
+        // The cache key of a local top-k result has its k at this position. k is never 0, so writing 0 keeps the keys of remote
+        // results distinct.
         identity.number(0);
         for field in plan.schema.fields() {
             identity.bytes(format!("{} {}", field.data_type(), field.is_nullable()).as_bytes());
@@ -127,10 +131,12 @@ impl Copies<'_> {
         self.used.contains_key(&at)
     }
 
-    /// Returns the first sort keys of a remote row group's cached, unfiltered top rows. They bound its rows under any filter.
+    /// Returns the first sort key of a remote row group, if its unfiltered top-k rows are cached locally. That key is a lower
+    /// bound for the row group under any filter.
     pub(super) fn unfiltered_bound(&self, unit: Unit) -> Option<Box<[u8]>> {
         let planned = self.scan.reader.planned(unit);
-        // The cache's state must not decide whether a filter meets the row that it fails on.
+        // Do not skip rows based on cached data if the filter can fail. Otherwise the contents of the cache would decide
+        // whether the query returns an error.
         planned.exact_conjuncts().iter().all(|conjunct| !conjunct.shape().can_fail()).then_some(())?;
         let (digest, columns) = self.identity.as_ref()?;
         let copy =
@@ -138,7 +144,7 @@ impl Copies<'_> {
         copy.rows.first().or(copy.rest.as_ref()).map(|(keys, ..)| keys.clone())
     }
 
-    /// Counts each cached copy of top rows that has saved a request to another node as a reuse.
+    /// Counts a result cache hit for each locally cached top-k result that avoided a request to another node.
     pub(super) fn count_reuses(self) {
         let UnitReader { scanner, meter, .. } = &self.scan.reader;
         let count = self.used.len() as u64;
@@ -149,8 +155,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Requests the first rows of those row groups of `visit` that may still contribute to the top rows. Returns them with each
-    /// row group's place in the plan.
+    /// Requests the top rows of the row groups in `visit` from the node that owns them, skipping row groups that can no longer
+    /// contribute. Each result comes with its row group's index in the plan.
     pub(super) fn request(
         &mut self,
         owner: &Owner,
@@ -181,7 +187,7 @@ impl Copies<'_> {
     }
 }
 
-/// Reads an owner's response, and caches the rows of the `wanted` positions.
+/// Reads another node's top-k response, and caches the rows of the row groups listed in `wanted`.
 async fn receive(
     scanner: Arc<Scanner>,
     mut read: Box<OwnerRead>,
@@ -239,8 +245,8 @@ fn sorted_row((keys, _, row): &Leader) -> SortedRow {
 }
 
 impl Scanner {
-    /// Returns the top rows of a plan to the node that relays them. `positions` has each row group with its position in the
-    /// ticket.
+    /// Computes the top-k rows of a plan on behalf of another node. `positions` pairs each row group with its index in that
+    /// node's ticket.
     pub(in crate::scan) fn relayed_top_rows(
         self: &Arc<Self>,
         plan: Arc<ScanPlan>,
@@ -262,10 +268,10 @@ impl Scanner {
 }
 
 impl TopScan {
-    /// Finds the rows to send to another node, and describes them.
+    /// Finds the top-k rows to send to another node, and builds their metadata for each row group.
     ///
-    /// If the node caches a row group that has a winner, the row group sends all rows that could win for this limit. Another
-    /// window then needs no further request for it.
+    /// If the requesting node will cache the result of a contributing row group, that row group's own top k rows are all sent.
+    /// A later query over a different range of row groups then needs no request for it.
     async fn described_winners(
         self: &Arc<Self>,
         RelayOptions { bound, mut cached_positions, .. }: RelayOptions,
@@ -283,13 +289,14 @@ impl TopScan {
             if let Some(kept) = is_cached.then(|| self.find(unit, &mut last_keys)).flatten() {
                 let (rows, demand) = &*kept;
                 let count = if own.is_some() { rows.len().min(self.rows) } else { 0 };
-                // A list that is as long as the limit may have been cut off.
+                // If the list has as many rows as the limit, more rows may match. Use the position just after its last row as
+                // their lower bound.
                 let behind_last = || rows.get(self.rows - 1).map(|(keys, at, row)| (keys.clone(), *at, row + 1));
                 first.rest = rows.get(count).cloned().or_else(behind_last).as_ref().map(sorted_row);
                 first.demand = Some(demand.to_message());
                 own = own.map(|_| Winners { unit, rows: rows[..count].to_vec(), values: Values::Here(demand.clone()) });
             } else if is_cached && own.is_none() {
-                // The bound of a float is known only to the node that has its chunk.
+                // Send the row group's bound, because for a float column only the node that caches the data can compute it.
                 let keys = self.bounds(&[unit]).await?.pop().filter(|keys| !keys.is_empty());
                 first.demand = keys.is_some().then(|| Demand::default().to_message());
                 first.rest = keys.map(|keys| SortedRow { keys, row: 0 });

@@ -1,7 +1,8 @@
-//! Tests a new filter on only the unfiltered first rows of a unit, if no later row can win.
+//! Speeds up a top-k query with a new filter, by evaluating the filter on only a row group's cached, unfiltered top rows. This
+//! applies if no other row of the row group can enter the result.
 //!
-//! Example: the 20 slowest requests of one country. Earlier units have given 20 requests of at least 900 ms. If 60 requests of
-//! this unit take that long, the country is read for those 60 only.
+//! Example: the 20 slowest requests of one country. Earlier row groups have produced 20 requests of at least 900 ms. If 60
+//! requests in this row group take that long, the country is read for only those 60.
 //!
 //! The unfiltered first rows are an ordinary cached top-rows result. They are computed in idle time, once two filters could have
 //! used them.
@@ -23,23 +24,26 @@ use crate::reuse::{ResultKey, ResultKind, Reuse};
 use crate::scan::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
 
-/// Minimum number of rows in a row group for testing a filter on only its cached, unfiltered top rows. A smaller row group is
-/// searched as quickly, and its first rows would be a large part of it.
+/// Minimum number of rows in a row group for a top-k scan to filter its cached top rows instead of searching it. A smaller row
+/// group is just as fast to search in full, and its top rows would be a large part of it.
 const MIN_ROWS: u64 = 16 * MAX_TOP_ROWS as u64;
 
 impl TopScan {
-    /// Returns all rows of `unit` that `leaders` would admit, whether or not they match the filter, or `None` if the row group
-    /// must be searched. `at` is the row group's position in the plan.
+    /// Returns the rows of the row group `unit` that could enter the top-k heap `leaders`, before filtering. Returns `None` if
+    /// cached results cannot determine those rows, so that the row group must be searched. `at` is the row group's index in the
+    /// plan.
     pub(super) fn contenders(&self, unit: Unit, at: usize, leaders: &Leaders) -> Option<FirstRows> {
         let planned = self.reader.planned(unit);
         let results = &self.reader.scanner.results;
         let exact = planned.exact_conjuncts();
-        // Whether a filter sees a row on which it fails must not depend on the state of the cache.
+        // Do not skip rows based on cached data if the filter can fail. Otherwise the contents of the cache would decide
+        // whether the query returns an error.
         let is_filtered_safely = !exact.is_empty() && exact.iter().all(|conjunct| !conjunct.shape().can_fail());
         let is_costly = planned.row_group.rows >= MIN_ROWS && !planned.has_few_candidates();
         (is_filtered_safely && is_costly && leaders.bound().is_some()).then_some(())?;
         let (_, order) = self.sizes.last()?;
-        // A repeated filter gets a cached result of its own instead.
+        // If this filter was seen before, skip this shortcut, so that a full search caches the top rows for exactly this
+        // filter.
         planned.top_key(order, &self.columns).filter(|own| !results.sightings().note(own))?;
         let key = PlannedUnit { row_group: &planned.row_group.without(u64::MAX), ..planned }.top_key(order, &self.columns)?;
         let Some(kept) = results.get::<FirstRows>(&key, self.reader.request) else {
@@ -53,8 +57,8 @@ impl TopScan {
         (admitted < rows.len()).then(|| (rows[..admitted].to_vec(), demand.clone()))
     }
 
-    /// Returns the candidates for the top rows that match the filter. They depend on other row groups, so they are never
-    /// cached.
+    /// Applies the filter to a row group's top-k candidates, and returns those that match. The candidates depend on other row
+    /// groups, so the result is never cached.
     pub(super) async fn matching(
         self: Arc<Self>,
         unit: Unit,
@@ -75,8 +79,8 @@ impl TopScan {
         Ok(((rows, group.tally.demand()), held))
     }
 
-    /// Schedules the unfiltered first rows to be published in idle time, if the key columns are cached then. A failure is
-    /// recorded as bypassed.
+    /// Schedules a background task that caches a row group's unfiltered top rows. The task runs when the server is idle, and
+    /// only if the sort columns are cached then. After a failure, the result is marked as not cacheable.
     fn defer_unfiltered(&self, unit: Unit, key: ResultKey) {
         let scan = Arc::new(Self { reader: self.reader.detached(), ..self.clone() });
         self.reader.scanner.idle.spawn(async move {

@@ -1,7 +1,7 @@
-//! The first rows of one unit: from the cache of results, or computed.
+//! Gets the top-k rows of one row group from the result cache, or computes them.
 //!
-//! A result has row numbers and keys, so all projections share it. It is complete: neither a hint nor the rows of other units
-//! ever narrow it.
+//! A result holds only row numbers and sort keys, so queries with different output columns can share it. It never depends on
+//! dynamic filters or on the rows of other row groups.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,16 +25,17 @@ use crate::store::{Demand, RowGroupRef};
 /// Maximum number of rows whose encoded keys are searched on the async thread. That takes under a millisecond.
 const MAX_INLINE_ROWS: usize = 256 << 10;
 
-/// A row group's first rows in sort order, with the reads that computing them took.
+/// A row group's top rows in sort order, with the object store reads that computing them would need without a cache.
 pub(super) type FirstRows = (Vec<Leader>, Demand);
 
-/// The cache keys of the previous row group, with its object and its proven conjuncts. Without deletes, these two determine the
-/// keys' digests.
+/// Memoizes the result cache keys of the previous row group. Their hashes can be reused for a row group of the same object that
+/// must evaluate the same filter conditions, provided that no rows are deleted.
 #[derive(Default)]
 pub(super) struct LastKeys(Option<((usize, u64), Vec<ResultKey>)>);
 
 impl LastKeys {
-    /// Returns the keys of a row group. It calls `make` only if their digests may differ from those of the last row group.
+    /// Returns the result cache keys of a row group. Reuses the hashes of the previous row group if possible, and calls `make`
+    /// otherwise.
     pub(super) fn of(
         &mut self,
         unit: Unit,
@@ -48,7 +49,8 @@ impl LastKeys {
 }
 
 impl TopScan {
-    /// Returns the cached first rows of a row group, which may be more than are wanted. Needs neither its footer nor a task.
+    /// Returns a row group's top rows if they are cached. There may be more rows than the limit. This neither parses the footer
+    /// nor spawns a task.
     pub(super) fn cached(&self, unit: Unit, last: &mut LastKeys) -> Option<Kept<FirstRows>> {
         let kept = self.find(unit, last)?;
         self.count_reuse(unit, &kept);
@@ -96,8 +98,8 @@ impl TopScan {
         Ok((first, scanner.store.memory().charge(weight_bytes)))
     }
 
-    /// Returns the first `places` rows that match `exact`, and their size in bytes. `exact` holds the row group's exact
-    /// conjuncts, or is empty.
+    /// Returns the top `places` rows of a row group that match the conditions in `exact`, and their size in bytes. `exact` must
+    /// be either all mandatory filter conditions of the row group, or empty.
     pub(super) async fn search(
         self: &Arc<Self>,
         unit: Unit,

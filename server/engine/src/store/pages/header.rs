@@ -48,14 +48,15 @@ pub(super) fn parse_header(bytes: &[u8]) -> Option<(Content, u64)> {
     Some((content, (length.end + number(&[3])?) as u64))
 }
 
-/// Returns the headers of empty pages of version 2 that stand for `rows` rows. The decoder skips such pages unread, and ends a
-/// row there.
+/// Builds empty Parquet V2 data pages as a placeholder for `rows` rows that were not fetched. The decoder skips such pages
+/// without reading them, and treats them as a row boundary.
 pub(super) fn placeholder(rows: usize) -> Bytes {
     const MAX_ROWS: usize = i32::MAX as usize;
     let header = |first: usize| {
         let zigzag = (rows - first).min(MAX_ROWS) << 1;
         let varint = [0, 7, 14, 21, 28].map(|shift| (zigzag >> shift) as u8 & 0x7f | u8::from(shift < 28) << 7);
-        // 0x15 begins the next field, an integer, and 0x5c the header of version 2. Only the type and the rows are not 0.
+        // In Thrift's compact encoding, 0x15 starts the next integer field, and 0x5c starts the V2 data page header. All fields
+        // are 0 except the page type and the row count.
         [&[0x15, 6, 0x15, 0, 0x15, 0, 0x5c, 0x15, 0, 0x15, 0, 0x15][..], &varint, &[0x15, 0, 0x15, 0, 0x15, 0, 0, 0]].concat()
     };
     (0..rows.max(1)).step_by(MAX_ROWS).flat_map(header).collect()
@@ -106,9 +107,10 @@ mod tests {
 
     #[test]
     fn zeros_are_counted_in_both_kinds_of_runs() {
-        // Three times 1, then the group 0 1 1 0 0 1 0 0, of which the last two levels are padding.
+        // The input encodes a run of three 1s, followed by the bit-packed group 0 1 1 0 0 1 0 0, whose last two levels are
+        // padding.
         assert_eq!(zero_levels(&[6, 1, 3, 0b0010_0110], 1, 9), Some((3, true)));
-        // 200 times 0, then 2 0 1 3 in two bits each.
+        // The input encodes a run of 200 zeros, followed by the levels 2 0 1 3, packed in two bits each.
         assert_eq!(zero_levels(&[0x90, 3, 0, 3, 0b1101_0010, 0], 2, 204), Some((201, false)));
         assert_eq!(zero_levels(&[6, 1], 1, 4), None);
     }

@@ -13,8 +13,8 @@ use crate::store::ChunkKey;
 /// Maximum number of tracked chunks. Beyond it, an arbitrary half is dropped.
 const MAX_CHUNKS: usize = 16 << 10;
 
-/// The bytes read in parts: from the store under the key of a chunk's pages, and from the disk under the chunk's own key. No
-/// other lock is taken while this lock is held.
+/// The total bytes spent on partial reads of each chunk. Reads from the store are counted under the cache key of the chunk's
+/// pages, and reads from disk under the key of the whole chunk. No other lock is taken while this lock is held.
 #[derive(Default)]
 pub(in crate::store) struct PartCosts(Mutex<HashMap<ChunkKey, u64>>);
 

@@ -1,6 +1,7 @@
-//! Locates the pages of one leaf, and chooses the pages of a window. Does no I/O.
+//! Locates the pages of one Parquet leaf column, and chooses which pages to load for the next range of rows. Does no I/O.
 //!
-//! The offset index lists the pages. Without one, their headers are walked as the bytes stream by.
+//! The page locations come from the offset index. If the file has none, they are found by parsing the page headers as the bytes
+//! arrive.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,18 +25,18 @@ pub(super) struct Page {
     pub(super) is_continuation: bool,
 }
 
-/// The known pages of a leaf, from the current window on.
+/// The known page locations of a Parquet leaf column, starting at the rows that are currently being read.
 pub(in crate::store) struct LeafPages {
     pub(super) chunk: ColumnChunkMetaData,
     pub(super) dictionary: Range<u64>,
     /// The pages before this row were dropped.
     pub(super) first_row: usize,
     pages: VecDeque<Page>,
-    /// The bytes whose headers were not walked yet.
+    /// The byte range in which the page headers have not been parsed yet.
     unknown: Range<u64>,
-    /// The number of rows that begin before `unknown`.
+    /// Number of rows that start in the pages located so far.
     known_rows: usize,
-    /// The offset up to which the walk needs bytes in order to continue.
+    /// The file offset up to which bytes must be loaded before more page headers can be parsed.
     awaited_end: u64,
 }
 
@@ -55,14 +56,16 @@ impl LeafPages {
         Self::with_pages(chunk, pages.map(|(rows, bytes)| Page { rows, bytes, is_continuation: false }).collect())
     }
 
-    /// Creates a leaf from those of `pages` that lie within `chunk`, or returns `None` if there are none.
+    /// Creates the page list of the column `chunk` from the entries of `pages` that lie in its byte range. Returns `None` if
+    /// there are no such entries.
     pub(super) fn among(chunk: &ColumnChunkMetaData, pages: &[Page]) -> Option<Self> {
         let (start, length) = chunk.byte_range();
         let own = pages.iter().filter(|page| (start..start + length).contains(&page.bytes.start)).cloned().collect();
         Some(Self { unknown: 0..0, ..Self::with_pages(chunk, own) }).filter(|leaf| !leaf.pages.is_empty())
     }
 
-    /// Lists all pages of a leaf whose bytes are all in `held`. Returns `None` unless the pages have exactly `rows` rows.
+    /// Lists all pages of a column chunk by parsing their headers. `held` must contain the whole chunk. Returns `None` unless
+    /// the pages have exactly `rows` rows in total.
     pub(super) fn walk_all(chunk: &ColumnChunkMetaData, held: &ByteSegments, rows: usize) -> Option<VecDeque<Page>> {
         let mut leaf = Self::new(chunk, None);
         leaf.walk(held).ok()?;

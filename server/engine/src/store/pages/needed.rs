@@ -1,7 +1,7 @@
 //! Finds the pages that the selected rows need, and decides whether reading only these pages is worthwhile.
 //!
-//! The page index says where the rows are. Without one, only a chunk's first pages can be found, and their length is estimated by
-//! what writers do.
+//! The page index maps rows to pages. Without a page index, only the first pages of a chunk can be located, and their length is
+//! estimated from the page sizes that writers typically use.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,9 +16,10 @@ use super::pages_of;
 use crate::plan::{MIN_PAGED_BYTES, PageIndex};
 use crate::store::{ChunkKey, ResidentChunk, RowGroupRef, Store};
 
-/// Single pages are read only if they take at most the chunk's size divided by this number.
+/// Individual pages are read only if they make up at most `1 / MAX_SHARE` of their column chunk.
 pub(super) const MAX_SHARE: u64 = 2;
-/// The pages of a chunk above the capacity must also take at most the memory limit divided by this number.
+/// If a chunk is larger than the cache capacity, its individually read pages may take at most `1 / MAX_MEMORY_SHARE` of the
+/// memory limit.
 const MAX_MEMORY_SHARE: u64 = 8;
 /// Approximate uncompressed size in bytes at which writers end a page.
 const PAGE_BYTES: u64 = 1 << 20;
@@ -26,8 +27,8 @@ const PAGE_BYTES: u64 = 1 << 20;
 const PAGE_SLACK_BYTES: u64 = 8 << 10;
 /// Approximate number of bytes per page in an offset index.
 pub(super) const LOCATION_BYTES: usize = 12;
-/// Number of requests into which reads of pages are coalesced, if that reads at most [`MAX_BRIDGED_BYTES`]. By comparison, the
-/// whole chunks of a row group take one or two requests.
+/// Target number of store requests for reading a set of pages. Nearby ranges are merged to reach this number, provided that at
+/// most [`MAX_BRIDGED_BYTES`] are read. For comparison, reading the whole chunks of a row group takes one or two requests.
 const MAX_REQUESTS: usize = 3;
 const MAX_BRIDGED_BYTES: u64 = 5 << 20;
 
@@ -35,8 +36,8 @@ const MAX_BRIDGED_BYTES: u64 = 5 << 20;
 #[derive(Clone)]
 pub(super) struct NeededPages {
     pub(super) column: usize,
-    /// The byte ranges to read. Each is a page, a dictionary, or a step of [`first_pages`], so two ranges of one column are equal
-    /// or do not overlap.
+    /// The byte ranges to read. Each is a data page, a dictionary page, or a range returned by [`first_pages`]. Two ranges of
+    /// the same column are therefore either identical or disjoint.
     pub(super) ranges: Vec<Range<u64>>,
     /// The offset index of each leaf, if the file has them.
     pub(super) offsets: Option<Arc<[OffsetIndexMetaData]>>,
@@ -51,8 +52,8 @@ impl NeededPages {
 }
 
 impl Store {
-    /// Returns the `columns` that are not cached whole, if they are large enough to be read in pages or some of their pages are
-    /// cached. Otherwise returns no columns.
+    /// Returns the subset of `columns` that may be read page by page, which excludes columns that are cached whole. The result
+    /// is empty if the remaining columns are small and none of their pages are cached.
     pub(crate) fn pageable(&self, group: &RowGroupRef, columns: &[usize]) -> Vec<usize> {
         let mut far: Vec<usize> = columns.iter().copied().filter(|&column| self.cached_holder(group, column).is_none()).collect();
         far.sort_unstable();
@@ -161,8 +162,8 @@ fn indexed_pages(chunk: &ColumnChunkMetaData, index: &PageIndex, rows: &Selectio
     dictionary.into_iter().chain(index.pages().filter(|(own, _)| rows.has_any(own.clone())).map(|(_, bytes)| bytes)).collect()
 }
 
-/// Returns the leading byte ranges of a leaf that are estimated to hold the fraction `share` of its rows: the dictionary with the
-/// first page, then steps that double in size.
+/// Returns byte ranges that are estimated to cover the first `share` (a fraction) of a column chunk's rows. The first range
+/// holds the dictionary and the first page, and the following ranges double in size.
 pub(super) fn first_pages(chunk: &ColumnChunkMetaData, share: f64, growth: u64) -> Vec<Range<u64>> {
     let (start, length) = chunk.byte_range();
     let dictionary = chunk.data_page_offset().unsigned_abs().saturating_sub(start).min(length);
@@ -177,8 +178,8 @@ pub(super) fn first_pages(chunk: &ColumnChunkMetaData, share: f64, growth: u64) 
     ranges
 }
 
-/// Returns the gaps to read along with `ranges`, so that the read takes few requests. Returns no gaps if they would cancel most
-/// of the saving over reading `whole_bytes`.
+/// Chooses gaps between `ranges` to read as well, so that the ranges merge into a few requests. Returns no gaps if the merged
+/// read would save little compared with reading all `whole_bytes`.
 pub(super) fn bridges(mut ranges: Vec<Range<u64>>, whole_bytes: u64) -> Vec<Range<u64>> {
     ranges.sort_unstable_by_key(|range| range.start);
     let mut gaps: Vec<Range<u64>> = ranges.windows(2).map(|pair| pair[0].end..pair[1].start.max(pair[0].end)).collect();

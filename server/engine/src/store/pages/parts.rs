@@ -34,14 +34,15 @@ use super::window::{Block, lacked};
 use crate::store::fields::view;
 use crate::store::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
-/// Number of bytes that are read first to get a record's head. Most heads are shorter.
+/// Size in bytes of the initial read for the header of a disk record. Most headers are shorter than this.
 const HEAD_BYTES: u64 = 4 << 10;
-/// Partial reads must cost this multiple of a chunk's size before the whole chunk is loaded at the price of evicting other
-/// chunks.
+/// If loading a whole chunk would evict other chunks, it is loaded only after partial reads of it have added up to this
+/// multiple of its size.
 const MAX_COST_FACTOR: u64 = 4;
-/// Fewer rows are read at a time if their parts exceed the memory limit divided by this number.
+/// One partial read from disk should take at most `1 / MEMORY_SHARE` of the memory limit. If the selected rows need more, fewer
+/// rows are read at a time.
 const MEMORY_SHARE: u64 = 8;
-/// Maximum number of times that a request waits for memory, only to have other requests take it.
+/// Maximum number of times that a request waits for memory again because other requests took the freed memory first.
 const MAX_WAITS: usize = 4;
 /// Approximate size in bytes of the array of NULLs that stands in for the rows that are not read.
 const GAP_BYTES: u64 = 64 << 10;
@@ -53,11 +54,13 @@ struct StoredColumn {
     record_bytes: u64,
     checksum: u64,
     head: RecordHead,
-    /// The pages of each leaf. Empty if the chunk is in pieces.
+    /// The page locations of each Parquet leaf column. Empty if the chunk is stored in the cache's own encoding instead of as
+    /// Parquet.
     leaves: HashMap<usize, LeafPages>,
 }
 
-/// A part of a record: the number of its piece or leaf, its offset in the object (0 for a piece), and its range in the record.
+/// A byte range to read from a disk record. The tuple holds the index of the encoded block or Parquet leaf column, the offset
+/// in the original object (0 for an encoded block), and the range within the record.
 type Part = (usize, u64, Range<u64>);
 
 impl StoredColumn {
@@ -86,7 +89,7 @@ impl StoredColumn {
 }
 
 impl Store {
-    /// Returns the key of the chunk on disk from which a column can be read in parts, if there is such a chunk.
+    /// Returns the key of a chunk on disk that contains `column` and supports partial reads, if there is such a chunk.
     pub(crate) fn parted_holder(&self, group: &RowGroupRef, column: usize) -> Option<ChunkKey> {
         let object = group.footer.id.as_ref().filter(|_| self.disk.is_enabled() && !self.is_at_hand(group, column))?;
         let mut keys = group.footer.with_enclosing(column).map(|outer| group.key(object, outer));
@@ -94,7 +97,8 @@ impl Store {
         (bytes >= MIN_PARTED_BYTES && !self.whole_objects.has(&group.footer)).then_some(key)
     }
 
-    /// Like [`Store::chunks_of_rows`], but returns `None` unless some column is read in parts.
+    /// Like [`Store::chunks_of_rows`], but reads only the needed parts of chunks on disk. Returns `None` if no column qualifies
+    /// for such a partial read.
     pub(super) async fn chunks_of_parts(
         self: Arc<Self>,
         group: RowGroupRef,
@@ -109,7 +113,8 @@ impl Store {
             let (key, whole) = (&stored.key, stored.record_bytes);
             let max_cost = if self.chunks.may_grow(key, whole) { whole / MAX_SHARE } else { whole * MAX_COST_FACTOR };
             let is_due = whole <= self.memory.capacity_bytes() / MAX_SHARE && self.part_costs.get(key) >= Some(max_cost);
-            // In the first two cases, the alternative to reading parts is a request to the store.
+            // Always use a partial read if the whole chunk cannot be loaded from disk, because the alternative is a request to
+            // the object store.
             needs_windows
                 || self.cached_holder(group, stored.column).is_none()
                 || !is_due && stored.bytes(&rows) <= whole / MAX_SHARE
@@ -118,7 +123,8 @@ impl Store {
         let bytes_of = |rows: &Selection| stored.iter().map(|stored| stored.bytes(rows)).sum::<u64>();
         while bytes_of(&rows) > self.memory.limit_bytes() / MEMORY_SHARE {
             let half = rows.clone().split_front(rows.len().div_ceil(2));
-            // Rows that share their parts stay together, or each half would read them again.
+            // Stop halving the rows if that saves few bytes. Both halves then lie mostly in the same pages, which would be read
+            // twice.
             if bytes_of(&half) > bytes_of(&rows) / 4 * 3 {
                 break;
             }
@@ -133,7 +139,7 @@ impl Store {
         for _ in 0..MAX_WAITS {
             let (chunks, count) = self.chunks_or_pages(group, &others, &later, &rows).await?;
             let Some(reserved) = self.memory.try_reserve(bytes).map(Arc::new) else {
-                // A request that waits for memory must hold none.
+                // Release the chunks before waiting for memory, because requests that hold memory while they wait can deadlock.
                 drop(chunks);
                 drop(self.memory.reserve(bytes).await.map_err(|error| group.no_memory(&error))?);
                 continue;

@@ -1,8 +1,8 @@
 //! The format of a chunk's record on disk, and the location of rows within it. Does no I/O.
 //!
-//! A record is a chunk set of one chunk, whose head lists its pieces. The head of a large Parquet chunk also lists its pages, so
-//! no page index is needed. That list is a protobuf field which other readers of chunk sets skip. A new version of the list must
-//! use another field number.
+//! A record uses the wire format for sets of chunks, and holds a single chunk. Its header lists the chunk's encoded blocks. The
+//! header of a large Parquet chunk also lists the pages, so no page index is needed. That list is a protobuf field which other
+//! readers of the format skip. A new version of the list must use another field number.
 
 use std::ops::Range;
 
@@ -51,18 +51,18 @@ fn list_pages(chunk: &ParquetChunk) -> Option<PagesMessage> {
     Some(PagesMessage { numbers })
 }
 
-/// Returns the offset at which the head ends, given the first bytes of a record.
+/// Returns the offset at which a disk record's header ends, given the first bytes of the record.
 pub(super) fn head_end(start: &[u8]) -> usize {
     4 + start.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize)
 }
 
-/// The parsed head of a record.
+/// The parsed header of a chunk's record on disk.
 pub(super) struct RecordHead {
-    /// The heads of the pieces. A Parquet chunk is one piece.
+    /// The header of each encoded block of the chunk. A Parquet chunk counts as a single block.
     pub(super) pieces: Vec<PieceHead>,
     /// Where the buffers of all pieces lie in the record.
     pub(super) buffers: Vec<Range<u64>>,
-    /// The pages of all leaves, if the head lists any.
+    /// The pages of all Parquet leaf columns. Empty if the record's header does not list pages.
     pub(super) pages: Vec<Page>,
 }
 

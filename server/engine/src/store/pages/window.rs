@@ -1,6 +1,7 @@
 //! Reads columns that do not fit in memory, a window of rows at a time. Only the disk caches them, as byte ranges.
 //!
-//! 1. Each leaf gets a share of the window's bytes, and takes the pages of the first selected rows that fit it (`leaf.rs`).
+//! 1. The window's byte budget is divided among the leaf columns. Each leaf takes as many pages of the next selected rows as
+//!    fit in its budget (`leaf.rs`).
 //! 2. The bytes that are not held yet are read. The window ends at the first row that some leaf lacks.
 //! 3. Each leaf becomes a short chunk: its dictionary, its pages, and placeholders for the rows between them.
 //! 4. Bytes that reach beyond the window are kept for the next one (`kept.rs`), so each is read once.
@@ -29,15 +30,17 @@ use super::needed::length;
 use crate::plan::panicked;
 use crate::store::{PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
-/// A window takes about the memory limit divided by this number, and at most `MAX_WINDOW_BYTES`.
+/// Columns that do not fit in memory are read one range of rows at a time. Each range takes about `1 / WINDOW_SHARE` of the
+/// memory limit, and at most `MAX_WINDOW_BYTES`.
 const WINDOW_SHARE: u64 = 16;
 const MAX_WINDOW_BYTES: u64 = 64 << 20;
 const MIN_LEAF_BYTES: u64 = 16 << 10;
 const LEAVES_AT_A_TIME: usize = 16;
-/// Padding after a leaf's pages. The decoder finds a header that spans two blocks only if this many bytes follow it.
+/// Zero bytes that are appended after a column's pages. The decoder can parse a page header that spans two buffers only if at
+/// least this many bytes follow.
 static PADDING: [u8; 4 << 10] = [0; 4 << 10];
 
-/// Bytes of a leaf that were read together.
+/// Bytes of one Parquet leaf column that were fetched in one read.
 #[derive(Clone, Debug)]
 pub(in crate::store) struct Block {
     range: Range<u64>,
@@ -115,7 +118,7 @@ impl Store {
         Ok((chunks.collect(), rows.mask().map_or(span, |mask| mask.slice(0, span).count_set_bits())))
     }
 
-    /// Walks the page headers that the blocks have, on a blocking thread.
+    /// Parses the page headers in the loaded `blocks` on a blocking thread, and adds the pages to `leaves`.
     async fn walked(&self, group: &RowGroupRef, mut leaves: Leaves, blocks: Blocks) -> Result<(Leaves, Blocks)> {
         let of_group = group.clone();
         let walk = move || {
@@ -131,8 +134,8 @@ impl Store {
         self.compute(group.meter.payer(), walk).await.unwrap_or_else(named)
     }
 
-    /// Reads the missing ranges of leaves and adds them to `blocks`. Returns no blocks if `blocks` were revoked during the wait
-    /// for memory.
+    /// Fetches the missing byte ranges of leaf columns, and adds them to `blocks`. Returns an empty result if `blocks` had to
+    /// be dropped while this call waited for memory.
     async fn read_blocks(
         &self,
         group: &RowGroupRef,
@@ -161,7 +164,8 @@ impl Store {
             self.count_demand(group, &[], ranges.clone());
         }
         let on_disk = &self.disk_ranges(group);
-        // Reading the leaves together would read the gaps between them too, again for each window.
+        // Read each leaf column separately. A combined read would also fetch the gaps between the columns, and would do so
+        // again for every range of rows.
         let read = |(number, ranges): (usize, Vec<Range<u64>>)| async move {
             let (found, ranges) = on_disk.read(ranges).await;
             group.tally.fetched(reads_of(&ranges));
@@ -258,7 +262,8 @@ pub(super) fn lacked(blocks: &[Block], ranges: &[Range<u64>]) -> Vec<Range<u64>>
     lacked
 }
 
-/// Returns the bytes of a leaf's short chunk, in order.
+/// Returns the buffers, in order, of a synthetic column chunk that contains only the dictionary, the pages in `window`, and
+/// placeholders for the skipped rows.
 fn parts(blocks: &[Block], dictionary: &Range<u64>, window: &LeafWindow) -> Vec<Bytes> {
     let slices = |range: Range<u64>| {
         let slice = |Block { range: own, bytes, .. }: &Block| {
@@ -270,7 +275,8 @@ fn parts(blocks: &[Block], dictionary: &Range<u64>, window: &LeafWindow) -> Vec<
     let mut rows = 0;
     for run in window.pages.chunk_by(|page, next| page.bytes.end == next.bytes.start) {
         let (first, last) = (&run[0], &run[run.len() - 1]);
-        // The decoder mistakes the rest of a row for a new row, unless it directly follows other values of that row.
+        // Insert a placeholder for the skipped rows. A page that starts in the middle of a row needs one too: without the
+        // preceding page, the decoder counts that partial row as a new row.
         parts.extend(first.rows.start.checked_sub(rows).filter(|&gap| gap > 0 || first.is_continuation).map(placeholder));
         parts.extend(slices(first.bytes.start..last.bytes.end));
         rows = last.rows.end;

@@ -31,7 +31,8 @@ enum AnswerChunks {
 }
 
 impl Store {
-    /// Validates a peer's request, and refuses a load if this node does not own the slot in its serving map.
+    /// Validates a peer's request for chunks. A request to load chunks is rejected unless this node owns their hash slot, after
+    /// unhealthy nodes are excluded.
     fn check_request(&self, share: &Share, kind: PeerRequestKind) -> Result<()> {
         let [object] = &share.objects[..] else {
             return Err(Error::invalid("a request from a peer must be for one object's row groups"));

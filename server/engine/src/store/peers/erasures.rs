@@ -8,7 +8,8 @@ use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::PeerPool;
 
-/// The objects of some erasures. They are matched by their URLs alone, as a deleted table cannot be listed.
+/// The set of objects that erasure requests cover. Objects are matched by URL alone, because a deleted table can no longer be
+/// listed.
 #[derive(Default)]
 pub(crate) struct ErasedUrls {
     objects: Vec<String>,
@@ -49,12 +50,14 @@ impl PeerPool {
         *self.erased.lock().unwrap_or_else(PoisonError::into_inner) = (Arc::new(urls), digest);
     }
 
-    /// Returns whether results of an object may be copied from any node.
+    /// Returns whether cached results for the object at `url` may be copied from other nodes. If the object was erased, every
+    /// node must have applied the same erasures as this node.
     pub(crate) fn may_copy(&self, url: &str) -> bool {
         self.cluster.slot_map().nodes().iter().all(|node| self.check_erasures(&node.id, url).is_ok())
     }
 
-    /// Fails if an erasure covers the object, unless gossip says that the node has applied the same erasures as this one.
+    /// Checks that data of `url` may be accepted from `node`. Fails if the object was erased, unless gossip shows that `node`
+    /// has applied the same erasures as this node.
     pub(crate) fn check_erasures(&self, node: &str, url: &str) -> Result<()> {
         let (urls, digest) = self.erased.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if self.cluster.erasures_of(node) != digest && urls.matches(url) {

@@ -1,7 +1,8 @@
 //! Fetches the footer of an unknown object from other servers, before the store is tried.
 //!
-//! A footer's owner loads it for all nodes (`plan/footers/owner.rs`). The owner itself, and a node whose request to the owner has
-//! failed, request a cached copy from the past and present owners of the footer and of a row group.
+//! Normally, the node that owns a footer loads it for all nodes (`plan/footers/owner.rs`). If this node is the owner, or the
+//! owner has failed, this node looks for a cached copy instead. It queries the current and previous owners of the footer and of
+//! one row group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,8 +122,8 @@ impl PeerPool {
         None
     }
 
-    /// Returns the nodes that may have a footer, at most six: the owners of the footer and of the row group, or the previous
-    /// owners of a slot that this server owns.
+    /// Returns up to six nodes that may have a footer cached: the owners of the footer's hash slot, and of the row group's hash
+    /// slot. If this node owns one of those slots, that slot's previous owners are returned instead.
     fn who_may_have_footer(&self, url: &str, row_group: u32, map: &SlotMap) -> Vec<Node> {
         let mut nodes: Vec<Node> = Vec::new();
         for part in [Part::Footer, Part::RowGroup(row_group)] {
@@ -155,7 +156,8 @@ impl PeerPool {
         }
         withdrawal.received(bytes.len() as u64);
         self.metrics.peer_bytes.inc_by(bytes.len() as u64);
-        // The age was measured after the request was sent, so this time errs on the early side.
+        // The peer measured the age after this request was sent, so the computed time can only make the footer seem older than
+        // it is.
         let confirmed_at = asked_at.checked_sub(Duration::from_millis(head.age_ms));
         let confirmed_at = confirmed_at
             .ok_or_else(|| Error::internal("the peer sent a footer that is older than this node's clock can represent"))?;

@@ -1,7 +1,8 @@
-//! The holder's side of a move, in which data that a node caches but does not own goes to its owner.
+//! The sending side of cache rebalancing. A node transfers cached data that it does not own to the node that does.
 //!
-//! 1. A node *owes* each slot of which it was the preferred owner, and no longer is. Data that it has pulled from other slots is
-//!    a copy that it keeps on purpose. Only a drain, and a start with a disk, consider all slots.
+//! 1. A node *owes* a slot if it used to be the slot's preferred owner. Normally only the data of these slots is moved, because
+//!    data from other slots was copied here on purpose. All slots are considered when the node drains, or starts with a disk
+//!    cache.
 //! 2. When the nodes change, the node lists its data in those slots: chunks in memory, footers, and chunks on disk, each hottest
 //!    first.
 //! 3. It gossips the size of that data, so that owners request it on a miss, and offers one row group at a time (`take_over.rs`).
@@ -33,22 +34,22 @@ use crate::store::{ChunkKey, RowGroupRef, Store};
 /// data.
 const WARM_PATIENCE: Duration = Duration::from_mins(1);
 const OFFERS_AT_A_TIME: usize = 4;
-/// Size in bytes beyond which no further column is added to one transfer of cached chunks to their new owner. The owner holds a
-/// whole transfer in memory.
+/// Target size in bytes of one transfer of cached chunks to their new owner. No more columns are added once it is exceeded,
+/// because the receiver holds a whole transfer in memory.
 const MAX_OFFER_BYTES: u64 = 16 << 20;
-/// Number of consecutive failures after which no more cached chunks are offered to their new owner in the current round of
-/// rebalancing.
+/// Number of consecutive failed transfers after which a node is skipped for the rest of the current round of rebalancing.
 const MAX_FAILURES: u32 = 16;
-/// Initial pause between passes. It doubles with each pass that moves nothing, and a stopping node gives up after
-/// `STALLED_PASSES` such passes.
+/// Initial pause between two rounds of rebalancing. The pause doubles after each round that transfers nothing. A node that is
+/// shutting down gives up after `STALLED_PASSES` such rounds.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_mins(1);
 const STALLED_PASSES: u32 = 7;
-/// Time for which a moved chunk stays on the holder, to serve the owner's loads that missed it just before it arrived.
+/// How long a node keeps a chunk after transferring it to the new owner. A load that started on the new owner just before the
+/// transfer can then still fetch the chunk from here.
 const RELEASE_DELAY: Duration = Duration::from_secs(2);
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A footer, or chunks of one row group, that move together.
+/// One transfer of cached data to its new owner: either a footer, or some chunks of one row group.
 struct Move {
     object: Arc<ObjectId>,
     part: Part,
@@ -76,8 +77,8 @@ fn part_of(key: &RecordKey) -> Part {
     if let RecordPart::Chunk { row_group, .. } = key.part { Part::RowGroup(row_group) } else { Part::Footer }
 }
 
-/// Groups records into moves, ordered by the first record of each move. Each record comes with its size in bytes and whether it
-/// is hot. Repeated keys are ignored.
+/// Groups cache entries into transfers, which are ordered by their first entry. Each input item holds a key, a size in bytes,
+/// and whether the entry is in memory. Duplicate keys are ignored.
 fn moves_of(records: impl IntoIterator<Item = (RecordKey, u64, bool)>) -> Vec<Move> {
     let mut moves: Vec<Move> = Vec::new();
     let mut seen = HashSet::new();
@@ -103,8 +104,8 @@ fn bytes_of(moves: &[Move]) -> u64 {
 
 /// Returns whether the node `me` may evict the chunks of a slot that it has moved to `owner`.
 ///
-/// It may not if the slot has returned to it, or if `owner` has restarted. A stopping owner does not hand back chunks that this
-/// node still has, so they may be the only copy.
+/// Eviction is not allowed if `me` owns the slot again, or if `owner` has restarted. When an owner shuts down, it does not send
+/// back chunks that `me` still has, so those chunks may be the only copy.
 fn may_release(map: &SlotMap, slot: Slot, me: &str, owner: &Node) -> bool {
     let has_restarted = map.nodes().iter().any(|node| node.id == owner.id && node.incarnation != owner.incarnation);
     !has_restarted && map.owners(slot).all(|node| node.id != me)
@@ -142,20 +143,22 @@ impl Store {
         Ok(())
     }
 
-    /// Moves data to its owners whenever the nodes change, for as long as it is polled. `bytes_per_second` does not limit a
-    /// drain.
+    /// Transfers cached data to its new owners whenever the cluster's membership changes. Runs for as long as it is polled. The
+    /// rate limit `bytes_per_second` does not apply while this node drains.
     #[doc(hidden)]
     pub async fn move_to_owners(self: Arc<Self>, bytes_per_second: u64) {
         let rate = Rate::new(Some(bytes_per_second));
         let mut is_disk_unchecked = self.disk.is_enabled();
         self.disk.restored().await;
-        // Should this time out, offers fail and are repeated until the erasures are applied.
+        // Wait until pending erasures are applied and the disk can be read. If this wait times out, transfers fail and are
+        // retried until then.
         self.disk.is_readable().await;
         loop {
             let map = self.cluster.slot_map();
             let follow = async {
                 let state = self.state_in(&map);
-                // A joining node that knows no other node yet owns all slots in its own map, but owes none.
+                // A joining node that has not discovered its peers yet appears to own all slots. It must not record them as
+                // slots to hand over.
                 if state != NodeState::Joining {
                     self.owe(&map);
                     let moves = self.list_moves(&map, is_disk_unchecked).await;
@@ -192,7 +195,8 @@ impl Store {
             let Ok(()) = timeout(STALL, self.cluster.until_nodes_change(&map)).await else { break };
             map = self.cluster.slot_map();
         }
-        // The node that was restarted before this one may be about to take slots.
+        // In a rolling restart, the previously restarted node may still be joining. If no node is active, wait for that node,
+        // so that it can receive the data.
         let has = |map: &SlotMap, state| map.nodes().iter().any(|node| node.state == state);
         if has(&map, NodeState::Joining) && !has(&map, NodeState::Active) {
             let _late = timeout_at(deadline.min(Instant::now() + STALL), self.cluster.until_nodes_change(&map)).await;
@@ -213,8 +217,8 @@ impl Store {
         self.owed_slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the slots that this node owns in `map` to the slots whose cached data it must hand over once another node owns
-    /// them.
+    /// Remembers the hash slots that this node owns in `map`. If another node later takes over one of these slots, this node
+    /// must transfer the slot's cached data.
     fn owe(&self, map: &SlotMap) {
         self.owed().extend(Slot::all().filter(|&slot| map.owner(slot).id == self.cluster.node_id()));
     }
@@ -243,9 +247,10 @@ impl Store {
             let slot = Slot::of(&key.object.url, part_of(key));
             let is_chunk = key.part != RecordPart::Footer;
             match takes_moves.get(&*map.owner(slot).id) {
-                // Most nodes have most footers.
+                // Transfer footers only for slots that this node used to own, because most nodes already have most footers.
                 Some(true) => owed.contains(&slot) || of_all_slots && is_chunk && map.owners(slot).all(|owner| owner.id != me),
-                // An owner of an earlier release takes no moves, and can only be requested to warm its memory.
+                // A node of an earlier release does not support transfers. It can only be requested to load chunks into its
+                // memory.
                 Some(false) => owed.contains(&slot) && is_draining && is_hot && is_chunk,
                 None => false,
             }
@@ -258,8 +263,8 @@ impl Store {
         moves_of(hot.chain(cold.into_iter().map(|(key, bytes)| (key, bytes, false))))
     }
 
-    /// Offers the moves in passes until none is left. Gives up if the passes stall, and either the owners are full or
-    /// `is_stopping` is set.
+    /// Transfers cached data to its new owners, retrying until all `moves` are done. Gives up if several rounds make no
+    /// progress, and either the receivers are full or `is_stopping` is set.
     async fn move_all(self: &Arc<Self>, mut moves: Vec<Move>, rate: Option<&Rate>, is_stopping: bool) {
         let started = Instant::now();
         let bytes = bytes_of(&moves);
@@ -273,8 +278,8 @@ impl Store {
                 let is_full = cause.as_ref().is_some_and(|error| error.kind == ErrorKind::ResourceExhausted);
                 let cause = cause.map(|error| error.message);
                 flightcache_base::log!(warn, left_bytes = bytes_of(&moves), cause, "not all was handed over");
-                // Full owners stay full, so nothing should wait for these moves. A draining node keeps reporting the bytes that
-                // it would lose.
+                // Receivers that are full will stay full, so stop reporting these transfers as pending. A draining node keeps
+                // reporting them, to show how much cached data it would lose.
                 if is_full && self.state_in(&self.cluster.slot_map()) != NodeState::Draining {
                     self.metrics.left_to_move_bytes.set(0);
                     self.cluster.set_left_to_move(0);
@@ -292,7 +297,7 @@ impl Store {
         }
     }
 
-    /// Offers each move once. Returns those that may succeed later, and the last error.
+    /// Attempts each transfer in `moves` once. Returns the transfers that are worth retrying, and the last error.
     async fn pass(self: &Arc<Self>, moves: Vec<Move>, rate: Option<&Rate>) -> (Vec<Move>, Option<Error>) {
         let mut left_bytes = bytes_of(&moves);
         let mut waiting = moves.into_iter();
@@ -342,7 +347,8 @@ impl Store {
         (failed, cause)
     }
 
-    /// Offers the owner the data of a move that is still cached here. Returns the number of bytes that the owner lacked.
+    /// Offers the data of one transfer to its new owner, skipping any data that is no longer cached here. Returns the number of
+    /// bytes that the owner did not already have.
     async fn offer(&self, one: &Move, map: &SlotMap) -> Result<u64> {
         let ObjectId { url, version, footer } = &*one.object;
         let owner = map.owner(one.slot());
@@ -353,7 +359,8 @@ impl Store {
         if owner.id == self.cluster.node_id() || columns.is_empty() && (row_group.is_some() || !has_footer()) {
             return Ok(0);
         }
-        // An owner that has started after a refresh would never look for a newer version.
+        // Do not transfer a version that a refresh has made obsolete. If the new owner started after the refresh, it would keep
+        // serving that version without revalidating it.
         if self.catalog.is_outdated_by_refresh(&one.object).await? {
             return Ok(0);
         }

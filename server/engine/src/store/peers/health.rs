@@ -1,7 +1,9 @@
-//! A server uses its peers' health ([`flightcache::health`]) to choose who serves a slot, to end waits, and to report sick nodes.
+//! Uses the health of peers ([`flightcache::health`]) to choose which node serves a hash slot, to stop waiting for unresponsive
+//! nodes, and to report unhealthy nodes.
 //!
-//! The slot map stays as it is, so nothing moves and nothing is repaired for a node that is set aside. A node never passes over
-//! itself in the serving map. So it only asks nodes that rank higher for a slot, and requests cannot cycle where views differ.
+//! An unhealthy node is only left out of the *serving map*, which routes requests. The slot map does not change, so no data is
+//! moved or repaired. A node never leaves itself out. It therefore forwards requests only to nodes that rank higher for the
+//! slot, and requests cannot cycle even if nodes disagree about health.
 //!
 //! Tests: `ci/tests/test_sick_nodes.py`.
 
@@ -21,7 +23,8 @@ use super::PeerPool;
 /// Maximum number of nodes that are probed to check whether they can reach a store.
 const WITNESSES: usize = 3;
 
-/// A serving map, with the slot map and the nodes set aside from which it was computed.
+/// A cached slot map that excludes unhealthy nodes, together with the inputs from which it was computed: the full slot map and
+/// the excluded nodes.
 pub(super) struct ServingMap {
     of: Arc<SlotMap>,
     without: Arc<SetAside>,
@@ -34,7 +37,8 @@ impl PeerPool {
         &self.health
     }
 
-    /// Returns the slot map without the nodes that are set aside. Each of their slots is served by its next node.
+    /// Returns the slot map without the nodes that are considered unhealthy. Each slot of such a node is served by the next
+    /// node in the slot's ranking.
     pub fn serving_map(&self) -> Arc<SlotMap> {
         let of = self.cluster.slot_map();
         let without = self.health.set_aside();
@@ -51,8 +55,8 @@ impl PeerPool {
         Arc::clone(&known.get_or_insert_with(new).map)
     }
 
-    /// Checks the health of the owners of `slots`, and then returns the serving map. Use it for tickets, which cannot be changed
-    /// once a client has them.
+    /// Checks the health of the owners of `slots`, and then returns the slot map without unhealthy nodes. Use this to route
+    /// tickets, which cannot be changed once a client has them.
     pub async fn vetted_map(&self, slots: Vec<Slot>) -> Arc<SlotMap> {
         let map = self.serving_map();
         let mut owners: Vec<&Node> =
@@ -63,8 +67,8 @@ impl PeerPool {
         self.serving_map()
     }
 
-    /// Waits until one of the nodes is set aside with a sickness that `is_sick` accepts, and returns an error that names the
-    /// node.
+    /// Waits until one of the nodes in `ids` is marked as unhealthy for a reason that satisfies `is_sick`. Returns an error
+    /// that names the node.
     pub async fn until_sick(&self, ids: &[impl AsRef<str>], is_sick: impl Fn(Sickness) -> bool) -> Error {
         let map = self.cluster.all_zones_map();
         let nodes = map.nodes().iter().filter(|node| ids.iter().any(|id| id.as_ref() == node.id));
@@ -102,7 +106,8 @@ impl PeerPool {
         self.has_witness(root, ProbeRequest { sample: Some(url.to_owned()), ..ProbeRequest::default() }, within).await
     }
 
-    /// Sends a probe about a source to some nodes that have reached it. Returns whether one succeeds in time.
+    /// Requests a few other nodes to probe the source `root`, choosing nodes that have reached it before. Returns whether any
+    /// probe succeeds in the time `within`.
     async fn has_witness(&self, root: &str, request: ProbeRequest, within: Duration) -> bool {
         let body = serde_json::to_vec(&request).unwrap_or_default();
         let map = self.cluster.all_zones_map();
@@ -115,7 +120,8 @@ impl PeerPool {
         asked.any(|response| ready(response.is_ok_and(|results| request.sample.is_none() || results == ["true"]))).await
     }
 
-    /// Sets whether this node reports a slow store to probes. It probes itself too, so that it reports the same as the others.
+    /// Sets whether this node reports a slow object store in its responses to health probes. The node also probes itself, so
+    /// that its view of its own health matches the view of its peers.
     pub fn set_slow_store(&self, is_slow: bool) {
         self.has_slow_store.store(is_slow, Ordering::Relaxed);
         if is_slow {
@@ -123,8 +129,8 @@ impl PeerPool {
         }
     }
 
-    /// Sets whether this node reports to probes that it cannot reach a store. It probes itself too, so that it reports the same
-    /// as the other nodes.
+    /// Sets whether this node reports an unreachable object store in its responses to health probes. The node also probes
+    /// itself, so that its view of its own health matches the view of its peers.
     pub fn set_lacks_store(&self, lacks_store: bool) {
         self.lacks_store.store(lacks_store, Ordering::Relaxed);
         if lacks_store {
@@ -134,7 +140,8 @@ impl PeerPool {
 
     /// Responds to a probe.
     pub fn probed(&self, request: &ProbeRequest) -> ProbeResponse {
-        // Probes of another zone would be billed, and requests rarely go there.
+        // Probe a suspected node only if it is in this zone. Cross-zone traffic costs money, and requests rarely go to another
+        // zone.
         if let Some(doubted) = request.doubted.as_ref().filter(|id| self.cluster.zones().zone_of(id) == self.cluster.zone()) {
             self.watch(doubted);
         }
@@ -150,8 +157,8 @@ impl PeerPool {
         }
     }
 
-    /// Passes each change of the nodes to the health tracker, and reports its verdicts in logs and metrics, for as long as it is
-    /// polled.
+    /// Keeps the health tracker informed of membership changes, and reports unhealthy nodes in logs and metrics. Runs for as
+    /// long as it is polled.
     pub async fn follow_health(&self) {
         let mut verdicts = self.health.subscribe();
         let mut before = SetAside::new();

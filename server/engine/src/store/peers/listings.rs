@@ -1,5 +1,5 @@
-//! Fetches listings from their owners. The preferred owner of a URL's footer slot lists the URL for all nodes, and never forwards
-//! the request.
+//! Fetches directory listings from other nodes. Each URL is assigned to one node, by the same hash slot as a footer at that
+//! URL. That node lists the URL for the whole cluster, and never forwards the request.
 //!
 //! Tests: `ci/tests/test_refresh.py`.
 
@@ -44,7 +44,7 @@ impl ListingPeers for PeerPool {
 }
 
 impl PeerPool {
-    /// Sends an action to a node on behalf of the meter's payer, and returns the concatenated results.
+    /// Sends a Flight action to a node on behalf of the request's user, and returns the concatenated results.
     pub(super) async fn pull_all(
         &self,
         node: &Node,

@@ -1,4 +1,5 @@
-//! Receives what other owners read for this server's users: the rows of row groups, aggregates over them, and single rows.
+//! Receives the results of reads that this server has forwarded to the nodes that own the data: scanned rows, partial
+//! aggregates, and rows fetched by number.
 //!
 //! Requests work as in the client library: if an owner fails, another one is asked, and a broken response is resumed.
 
@@ -19,9 +20,10 @@ use futures::stream::BoxStream;
 
 use super::PeerPool;
 
-/// Maximum number of bytes of a response that the network holds for this server while nobody reads them.
+/// Maximum number of bytes of another node's response that are buffered before this server reads them.
 pub(crate) const UNREAD_BYTES: u32 = 2 << 20;
-/// Number of concurrent responses among which the memory for chunk sets is divided.
+/// Assumed number of concurrent responses from other nodes. The memory for receiving encoded chunks is divided by this number
+/// to get the limit per response.
 const CONCURRENT_RESPONSES: usize = 32;
 
 /// The response of another server. Dropping it stops the work there.
@@ -41,7 +43,7 @@ pub(crate) enum Received {
 struct CountedStats {
     meter: Arc<ScanMeter>,
     told: ScanStats,
-    /// The lock guards the value only.
+    /// The object store reads that the response would have needed without a cache. The lock guards only this value.
     demand: Arc<Mutex<StoreReads>>,
 }
 
@@ -85,12 +87,13 @@ impl PeerPool {
     }
 }
 
-/// Charges what is received from owners to the server's memory.
+/// Counts the data received from other nodes against this server's memory budget.
 #[derive(Debug)]
 struct ReceivedMemory(Arc<Memory>);
 
 impl ReceiveMemory for ReceivedMemory {
-    /// The sets of all responses take at most half of the memory, and less if loads and readers hold much of it.
+    /// Returns the maximum size in bytes of one set of encoded chunks from another node. It is chosen so that all responses
+    /// together take at most half of the memory, and less if loads and readers already hold much of it.
     fn max_set_bytes(&self) -> u64 {
         let usage = self.0.usage();
         let left = (self.0.limit_bytes() / 2).saturating_sub(usage.in_flight + usage.streaming);
@@ -103,7 +106,7 @@ impl ReceiveMemory for ReceivedMemory {
 }
 
 impl OwnerAnswer {
-    /// Returns the next rows or note, or `None` at the end of the response.
+    /// Returns the next batch of rows or control message, or `None` at the end of the response.
     pub(crate) async fn next(&mut self) -> Result<Option<Received>> {
         while let Some(frame) = self.frames.next().await {
             let (Frame { payload, stats }, note) = frame?;

@@ -25,7 +25,8 @@ use crate::store::{CHUNK_OVERHEAD_BYTES, RowGroupRef};
 
 /// Maximum time to wait for the first chunk from a peer that may have to load it.
 const LOAD_STALL: Duration = Duration::from_secs(30);
-/// Maximum time that a request for a peer's chunks waits for `peer_bandwidth`. The store would have responded by then.
+/// Maximum time that a request for a peer's chunks waits for the `peer_bandwidth` rate limit. Rather than waiting longer, it is
+/// faster to read from the object store.
 const RATE_PATIENCE: Duration = Duration::from_secs(2);
 /// Time for which the slot maps of a healthy cluster may differ: a few rounds of gossip.
 const MAPS_DIFFER: Duration = Duration::from_millis(500);
@@ -42,14 +43,14 @@ type PulledChunks = HashMap<usize, PulledChunk>;
 impl PeerPool {
     /// Pulls the chunks of file columns that another server has cached or loads.
     ///
-    /// `transit` grows by the size of the chunks, as far as memory is free. Pulled bytes are counted separately from the bytes
-    /// read from the store.
+    /// The memory reservation `transit` is grown to cover the chunks, if enough memory is free. Bytes from peers are counted
+    /// separately from bytes read from the store.
     pub(in crate::store) async fn pull(&self, group: &RowGroupRef, columns: &[usize], mut transit: Reservation) -> PulledChunks {
         match self.try_to_pull(group, columns, transit.split(0)).await {
             Ok(chunks) => chunks,
             Err(error) if error.kind == ErrorKind::Moved => {
-                // The slot maps differ, but will soon agree. The retry lets the slot's owner be the only node that reads the
-                // store.
+                // The two nodes disagree about who owns the slot, but will soon agree. Wait and retry, so that only the owner
+                // reads these chunks from the store.
                 tokio::time::sleep(MAPS_DIFFER).await;
                 self.try_to_pull(group, columns, transit).await.unwrap_or_default()
             }
@@ -147,7 +148,7 @@ impl PeerPool {
             pushed.map_err(|error| Error { message: format!("node {}: {}", node.id, error.message), ..error })?;
         }
         drop(answer);
-        // What the other node has just read from the store for this request was not saved.
+        // Record the store reads that the peer made for this request, so that they are not counted as avoided by the cache.
         group.tally.fetched(StoreReads { requests: stats.store_requests, bytes: stats.store_bytes });
         received.finish()
     }
@@ -179,7 +180,7 @@ pub(super) fn ticket(group: &RowGroupRef, columns: &[usize], kind: PeerRequestKi
         objects: vec![object],
         epoch,
         schema: None,
-        // A server that reads these columns as other types refuses.
+        // The hash lets the peer reject the request if it would decode these columns as different types.
         schema_hash: schema_hash(&Schema::new(fields)),
         asked_at_us: 0,
     }))

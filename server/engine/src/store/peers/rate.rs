@@ -20,8 +20,8 @@ pub(crate) struct Rate {
     empty_at: Mutex<Instant>,
 }
 
-/// Bytes that were charged to a rate in advance. On drop, bytes that were not received are refunded, and excess bytes are
-/// charged.
+/// Bytes that were charged to a rate limiter before a transfer. On drop, the charge is adjusted to the number of bytes actually
+/// received.
 #[derive(Debug)]
 pub(super) struct Withdrawal<'a> {
     rate: &'a Rate,
@@ -115,7 +115,7 @@ mod tests {
         // 500 MiB at 10 MiB per second, less the initial burst and the last 5 MiB, which nothing waits for.
         let elapsed = began.elapsed().as_secs_f64();
         assert!((48.0..50.0).contains(&elapsed), "{elapsed}");
-        // After a pause, a burst of one second and no more.
+        // After an idle period, the limiter allows a burst of only one second's worth of bytes.
         tokio::time::advance(Duration::from_mins(1)).await;
         assert!(is(waits(&rate, 10 * MIB).await, 0.0));
         assert!(is(waits(&rate, 10 * MIB).await, 0.0));

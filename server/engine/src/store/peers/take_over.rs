@@ -1,8 +1,9 @@
-//! The owner's side of a move. The owner pulls the offered chunks that it lacks from their holder, and never from the store.
+//! The receiving side of cache rebalancing. The new owner fetches the offered chunks that it lacks from the node that offered
+//! them, and never from the object store.
 //!
-//! Chunks go to the disk, bypassing memory's LRU. A hot chunk also goes to memory if memory has room, or if the disk did not take
-//! it. A cold chunk evicts nothing in either tier. No lock is held here. After an error or a cancellation, the holder keeps its
-//! chunks.
+//! Received chunks are written to disk, bypassing the memory cache. A chunk that the sender had in memory is also cached in
+//! memory, if there is room or the disk rejected it. Any other chunk is cached only if it evicts nothing. No lock is held here.
+//! After an error or a cancellation, the sender keeps its chunks.
 
 use std::sync::Arc;
 
@@ -16,8 +17,8 @@ use crate::store::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 
 pub(super) const OFFER_FORMAT: u32 = 1;
 
-/// The body of `flightcache.move`: a footer, or chunks of one row group. The response is the number of bytes that the owner
-/// lacked.
+/// The body of the `flightcache.move` action, which offers a cached footer or some chunks of one row group to their new owner.
+/// The response is the number of bytes that the owner did not already have.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Offer {
     pub(super) format: u32,
@@ -35,7 +36,8 @@ pub(super) struct Offer {
 }
 
 impl Store {
-    /// Responds to `flightcache.move`.
+    /// Handles the `flightcache.move` action, by fetching the cached data that another node offers to this node as its new
+    /// owner.
     #[doc(hidden)]
     pub async fn take_over(&self, body: &[u8], caller: &Caller, meter: &Arc<ScanMeter>) -> Result<u64> {
         caller.check_server()?;
@@ -72,7 +74,8 @@ impl Store {
         let Some(row_group) = offer.row_group else { return Ok(0) };
         let group = RowGroupRef::new(footer.open().await?, row_group, meter.number(), Arc::clone(meter));
         let bytes = self.take_chunks(&offer, &group, &id, forget_count).await?;
-        // A drain that began meanwhile has not listed these chunks.
+        // Check ownership again. If this node started draining in the meantime, it will not pass these chunks on, so the sender
+        // must keep them.
         check_owner().map(|()| bytes)
     }
 
@@ -100,7 +103,8 @@ impl Store {
         let pulled = pulled.or_else(|error| if error.kind == ErrorKind::NotFound { Ok([].into()) } else { Err(error) })?;
         self.metrics.moved_chunks.inc_by(pulled.len() as u64);
         let is_complete = pulled.len() == columns.len();
-        // An eviction removes the footer first, and changes the count last.
+        // Check both the footer and the invalidation counter. An eviction in progress has already removed the footer, but
+        // increments the counter only at its end.
         let is_invalidated = || self.disk.forget_count() != forget_count || self.catalog.footers().residency(id).is_none();
         let mut bytes = 0;
         for (column, PulledChunk { chunk, held }) in pulled {
@@ -111,7 +115,7 @@ impl Store {
             let detached = [PinnedChunk(self.chunks.detached(resident, weight))];
             let is_on_disk = to_disk && !is_invalidated() && self.keep_on_disk(group, &[column], &detached, forget_count).await;
             drop(detached);
-            // A refusal by the disk takes seconds, so the remaining chunks skip the disk.
+            // Once the disk has rejected a chunk, skip the disk for the remaining chunks, because each rejection takes seconds.
             to_disk = is_on_disk;
             let has_room = self.chunks.may_grow(&key, weight);
             if if is_on_disk { offer.is_hot && has_room } else { offer.is_hot || has_room } {

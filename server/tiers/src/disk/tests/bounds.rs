@@ -47,7 +47,7 @@ async fn what_moves_on_counts_in_the_write_limit() {
     let (directory, metrics) = (TempDir::new().unwrap(), metrics());
     let limited = DiskConfig { write_limit: "1GiB,20MB".parse().unwrap(), ..config(directory.path(), 8 << 20) };
     let cache = DiskCache::open(&limited, &memory(), &metrics).unwrap();
-    // Once the disk is full, eviction copies as many bytes as are newly written.
+    // Mark all records as in use. Once the disk is full, eviction then copies as many bytes as are newly written.
     cache.keep_in_use(|_| true);
     let mut column = 0;
     while write(&cache, &key(0, 0, column), vec![1; 100_000], WriteReason::Reused) {
@@ -68,7 +68,7 @@ async fn a_disk_that_hangs_keeps_a_small_part_of_the_memory_and_is_switched_off(
     let hang = Mutex::new(hang);
     let cache = open_with(directory.path(), move |operation| {
         if operation == Operation::Write {
-            // Returns once the sender is dropped.
+            // Block until the test drops the sender.
             let _ = hang.lock().unwrap().recv();
         }
         Ok(())
@@ -125,7 +125,8 @@ async fn directories_share_the_capacity_and_one_that_is_lost_leaves_the_others()
 async fn pinned_records_outlast_five_times_the_capacity() {
     let directory = TempDir::new().unwrap();
     let cache = open(directory.path(), 8 << 20).await;
-    // Whole segments of them, then some among other records: half of the disk in all.
+    // Pin half of the disk in total: first enough consecutive records to fill whole segments, and then records that are mixed
+    // with unpinned ones.
     let is_pinned = |column: u32| column < 30 || column < 60 && column.is_multiple_of(3);
     for column in 0..400 {
         cache.set_pinned(&key(0, 0, column), is_pinned(column));

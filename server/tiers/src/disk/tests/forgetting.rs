@@ -63,7 +63,7 @@ async fn what_was_taken_for_damaged_while_its_segment_was_finished_is_forgotten_
     let cache = open_with(directory.path(), move |operation| {
         if operation == Operation::Sync {
             finishing.store(true, Ordering::Relaxed);
-            // Returns once the sender is dropped.
+            // Block until the test drops the sender.
             let _ = released.lock().unwrap().recv();
         }
         Ok(())

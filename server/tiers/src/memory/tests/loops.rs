@@ -35,7 +35,7 @@ fn a_loop_hits_a_whole_capacity_from_its_third_round() {
         let mut reader = Reader::new(100, partitions);
         assert_eq!(reader.rounds(0..keys, 3), 100, "{keys} keys");
         assert_eq!(reader.rounds(0..keys, 5), 100, "{keys} keys");
-        // A different loop takes over the cache just as quickly.
+        // A repeated scan of different keys takes over the cache just as quickly.
         assert_eq!(reader.rounds(10_000..10_000 + keys, 3), 100, "{keys} keys");
     }
 }
@@ -86,7 +86,7 @@ fn a_hot_set_outlasts_tables_that_are_scanned_twice_and_a_loop() {
 fn a_hot_set_that_is_not_used_any_more_goes() {
     let mut reader = Reader::new(100, 4);
     reader.rounds(0..50, 10);
-    // Three levels of heat expire after twelve times the capacity has been read.
+    // The extra protection that the hot keys have earned (three levels) expires once twelve times the capacity has been read.
     assert_eq!(reader.rounds(1_000..1_200, 12), 100);
 }
 

@@ -37,7 +37,7 @@ fn a_removal_visits_only_the_partitions_of_its_hashes_and_each_once() {
 fn only_a_large_cache_reuses_a_survey() {
     let cache = filled(LONG_WALK_ENTRIES + 1, 4);
     let survey = Survey::default();
-    // The walk takes long enough for its pause to outlast this test.
+    // Make the computation slow. Its result is reused for a multiple of its duration, which must outlast this test.
     let slow_walk = || (0..20).map(|_| resident(&cache).len()).max();
     assert_eq!(survey.get(&cache, slow_walk), Some(LONG_WALK_ENTRIES + 1));
     assert_eq!(survey.get(&cache, || None), Some(LONG_WALK_ENTRIES + 1));
