@@ -55,14 +55,14 @@ class Side(NamedTuple):
 
 
 def orders(rows: int, first: int, end: int) -> str:
-    """A query of some of so many orders, in the order of time."""
+    """Returns a query that generates the orders `first` to `end` of a table with `rows` orders, sorted by time."""
     return f"""SELECT (hash(n) % {TENANTS})::INT AS tenant, TIMESTAMP '{START}' + to_microseconds(n * {YEAR_SECONDS * 10**6 // rows}) AS placed,
         'ORD-' || left(md5(n::TEXT), 16) AS number, 'item ' || hash(n + {rows}) % 2000 AS item, (hash(n + 2 * {rows}) % 50000)::BIGINT AS cents
         FROM range({first}, {min(end, rows)}) AS numbers(n)"""
 
 
 def generate(duck: duckdb.DuckDBPyConnection, folder: pathlib.Path, rows: int) -> None:
-    """Writes each layout as a table of DuckDB and as files, and the tenfold table as files, unless an earlier run has."""
+    """Writes the orders in each sort order, as a DuckDB table and as Parquet files, and a ten times larger table as files only. Skips existing tables."""
     if not (folder / TENFOLD).exists():
         (folder / TENFOLD).mkdir()
         for first in range(0, 10 * rows, FILE_ROWS):
@@ -88,7 +88,7 @@ def requests(template: str, table: str, rows: int) -> Iterator[Request]:
 
 @contextlib.contextmanager
 def serving(command: list[str], folder: pathlib.Path, count: int = 1) -> Iterator[tuple[Side, list[nodes.Node]]]:
-    """Yields new servers, which get the statements in turn."""
+    """Starts new servers, and yields an engine that sends statements to them in round-robin order."""
     config = folder / "server.toml"
     config.write_text("[tables]\n" + "".join(f'{table} = "file://{folder / table}/"\n' for table in [*LAYOUTS, TENFOLD]))
     with contextlib.ExitStack() as stack:
@@ -104,7 +104,9 @@ def serving(command: list[str], folder: pathlib.Path, count: int = 1) -> Iterato
 
 @contextlib.contextmanager
 def clickhouse(folder: pathlib.Path) -> Iterator[Side]:
-    """One table serves both layouts. It is ordered by tenant and time, and has a Bloom index on the order's number."""
+    """Loads the orders into one ClickHouse table, which is compared with both file layouts. It is sorted by tenant and time, and has a Bloom index on the
+    order number.
+    """
     from chdb import session
 
     with session.Session(str(folder / "chdb")) as connection:
@@ -121,13 +123,13 @@ def clickhouse(folder: pathlib.Path) -> Iterator[Side]:
 
 
 def settle(side: Side) -> None:
-    """Waits until a side has finished its work in the background."""
+    """Waits until an engine has finished its background work."""
     while idle_cores(side, 0.5) >= 0.2:
         pass
 
 
 def idle_cores(side: Side, seconds: float) -> float:
-    """Returns the CPU seconds a second that a side uses while it gets no statements."""
+    """Returns the number of cores that an engine uses while it receives no statements."""
     began = side.cpu_seconds()
     time.sleep(seconds)
     return (side.cpu_seconds() - began) / seconds
@@ -142,7 +144,7 @@ def warm(side: Side, tables: Iterable[str]) -> None:
 
 
 def measure(sides: dict[str, Side], asked: list[Request]) -> dict[str, float]:
-    """CPU milliseconds a statement. All sides must return the same rows."""
+    """Returns each engine's CPU milliseconds per statement. All engines must return the same rows."""
     costs, answers = {}, {}
     for name, side in sides.items():
         settle(side)

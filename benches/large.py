@@ -57,7 +57,7 @@ Bar = Callable[[list[float]], tuple[str, bool]]
 
 @dataclass
 class Engine:
-    """A process that runs statements on one table. After an error, it is asked no more."""
+    """A process that runs statements on one table. After an error, it receives no further statements."""
 
     table: Folder
     pid: int
@@ -117,7 +117,7 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 @contextlib.contextmanager
 def flightcache(options: argparse.Namespace, table: Folder, freshness: str, *flags: str) -> Iterator[Engine]:
-    """A new server, whose results are not reused. It has checked its source already."""
+    """Starts a new server with result caching off. The server has already checked that its source is reachable."""
     command = [options.server, "--source", "s3://lake/", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--reuse", "off"]
     command += ["--capacity", options.capacity, "--freshness", freshness, *flags]
     table.store.requests.clear()
@@ -166,7 +166,7 @@ def run_in_duckdb(sql: str) -> list[Any]:
 
 @contextlib.contextmanager
 def duck(table: Folder, freshness: str) -> Iterator[Engine]:
-    """A new DuckDB with its caches on. It has a process of its own, so that its CPU time leaves out the store's."""
+    """Starts a new DuckDB with its caches on. It runs in a separate process, so that its CPU time excludes that of the mock store."""
     packages = {name: importlib.resources.files(f"duckdb_extension_{name}") for name in DUCKDB_EXTENSIONS}
     setup = [f"LOAD '{package}/extensions/v{duckdb.__version__}/{name}.duckdb_extension'" for name, package in packages.items()]
     setup += [f"CREATE SECRET (TYPE s3, ENDPOINT '{table.store.address}', URL_STYLE 'path', USE_SSL false, KEY_ID 'k', SECRET 's', REGION 'us-east-1')"]
@@ -180,12 +180,12 @@ def duck(table: Folder, freshness: str) -> Iterator[Engine]:
 
 
 def middle_file(table: Folder) -> int:
-    """The first file of the middle day."""
+    """Returns the number of the first file of the day in the middle of the table's date range."""
     return table.days // 2 * table.files
 
 
 def wait_until_quiet(store: MockStore) -> None:
-    """Waits for the requests that a statement has left to the background."""
+    """Waits until the background store requests of the last statement have ended."""
     count = -1
     while count != len(store.requests):
         count = len(store.requests)
@@ -193,7 +193,7 @@ def wait_until_quiet(store: MockStore) -> None:
 
 
 def cold(side: Side, table: Folder) -> list[Figure]:
-    """One day on a new engine: the requests and megabytes beyond the day's own files, and the CPU time."""
+    """Queries one day on a new engine. Returns the store requests and megabytes for anything but that day's data files, and the CPU time."""
     files = range(middle_file(table), middle_file(table) + table.files)
     own = set(map(table.key, files))
     with side(table, "1h") as engine:
@@ -205,7 +205,7 @@ def cold(side: Side, table: Folder) -> list[Figure]:
 
 
 def warm(side: Side, tables: Sequence[Folder], rounds: int) -> list[Figure]:
-    """For each table, the median CPU time of a statement on a range within one file. The tables take turns."""
+    """For each table, the median CPU time of a statement on a range within one file. The measurements of the tables are interleaved."""
     with contextlib.ExitStack() as stack:
         engines = [stack.enter_context(side(table, "1h")) for table in tables]
         times = [
@@ -216,7 +216,7 @@ def warm(side: Side, tables: Sequence[Folder], rounds: int) -> list[Figure]:
 
 
 def fresh(options: argparse.Namespace, table: Folder) -> list[Figure]:
-    """The listings, listed keys, other requests and statements of a period, while all nodes of a cluster keep reading one day."""
+    """Makes all nodes of a cluster query one day repeatedly. Returns the listings, listed keys, other store requests and statements per freshness period."""
     period_s = options.period_ms / 1e3
     with cluster(options, table) as nodes:
 
@@ -258,7 +258,7 @@ def after_commits(side: Side, tables: Sequence[Folder], rounds: int) -> list[lis
     first_new_t = {table: FILE_ROWS * (table.count + len(table.added)) for table in tables}
 
     def commit_and_select(engine: Engine) -> float:
-        """The statement's text is always the same, because the plan of a new text would add memory and hide the table's."""
+        """Commits a file and queries the new rows. The SQL text never changes, because a new cached plan would distort the memory measurement."""
         values = range(first_new_t[engine.table], FILE_ROWS * (engine.table.commit() + 1))
         return engine.select(f"t >= {values.start}", values)
 
@@ -281,7 +281,7 @@ def at_least(limit: int) -> Bar:
 
 
 def growth(figures: list[float]) -> tuple[str, bool]:
-    """Compares the largest figure with that of the smallest table."""
+    """Checks that no measurement exceeds `MAX_GROWTH` times that of the smallest table. Returns a description and the verdict."""
     ratio = f"{max(figures[1:]) / figures[0]:,.1f} times, " if figures[0] > 0 else ""
     return f"{ratio}at most {MAX_GROWTH}", max(figures) <= MAX_GROWTH * max(figures[0], 0)
 

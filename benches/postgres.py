@@ -77,7 +77,7 @@ def answer(url: str, statement: str) -> list[tuple[object, ...]]:
 
 
 def idle_mebibytes(url: str, process: int, count: int) -> float:
-    """What connections that have each run a statement add to the server's resident memory."""
+    """Returns the MiB by which idle connections, each of which has run one statement, increase the server's resident memory."""
 
     def resident() -> int:
         return int(pathlib.Path(f"/proc/{process}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

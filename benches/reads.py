@@ -86,7 +86,7 @@ def upload(endpoint: str, root: str) -> None:
 
 
 class Proxy:
-    """Delays each request, and counts requests and the bytes of responses. It takes requests without a body only."""
+    """Delays each request, and counts requests and the bytes of responses. Requests with a body are not supported."""
 
     def __init__(self, endpoint: str, delay_s: float) -> None:
         self.upstream, self.delay_s = urllib.parse.urlsplit(endpoint), delay_s
@@ -125,7 +125,7 @@ class Cost:
 
 @contextlib.contextmanager
 def flightcache(program: str, proxy: Proxy, root: str) -> Iterator[Run]:
-    """A new server, whose results are not reused."""
+    """Starts a new server with result caching off."""
     command = [program, "--source", f"s3://{root}/", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--reuse", "off"]
     env = os.environ | {"AWS_ENDPOINT_URL": f"http://{proxy.address}", "AWS_ALLOW_HTTP": "true"}
     with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:

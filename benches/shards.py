@@ -43,7 +43,7 @@ TABLES = {"features": (features, 200_000, 20_000), "images": (images, 2_500, 250
 
 
 def upload(endpoint: str, root: str, name: str, files: int) -> int:
-    """Returns the table's rows."""
+    """Uploads the table's missing files, and returns the table's total number of rows."""
     columns, rows, group = TABLES[name]
     store = pyarrow.fs.S3FileSystem(endpoint_override=endpoint)
     for file in range(files):
@@ -76,7 +76,7 @@ def work(read: Read, results: Any) -> None:
 
 
 def epoch(cut: Callable[[], list[Read]], rows: int, context: Any) -> tuple[float, float]:
-    """The seconds that it takes, and the most megabytes by which a worker has grown."""
+    """Reads the table once with all workers. Returns the elapsed seconds, and the largest memory growth of any worker in megabytes."""
     results = context.Queue()
     started = time.perf_counter()
     workers = [context.Process(target=work, args=[read, results]) for read in cut()]

@@ -67,7 +67,7 @@ def run_heavy(url: str, goes_on: Callable[[int], bool]) -> None:
 
 
 def heavy_ms(url: str, count: int, connections: int) -> float:
-    """The time for so many heavy statements."""
+    """Returns the milliseconds that `count` expensive statements take."""
     end = next(NUMBERS) + count
     began = time.perf_counter()
     with concurrent.futures.ThreadPoolExecutor(connections) as pool:
@@ -82,7 +82,7 @@ def timed(connection: psycopg.Connection, statement: bytes) -> float:
 
 
 def panel_ms(url: str, user: str, count: int) -> list[float]:
-    """The times of so many refreshes, a tenth of a second apart."""
+    """Returns the duration of each of several runs of the dashboard query, which are a tenth of a second apart."""
     times = []
     with psycopg.connect(url, password=user, autocommit=True) as connection:
         for _ in range(count):

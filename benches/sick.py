@@ -55,7 +55,7 @@ def measure_case(ward: Any, sickness: str, name: str) -> list[str]:
 
 
 def measure(binaries: pathlib.Path) -> list[list[str]]:
-    """One row for each case, which has a cluster of its own. A request that fails, or has wrong rows, ends the run."""
+    """Measures each case on a new cluster, and produces one result row per case. A failed request or a wrong result ends the run."""
     os.environ.setdefault("CARGO_TARGET_DIR", str(binaries.parent))
     sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "ci/tests"))
     vars(importlib.import_module("conftest"))["BIN"] = binaries

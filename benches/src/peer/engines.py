@@ -71,7 +71,9 @@ class DuckDb:
         return cursor
 
     def use_endpoint(self, address: str) -> None:
-        """The endpoint checks no signature. Without keys, the Delta extension would look for the host's."""
+        """Configures the S3 endpoint, which checks no signatures. Keys are set anyway, because the Delta extension would otherwise look for the host's
+        credentials.
+        """
         keys = "KEY_ID 'bench', SECRET 'bench', REGION 'us-east-1'"
         self.connection.execute(f"CREATE SECRET (TYPE s3, ENDPOINT {literal(address)}, URL_STYLE 'path', USE_SSL false, {keys})")
 
@@ -143,7 +145,9 @@ def query(engine: DuckDb | ClickHouse, session: Any, sql: str) -> Response:
 
 
 def handle(engine: Any, request: dict[str, Any]) -> list[Response]:
-    """`sessions` holds lists of statements, which run side by side. Each gets a response, and the last one has the time of them all."""
+    """Handles one request. The lists of statements in `sessions` run concurrently. Each statement gets a response, and a final response has the total
+    time.
+    """
     if "sessions" in request:
         sessions = [engine.session() for _ in request["sessions"]]
         started = time.perf_counter()
