@@ -7,6 +7,7 @@
 //!
 //! No task waits for the reader: a task that has states to send ends, and a new task continues with the rest of its row group.
 
+mod cores;
 mod memory;
 mod unit;
 mod wider;
@@ -27,6 +28,7 @@ use flightcache_proto::cause::{CausedError, Result};
 use futures::stream::SelectAll;
 use futures::{Stream, StreamExt as _};
 
+pub(super) use self::cores::CoreShares;
 use self::memory::Share;
 pub(super) use self::unit::MAX_EXCESS_BYPASSES;
 use self::unit::{Progress, Run};

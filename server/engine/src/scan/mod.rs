@@ -116,6 +116,7 @@ pub struct Scanner {
     metrics: Arc<Metrics>,
     /// Bytes of memory currently used by the groups of all running partial aggregations.
     aggregates: Arc<AtomicUsize>,
+    aggregate_cores: aggregate::CoreShares,
     read_ahead_bytes: u64,
     recorder: Option<Arc<Recorder>>,
     requests: AtomicU64,
@@ -140,6 +141,7 @@ impl Scanner {
             index_builds: IndexBuilds::new(),
             metrics,
             aggregates: Arc::default(),
+            aggregate_cores: aggregate::CoreShares::default(),
             read_ahead_bytes,
             recorder,
             requests: AtomicU64::new(0),

@@ -6,8 +6,9 @@
 //!
 //! The task never waits for the reader. When it has states to send, it ends and leaves its chunks in a lease.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicIsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use arrow::array::{ArrayRef, RecordBatch};
@@ -19,8 +20,8 @@ use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, ErrorKind};
 use flightcache_table::ColumnSource;
 use flightcache_tiers::memory::Lease;
-use tokio::sync::Semaphore;
 
+use super::cores::{CORES, CoreShare};
 use super::failed;
 use super::memory::{ResponseMemory, Share};
 use crate::plan::{Aggregate, Unit, on_deep_stack, panicked};
@@ -47,8 +48,6 @@ pub(in crate::scan) const MAX_EXCESS_BYPASSES: isize = 3;
 /// each further attempt would fill a large table for nothing.
 const HOPELESS_STATES: usize = 2;
 
-static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
-
 /// The state that the tasks of one response share.
 pub(super) struct Run {
     pub(super) reader: UnitReader,
@@ -56,9 +55,9 @@ pub(super) struct Run {
     pub(super) memory: ResponseMemory,
     /// The aggregators that no task is using. The lock is held only to push or pop.
     idle: Mutex<Vec<Table>>,
-    /// Limits the number of computing tasks, and so of aggregators, to the number of cores. A permit's holder waits only for a
-    /// core. A permit is held across awaits, and is acquired only after the row group's chunks are loaded.
-    computing: Arc<Semaphore>,
+    /// Limits the number of computing tasks, and so of aggregators. A permit's holder waits only for a core.
+    /// A permit is held across awaits, and is acquired only after the row group's chunks are loaded.
+    computing: Arc<CoreShare>,
     excess_bypasses: Arc<AtomicIsize>,
 }
 
@@ -103,7 +102,9 @@ struct Work {
 impl Run {
     pub(super) fn new(reader: UnitReader, aggregate: Arc<Aggregate>) -> Self {
         let memory = ResponseMemory::new(Arc::clone(&reader.scanner.aggregates));
-        let computing = Arc::new(Semaphore::new(*CORES));
+        let statement = Arc::as_ptr(&reader.meter.payer()).addr();
+        let key = BuildHasherDefault::<DefaultHasher>::new().hash_one((statement, &reader.plan.request.aggregation));
+        let computing = Arc::new(reader.scanner.aggregate_cores.join(key, *CORES));
         Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses: Arc::default() }
     }
 
@@ -245,8 +246,7 @@ impl Run {
         mut chunks: OpenChunks,
         publisher: Option<StatesPublisher>,
     ) -> Result<Progress> {
-        let acquire = async || self.computing.acquire().await.map_err(|_| Error::internal("the aggregate is shut down"));
-        let mut computing = acquire().await?;
+        let mut computing = self.computing.acquire().await?;
         // Tasks start ahead, before the first row groups have shown how many states there are.
         let publisher = publisher.filter(|_| self.states_may_fit());
         let is_wanted = publisher.is_some();
@@ -268,7 +268,7 @@ impl Run {
             drop((chunks, computing));
             let Some(next) = self.open_next(object, &group, &mut selection).await? else { break None };
             chunks = next;
-            computing = acquire().await?;
+            computing = self.computing.acquire().await?;
         };
         let (chunks, _computing) = unfinished.unzip();
         table.has_rows = true;
