@@ -27,7 +27,7 @@ use flightcache_piece::is_integer_like;
 
 pub(crate) use self::foreign::Foreign;
 use self::foreign::SeenPairs;
-use self::numbers::{Extremes, Numbers, Sums};
+use self::numbers::{Counts, Extremes, Numbers, Sums};
 use self::targets::Mask;
 pub(crate) use self::targets::Targets;
 use crate::expression::{Call, Graph, NodeId, Scope, Step};
@@ -185,7 +185,7 @@ impl Values {
 pub(crate) struct Accumulator(States);
 
 enum States {
-    Count(Vec<i64>),
+    Count(Counts),
     IntegerSum(Sums<i128>),
     FloatSum(Sums<f64>),
     Extreme(Extremes),
@@ -195,7 +195,7 @@ enum States {
 impl Accumulator {
     pub(crate) fn new(plan: &AccumulatorPlan) -> Result<Self> {
         Ok(Self(match plan.kind {
-            Kind::Count => States::Count(Vec::new()),
+            Kind::Count => States::Count(Counts::default()),
             Kind::IntegerSum => States::IntegerSum(Sums::default()),
             Kind::FloatSum => States::FloatSum(Sums::default()),
             Kind::Extreme { is_max } => States::Extreme(Extremes::new(is_max)),
@@ -211,10 +211,7 @@ impl Accumulator {
             plan.arguments.iter().map(|argument| argument.evaluate(step, filter.as_ref())).collect::<Result<Vec<_>>>()?;
         let groups = targets.groups;
         match &mut self.0 {
-            States::Count(counts) => {
-                counts.resize(groups, 0);
-                targets.count(&values[0].mask(step, plan, filter)?, |group, count| counts[group] += i64::from(count));
-            }
+            States::Count(counts) => counts.add(&values[0].mask(step, plan, filter)?, targets),
             States::IntegerSum(sums) => sums.add(&values[0].numbers(step)?, &values[0].mask(step, plan, filter)?, targets),
             States::FloatSum(sums) => sums.add(&values[0].array(step)?, &values[0].mask(step, plan, filter)?, targets)?,
             States::Extreme(extremes) => extremes.add(&values[0].numbers(step)?, &values[0].mask(step, plan, filter)?, targets),
@@ -240,8 +237,8 @@ impl Accumulator {
     pub(crate) fn state(&mut self, output: &Output, groups: usize) -> Result<Vec<ArrayRef>> {
         let (counts, last) = match &mut self.0 {
             States::Count(counts) => {
-                counts.resize(groups, 0);
-                (None, Arc::new(Int64Array::from(counts.clone())) as ArrayRef)
+                let counts: Vec<i64> = counts.finish(groups).iter().map(|&count| count as i64).collect();
+                (None, Arc::new(Int64Array::from(counts)) as ArrayRef)
             }
             States::IntegerSum(sums) => {
                 sums.finish(groups);
@@ -251,7 +248,7 @@ impl Accumulator {
                 (output.has_count.then(|| sums.counts(output.is_grouped)), sums.sums(&output.data_type)?)
             }
             States::FloatSum(sums) => {
-                sums.grow(groups);
+                sums.finish(groups);
                 (output.has_count.then(|| sums.counts(output.is_grouped)), sums.sums())
             }
             States::Extreme(extremes) => (None, extremes.values(groups, &output.data_type)?),
@@ -262,7 +259,7 @@ impl Accumulator {
 
     pub(crate) fn weight_bytes(&self) -> usize {
         match &self.0 {
-            States::Count(counts) => counts.capacity() * size_of::<i64>(),
+            States::Count(counts) => counts.weight_bytes(),
             States::IntegerSum(sums) => sums.weight_bytes(),
             States::FloatSum(sums) => sums.weight_bytes(),
             States::Extreme(extremes) => extremes.weight_bytes(),

@@ -41,37 +41,87 @@ impl Numbers {
     }
 }
 
+/// The number of values of each group. With many groups, a row updates only one byte, so the counts stay in the CPU caches.
+#[derive(Default)]
+pub(super) struct Counts {
+    totals: Vec<u64>,
+    /// The part of each count that is not yet added to `totals`.
+    pending: Vec<u8>,
+}
+
+impl Counts {
+    fn grow(&mut self, groups: usize) {
+        self.totals.resize(groups, 0);
+        self.pending.resize(groups, 0);
+    }
+
+    pub(super) fn weight_bytes(&self) -> usize {
+        self.totals.capacity() * size_of::<u64>() + self.pending.capacity()
+    }
+
+    /// Returns a function that adds one to the count of a group.
+    fn incrementer(&mut self, groups: usize) -> impl FnMut(usize) {
+        self.grow(groups);
+        let totals = &mut self.totals[..];
+        let pending = &mut self.pending[..];
+        #[inline(always)]
+        move |group| {
+            pending[group] = pending[group].wrapping_add(1);
+            if pending[group] == 0 {
+                totals[group] += 1 << u8::BITS;
+            }
+        }
+    }
+
+    pub(super) fn add(&mut self, mask: &Mask, targets: &mut Targets) {
+        if targets.has_many_groups() {
+            let mut increment = self.incrementer(targets.groups);
+            targets.count(mask, |group, _| increment(group));
+        } else {
+            self.grow(targets.groups);
+            targets.count(mask, |group, count| self.totals[group] += u64::from(count));
+        }
+    }
+
+    /// Returns the complete count of each group.
+    pub(super) fn finish(&mut self, groups: usize) -> &[u64] {
+        self.grow(groups);
+        self.totals.iter_mut().zip(self.pending.drain(..)).for_each(|(total, pending)| *total += u64::from(pending));
+        &self.totals
+    }
+}
+
 /// The sum and the number of values of each group.
 #[derive(Default)]
 pub(super) struct Sums<T> {
     totals: Vec<T>,
-    counts: Vec<u64>,
-    /// Sum and count of each group that are not yet added to `totals` and `counts`. With many groups, each row causes a CPU cache
-    /// miss, so narrow integers are added to these small, adjacent pairs first.
-    pending: Vec<(i64, u64)>,
+    counts: Counts,
+    /// The part of each integer sum that is not yet added to `totals`. With many groups, narrow integers are added here first,
+    /// because smaller states cause fewer CPU cache misses.
+    pending: Vec<i64>,
     /// Whether an integer sum has overflowed 128 bits.
     pub(super) has_wrapped: bool,
 }
 
 impl<T: Copy + Default> Sums<T> {
-    pub(super) fn grow(&mut self, groups: usize) {
+    fn grow(&mut self, groups: usize) {
         self.totals.resize(groups, T::default());
-        self.counts.resize(groups, 0);
+        self.counts.grow(groups);
     }
 
     pub(super) fn weight_bytes(&self) -> usize {
-        self.totals.capacity() * size_of::<T>() + (self.counts.capacity() + 2 * self.pending.capacity()) * size_of::<u64>()
+        self.totals.capacity() * size_of::<T>() + self.counts.weight_bytes() + self.pending.capacity() * size_of::<i64>()
     }
 
     /// Returns a null buffer in which the groups without values are NULL, or `None` if every group has a value.
     fn nulls(&self) -> Option<NullBuffer> {
-        self.counts.contains(&0).then(|| self.counts.iter().map(|&count| count > 0).collect())
+        self.counts.totals.contains(&0).then(|| self.counts.totals.iter().map(|&count| count > 0).collect())
     }
 
     /// Returns the counts, which are the first state column of `avg`. As in `DataFusion`, a count of zero becomes NULL only if
     /// the aggregate has group keys.
     pub(super) fn counts(&self, is_grouped: bool) -> ArrayRef {
-        Arc::new(UInt64Array::new(self.counts.clone().into(), self.nulls().filter(|_| is_grouped)))
+        Arc::new(UInt64Array::new(self.counts.totals.clone().into(), self.nulls().filter(|_| is_grouped)))
     }
 }
 
@@ -84,7 +134,7 @@ impl Sums<i128> {
         }
         self.grow(targets.groups);
         let sums = &mut self.totals[..];
-        let counts = &mut self.counts[..];
+        let counts = &mut self.counts.totals[..];
         let has_wrapped = Cell::new(false);
         let plus = |a: i128, b: i128| {
             a.checked_add(b).unwrap_or_else(|| {
@@ -116,16 +166,17 @@ impl Sums<i128> {
     }
 
     fn add_pending(&mut self, integers: &Integers, mask: &Mask, targets: &Targets) {
-        self.pending.resize(targets.groups, (0, 0));
+        self.pending.resize(targets.groups, 0);
         let pending = &mut self.pending[..];
+        let base = integers.base;
         let mut carries = Vec::new();
         with_offsets!(&integers.offsets, offsets => {
-            let value = |_, offset| integers.base.wrapping_add_unsigned(Offset::wide(offset));
+            let mut increment = self.counts.incrementer(targets.groups);
+            let value = |_, offset| base.wrapping_add_unsigned(Offset::wide(offset));
             targets.reduce(offsets, mask, 0, value, |group, value| {
-                let (sum, count) = &mut pending[group];
-                *count += 1;
-                match sum.checked_add(value) {
-                    Some(more) => *sum = more,
+                increment(group);
+                match pending[group].checked_add(value) {
+                    Some(more) => pending[group] = more,
                     None => carries.push((group, value)),
                 }
             });
@@ -145,10 +196,10 @@ impl Sums<i128> {
     /// Adds the pending sums and counts to the totals, so that the totals of all groups are complete.
     pub(super) fn finish(&mut self, groups: usize) {
         self.grow(groups);
-        for (group, (sum, count)) in std::mem::take(&mut self.pending).into_iter().enumerate() {
+        for (group, sum) in std::mem::take(&mut self.pending).into_iter().enumerate() {
             self.add_to_total(group, sum);
-            self.counts[group] += count;
         }
+        self.counts.finish(groups);
     }
 
     pub(super) fn sums(&self, data_type: &DataType) -> Result<ArrayRef> {
@@ -162,10 +213,15 @@ impl Sums<f64> {
         let values = values.ok_or_else(|| internal_datafusion_err!("{} is no float", array.data_type()))?;
         self.grow(targets.groups);
         let sums = &mut self.totals[..];
-        let counts = &mut self.counts[..];
         targets.reduce(values.values(), mask, 0.0, |sum, value| sum + value, |group, sum| sums[group] += sum);
-        targets.count(mask, |group, count| counts[group] += u64::from(count));
+        self.counts.add(mask, targets);
         Ok(())
+    }
+
+    /// Completes the counts of all groups.
+    pub(super) fn finish(&mut self, groups: usize) {
+        self.grow(groups);
+        self.counts.finish(groups);
     }
 
     pub(super) fn sums(&self) -> ArrayRef {
@@ -219,6 +275,9 @@ impl Extremes {
     }
 
     pub(super) fn values(&mut self, groups: usize, data_type: &DataType) -> Result<ArrayRef> {
+        if self.greatest.is_empty() && self.narrow.len() == groups && !self.narrow.contains(&i64::MIN) {
+            return array_of_wide(self.narrow.iter().map(|&value| i128::from(value) ^ self.inversion()), None, data_type);
+        }
         self.greatest.resize(groups, None);
         for (greatest, narrow) in self.greatest.iter_mut().zip(std::mem::take(&mut self.narrow)) {
             *greatest = (narrow > i64::MIN).then_some(i128::from(narrow)).max(*greatest);

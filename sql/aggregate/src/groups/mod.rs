@@ -8,6 +8,7 @@
 //!
 //! In the first two ways, a long run of rows with the same keys is looked up once, and is then aggregated as a whole.
 //! If the keys rarely repeat over many rows, each further row gets its own group, and the final aggregate does the grouping.
+//! If they repeat within dictionaries but rarely across them, each code gets its own group.
 
 mod codes;
 mod slots;
@@ -70,6 +71,8 @@ pub(crate) struct Groups {
     /// Number of rows looked up in the hash table of packed codes. `packed_misses` is the number of new entries that they added.
     packed_rows: usize,
     packed_misses: usize,
+    /// Number of rows whose group was known from their codes, so that their keys were not looked up.
+    known_rows: usize,
 }
 
 /// The keys of the groups, in the order of their ids.
@@ -82,7 +85,7 @@ enum Keys {
     /// so a new slot always means a new group.
     Slotted(Vec<ArrayRef>, usize),
     Hashed(Box<dyn GroupValues>),
-    /// Batches of keys after grouping was abandoned. Each row is its own group, so keys may repeat.
+    /// Batches of keys after grouping was abandoned. Each row or code is its own group, so keys may repeat.
     Listed {
         batches: Vec<Vec<ArrayRef>>,
         len: usize,
@@ -102,6 +105,7 @@ impl Groups {
             emitted: 0,
             packed_rows: 0,
             packed_misses: 0,
+            known_rows: 0,
         }
     }
 
@@ -156,7 +160,9 @@ impl Groups {
             return Ok(ids);
         }
         let is_listed = matches!(self.keys, Keys::Listed { .. });
-        if !is_listed && let Some(ids) = self.by_codes(step)? {
+        if (!is_listed || self.codes_reduce())
+            && let Some(ids) = self.by_codes(step)?
+        {
             return Ok(ids);
         }
         // `by_codes` may have changed the domains without updating the slot table, so invalidate the table.
@@ -201,6 +207,7 @@ impl Groups {
             let keys = self.nodes.iter().map(|&key| step.vector(key)?.take(&rows, graph.data_type(key)));
             self.keys.look_up(keys.collect::<Result<_>>()?)
         })?;
+        self.known_rows += step.rows - misses;
         if self.slots.is_direct() {
             step.paths.insert(Path::DirectTable);
         } else {
@@ -215,14 +222,21 @@ impl Groups {
         }))
     }
 
+    /// Returns whether codes alone have grouped at least half of the rows.
+    fn codes_reduce(&self) -> bool {
+        self.known_rows > self.rows / 2
+    }
+
     fn stop_grouping_if_futile(&mut self) -> Result<()> {
+        let has_dictionary = self.codes_reduce() && matches!(self.domains[..], [Domain::Dictionary(..)]);
         let Keys::Hashed(table) = &mut self.keys else { return Ok(()) };
         // Keys of a narrow range must repeat once there are more rows than values.
         let will_repeat = self.slots.is_direct() && self.rows < 2 * MAX_DIRECT_SLOTS as usize;
         // Concatenating dictionary arrays may overflow their key type.
         let is_flat = |data_type: &DataType| !data_type.is_nested() && !matches!(data_type, DataType::Dictionary(..));
-        if will_repeat
-            || is_worth_grouping(self.rows, self.emitted + table.len())
+        // With skewed strings, each dictionary groups the frequent values, and most of its other values are new to the table.
+        let has_long_tail = has_dictionary && table.len() > PROBE_ROWS.max((self.rows - self.known_rows) / 2);
+        if (!has_long_tail && (will_repeat || is_worth_grouping(self.rows, self.emitted + table.len())))
             || !self.key_schema.fields().iter().all(|key| is_flat(key.data_type()))
         {
             return Ok(());

@@ -5,6 +5,7 @@
 //! slot of that table.
 
 use datafusion::common::{HashMap, Result};
+use flightcache_piece::vectorized;
 
 use super::codes::{Codes, Slot};
 use crate::vector::gather;
@@ -14,6 +15,8 @@ pub(super) const MAX_DIRECT_SLOTS: u64 = 5 << 18;
 /// Maximum number of slots in a direct table per row of a step. The limit bounds the cost of clearing the table, which happens
 /// whenever a dictionary changes.
 const MAX_SLOTS_A_ROW: u64 = 80;
+/// Minimum number of rows of a step per slot at which so few rows are the first of their slot that a branch predicts well.
+const MANY_ROWS_A_SLOT: usize = 16;
 /// Marks a slot without a group.
 const EMPTY: u32 = u32::MAX;
 /// Marks a slot whose group is being looked up.
@@ -73,22 +76,63 @@ impl SlotTable {
     /// Returns the group id for each of `slots`. For the slots that have no group yet, `look_up` receives the first row of each
     /// slot and must return the group ids of these rows.
     pub(super) fn groups(&mut self, slots: &[u32], look_up: impl FnOnce(Vec<u32>) -> Result<Vec<u32>>) -> Result<Vec<u32>> {
+        if self.ids.len() * MANY_ROWS_A_SLOT <= slots.len() && self.ids[slots[0] as usize] == EMPTY {
+            let first_rows = self.first_rows(slots);
+            self.fill(&gather(slots, &first_rows), look_up(first_rows)?);
+            return Ok(gather(&self.ids, slots));
+        }
         let mut ids = gather(&self.ids, slots);
         if !ids.contains(&EMPTY) {
             return Ok(ids);
         }
-        let missing_rows = retained((0..ids.len() as u32).collect(), |row| ids[row] == EMPTY);
+        let missing_rows = empty_rows(&ids);
         let table = &mut self.ids[..];
         let first_rows =
             retained(missing_rows.clone(), |row| std::mem::replace(&mut table[slots[row] as usize], PENDING) == EMPTY);
-        for (slot, id) in gather(slots, &first_rows).into_iter().zip(look_up(first_rows)?) {
-            self.ids[slot as usize] = id;
-        }
+        self.fill(&gather(slots, &first_rows), look_up(first_rows)?);
         for row in missing_rows {
             ids[row as usize] = self.ids[slots[row as usize] as usize];
         }
         Ok(ids)
     }
+
+    /// Returns the first row of each slot that has no group, and marks these slots as pending.
+    fn first_rows(&mut self, slots: &[u32]) -> Vec<u32> {
+        let table = &mut self.ids[..];
+        let mut rows = Vec::new();
+        for (row, &slot) in (0..).zip(slots) {
+            if table[slot as usize] == EMPTY {
+                table[slot as usize] = PENDING;
+                rows.push(row);
+                if rows.len() == table.len() {
+                    break;
+                }
+            }
+        }
+        rows
+    }
+
+    fn fill(&mut self, slots: &[u32], ids: Vec<u32>) {
+        slots.iter().zip(ids).for_each(|(&slot, id)| self.ids[slot as usize] = id);
+    }
+}
+
+/// Returns the rows that have no group.
+fn empty_rows(ids: &[u32]) -> Vec<u32> {
+    let mut rows = Vec::new();
+    vectorized(
+        #[inline(always)]
+        || {
+            for (first, block) in (0..).step_by(32).zip(ids.chunks(32)) {
+                let mut bits = (0..).zip(block).fold(0_u32, |bits, (at, &id)| bits | u32::from(id == EMPTY).wrapping_shl(at));
+                while bits != 0 {
+                    rows.push(first + bits.trailing_zeros());
+                    bits &= bits - 1;
+                }
+            }
+        },
+    );
+    rows
 }
 
 /// Keeps the rows for which `keep` holds. The loop has no branch, which would be hard to predict.

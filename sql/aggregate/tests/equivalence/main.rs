@@ -316,3 +316,22 @@ async fn runs_of_equal_keys_are_aggregated_as_a_whole() {
         assert!(oracle.check(&sql, &oracle.all_rows(ENCODED)).await.paths.contains(Path::Runs), "{sql}");
     }
 }
+
+#[tokio::test]
+async fn counts_of_many_groups_outgrow_a_byte() {
+    let mut oracle = Oracle::new(table(ROWS));
+    let key = "CASE WHEN tiny < 100 THEN -1 ELSE id END";
+    let sql = format!("SELECT {key}, count(*), count(small), avg(price), avg(fare), sum(small) FROM t GROUP BY 1");
+    assert!(!oracle.check(&sql, &oracle.all_rows(ENCODED)).await.has_failed);
+}
+
+#[tokio::test]
+async fn keys_that_repeat_only_within_dictionaries_are_grouped_by_their_codes() {
+    // Each piece has 10,000 keys, four times each. The last piece repeats the keys of the first.
+    let key = |row: i64| (row / 4 % 120_000).wrapping_mul(0x5851_F42D_4C95_7F2D);
+    let keys: ArrayRef = Arc::new((0..520_000).map(key).collect::<Int64Array>());
+    let keys = arrow::compute::cast(&keys, &arrow::datatypes::DataType::Utf8).unwrap();
+    let mut oracle = Oracle::new(RecordBatch::try_from_iter([("k", keys)]).unwrap());
+    let outcome = oracle.check("SELECT k, count(*) FROM t GROUP BY k", &oracle.all_rows(Form::Encoded(40_000))).await;
+    assert_eq!(outcome.states[0].num_rows(), 130_000);
+}
