@@ -19,6 +19,9 @@ const COVERING_SHARE: f64 = 0.9;
 /// Fraction of a column's values below which a scan of aggregate states sends the keys. The limit is low because filtering by
 /// them prevents the states from being reused.
 const STATES_SHARE: f64 = 0.125;
+/// Number of keys from which a row group has too many states to be cached, so that a less selective filter is worth sending.
+const UNCACHED_KEYS: usize = 16 << 10;
+const UNCACHED_STATES_SHARE: f64 = 0.5;
 /// Number of keys at which a set may be too large for a request. Its bounds are then sent too, so that they still prune row
 /// groups.
 const MANY_KEYS: usize = 4_096;
@@ -73,7 +76,7 @@ pub(crate) async fn conditions_for(
             return None;
         }
         let share = share_of_values(&keys, table.column_statistics(column.index()).as_ref());
-        if of_states && share >= STATES_SHARE {
+        if of_states && share >= if keys.count < UNCACHED_KEYS { STATES_SHARE } else { UNCACHED_STATES_SHARE } {
             continue;
         }
         members.extend(keys.member_condition(column, &table.schema).map(|condition| (share, condition)));

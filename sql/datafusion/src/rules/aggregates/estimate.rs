@@ -16,6 +16,7 @@ use super::expressions::{number, refined_times};
 use super::grouping::Grouping;
 use super::scan_rows::ScanRows;
 use crate::checked::{as_binary, never_fails};
+use crate::statistics::FileStatistics;
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// Range of a nanosecond timestamp, in seconds before and after 1970.
@@ -24,10 +25,11 @@ const MAX_NANOSECOND_SECONDS: f64 = 9.2e9;
 const UNSPLIT_ROWS: usize = 100_000;
 /// Number of distinct ids in a file above which each further row group is likely to add new ids.
 const MANY_VALUES: f64 = 20_000.0;
+/// Number of groups from which their states no longer fit the CPU caches.
+const MANY_COMBINATIONS: f64 = 100_000.0;
 const SPARSE_SPAN_PER_ROW: f64 = 1_000.0;
 /// Cost of a sketch's state, relative to the state of a sum.
 const SKETCH_WEIGHT: f64 = 16.0;
-use crate::statistics::FileStatistics;
 
 /// Makes estimates for one request of a scan, which reads the scan's largest file or one partition's part of that file.
 pub(super) struct Estimator<'a> {
@@ -104,6 +106,12 @@ impl<'a> Estimator<'a> {
                 && columns.distinct(key).most.min(rows) > MANY_VALUES
                 && columns.span(key).is_some_and(|span| span > SPARSE_SPAN_PER_ROW * rows)
         })
+    }
+
+    /// Returns whether every key has few values, but their combinations are too many for the CPU caches.
+    pub(super) fn has_many_combinations(&self, grouping: &Grouping) -> bool {
+        let counts: Vec<f64> = self.of_request().of_keys(grouping).map(|distinct| distinct.most).collect();
+        counts.iter().all(|&count| count < MANY_VALUES) && counts.iter().product::<f64>() > MANY_COMBINATIONS
     }
 
     /// Returns an upper estimate of the number of groups in the whole table.
