@@ -14,6 +14,7 @@ use datafusion::physical_plan::explain::ExplainExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::{ExecutionPlan, collect, execute_stream};
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::rules::skip_sorted_row_groups;
 use flightcache_datafusion::{OnlyScan, object_runs, spread, to_datafusion};
 use flightcache_engine::guard;
 use flightcache_engine::reuse::Reuse;
@@ -179,7 +180,7 @@ impl Execution<'_> {
         if let Some(plan) = unconfirmed.take_if(|_| !may_defer) {
             self.confirm(planned, &plan).await?;
         }
-        let mut plan = if is_here { object_runs::pack(ready.plan)? } else { ready.plan };
+        let mut plan = if is_here { object_runs::pack(skip_sorted_row_groups(ready.plan).await?)? } else { ready.plan };
         // Substitute Flightcache's own operators, except in a retry after running out of memory. Such a retry keeps
         // `DataFusion`'s operators, so that all its memory goes to algorithms that can spill.
         if self.attempt.spilling() == Spilling::AsEstimated {

@@ -16,7 +16,7 @@ pub use aggregates::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 #[doc(hidden)]
 pub use file_functions::FileFunctions;
 #[doc(hidden)]
-pub use offsets::SkipRowGroups;
+pub use offsets::{SkipRowGroups, skip_sorted_row_groups};
 pub use reroute::Reroute;
 
 use crate::checked::GuardArithmetic;

@@ -2,7 +2,7 @@
 //!
 //! A scan below `LIMIT 10 OFFSET 120` with row groups of 50 rows becomes a scan of the third row group, below
 //! `LIMIT 10 OFFSET 20`. The new scan has one partition, which reads the table's files in order. So consecutive pages of a table
-//! neither overlap nor leave gaps. `sorted.rs` skips files for an offset above a sort.
+//! neither overlap nor leave gaps. `sorted.rs` skips files and row groups for an offset above a sort.
 
 mod sorted;
 
@@ -29,13 +29,14 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, Partitioning, ReplaceChildrenOptions};
 use flightcache_proto::action::TableObject;
 
+pub use self::sorted::skip_sorted_row_groups;
 use crate::opener::{RowGroups, row_groups_of};
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
+use crate::statistics::FileStatistics;
 use crate::table::GenericScan;
 
 type Plan = Arc<dyn ExecutionPlan>;
-use crate::statistics::FileStatistics;
 
 /// Number of rows from which a limit without an offset is read by all partitions, in any order.
 ///
@@ -51,7 +52,7 @@ pub struct SkipRowGroups;
 impl PhysicalOptimizerRule for SkipRowGroups {
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         plan.transform_down(|plan| {
-            Ok(match narrowed(&plan)?.or_else(|| sorted::narrowed(&plan)) {
+            Ok(match narrowed(&plan)?.or_else(|| sorted::narrowed(&plan, &mut |_, _, _| None)) {
                 Some(narrowed) => Transformed::new(narrowed, true, TreeNodeRecursion::Jump),
                 None => Transformed::no(plan),
             })

@@ -1,14 +1,21 @@
-//! Skips the files whose rows all sort before an `OFFSET`, or after its `LIMIT`.
+//! Skips the files and row groups whose rows all sort before an `OFFSET`, or after its `LIMIT`.
 //!
 //! Only the exact bounds of the first sort key are used, so the rows within a file may be in any order. A late row widens its
 //! file's bounds, and more files are then read.
+//!
+//! The planner knows only the bounds of files. The bounds of row groups are fetched just before the plan runs, for the few files
+//! that are left.
 
 use std::cmp::Ordering;
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use arrow::array::ArrayRef;
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::stats::Precision;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::{Result, ScalarValue};
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanConfigBuilder};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::PhysicalSortExpr;
@@ -20,28 +27,64 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use flightcache_proto::action::TableObject;
+use futures::future::join_all;
 
 use super::{Plan, passes_whole};
-use crate::opener::row_groups_of;
+use crate::opener::{RowGroups, row_groups_of};
 use crate::scalars::scalars_to_array;
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
-use crate::statistics::FileStatistics;
+use crate::statistics::{FileStatistics, read_bounds};
 use crate::top::{MAX_TOP_ROWS, Top};
 
+/// Maximum number of files of a plan for which the bounds of row groups are fetched.
+const MAX_FETCHED_FILES: usize = 16;
+
+/// Returns the least and the greatest value of a named column in each row group of a file, if they are known.
+type GroupBounds<'a> = dyn FnMut(&CachedSource, &Arc<TableObject>, &str) -> Option<[ArrayRef; 2]> + 'a;
+
+/// Makes each sorted scan below a deep offset read only the row groups that may hold the wanted rows.
+pub async fn skip_sorted_row_groups(plan: Plan) -> Result<Plan> {
+    let rewritten = |plan: Plan, bounds: &mut GroupBounds<'_>| {
+        plan.transform_down(|plan| Ok(narrowed(&plan, bounds).map_or(Transformed::no(plan), Transformed::yes))).data()
+    };
+    let mut wanted = Vec::new();
+    let plan = rewritten(plan, &mut |source, object, column| {
+        wanted.push((Arc::clone(&source.cache), Arc::clone(object), column.to_owned()));
+        None
+    })?;
+    if !(1..=MAX_FETCHED_FILES).contains(&wanted.len()) {
+        return Ok(plan);
+    }
+    let mut fetches = Vec::new();
+    for (cache, object, column) in wanted {
+        fetches.push(async move {
+            let found = cache.bounds(&object.url, &column).await.ok().filter(|found| found.version == object.version)?;
+            Some(((object.url.clone(), found.version, column), read_bounds(&found.bounds).ok()?))
+        });
+    }
+    let known: HashMap<_, _> = join_all(fetches).await.into_iter().flatten().collect();
+    rewritten(plan, &mut |_, object, column| known.get(&(object.url.clone(), object.version.clone(), column.to_owned())).cloned())
+}
+
 /// Rewrites a limit with a deep offset above a sorted scan, if statistics rule out some of its files.
-pub(super) fn narrowed(plan: &Plan) -> Option<Plan> {
+pub(super) fn narrowed(plan: &Plan, group_bounds: &mut GroupBounds<'_>) -> Option<Plan> {
     let limit = plan.downcast_ref::<GlobalLimitExec>().filter(|limit| limit.skip() > MAX_TOP_ROWS)?;
     let wanted = limit.skip()..limit.skip().checked_add(limit.fetch()?)?;
-    let (input, skipped) = without_files(limit.input(), None, &wanted)?;
+    let (input, skipped) = without_files(limit.input(), None, &wanted, group_bounds)?;
     Some(Arc::new(GlobalLimitExec::new(input, wanted.start - skipped, limit.fetch())))
 }
 
 /// Returns `plan` without the files that have none of the `wanted` ranks, and the number of rows that were skipped before these
 /// ranks. `key` is the first key of the sort above `plan`, if one has been passed.
-fn without_files(plan: &Plan, mut key: Option<PhysicalSortExpr>, wanted: &Range<usize>) -> Option<(Plan, usize)> {
+fn without_files(
+    plan: &Plan,
+    mut key: Option<PhysicalSortExpr>,
+    wanted: &Range<usize>,
+    group_bounds: &mut GroupBounds<'_>,
+) -> Option<(Plan, usize)> {
     if let Some((config, source)) = cached_scan(&**plan) {
-        return narrowed_scan(config, source, &key?, wanted);
+        return narrowed_scan(config, source, &key?, wanted, group_bounds);
     }
     if let Some(order) = plan.downcast_ref().map(SortExec::expr).or(plan.downcast_ref().map(SortPreservingMergeExec::expr)) {
         (key.get_or_insert_with(|| order.first().clone()) == order.first() && plan.fetch() == Some(wanted.end)).then_some(())?;
@@ -52,7 +95,7 @@ fn without_files(plan: &Plan, mut key: Option<PhysicalSortExpr>, wanted: &Range<
     } else if !plan.is::<CooperativeExec>() {
         return None;
     }
-    let (input, skipped) = without_files(plan.children()[0], key, wanted)?;
+    let (input, skipped) = without_files(plan.children()[0], key, wanted, group_bounds)?;
     let plan = replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()?;
     Some((if plan.fetch().is_some() { plan.with_fetch(Some(wanted.end - skipped))? } else { plan }, skipped))
 }
@@ -62,6 +105,7 @@ fn narrowed_scan(
     source: &CachedSource,
     key: &PhysicalSortExpr,
     wanted: &Range<usize>,
+    group_bounds: &mut GroupBounds<'_>,
 ) -> Option<(Plan, usize)> {
     let is_plain = source.aggregate.is_none() && source.routed.is_none() && source.generic.is_none() && config.limit.is_none();
     let projected = source.projection.source.as_ref().get(key.expr.downcast_ref::<Column>()?.index()).filter(|_| is_plain)?;
@@ -71,7 +115,11 @@ fn narrowed_scan(
         Some(source.table.schema.fields().get(column)?.data_type()).filter(|of| Top::supports_key(of) && !of.is_floating())?;
     let mut bounds = Vec::new();
     let mut rows = Vec::new();
-    for file in config.file_groups.iter().flat_map(FileGroup::iter) {
+    // Each file is listed with its partition, and with the row groups of each part that has bounds of its own.
+    let mut parts = Vec::new();
+    for (partition, file) in
+        config.file_groups.iter().enumerate().flat_map(|(at, files)| files.iter().map(move |file| (at, file)))
+    {
         let statistics = file.extension::<FileStatistics>()?;
         let known = statistics.column(column)?;
         let (Precision::Exact(least), Precision::Exact(greatest), Precision::Exact(0)) =
@@ -79,10 +127,24 @@ fn narrowed_scan(
         else {
             return None;
         };
-        bounds.extend(if key.options.descending { [greatest, least] } else { [least, greatest] });
         let object = file.extension::<Arc<TableObject>>()?;
-        let of_groups = row_groups_of(file, object).into_iter().map(|group| object.row_groups[group as usize].0 as usize);
-        rows.push(if passes_whole(source, statistics)? { of_groups.fold(0, usize::saturating_add) } else { 0 });
+        let groups = if passes_whole(source, statistics)? { row_groups_of(file, object) } else { Vec::new() };
+        // In Iceberg and Delta tables, and for a partition column, a file's column of the same name may be another column.
+        let is_stored = source.table.pinned.is_none() && least != greatest && groups.len() > 1;
+        let finer = is_stored.then(|| group_bounds(source, object, source.table.schema.field(column).name())).flatten();
+        let finer = finer.filter(|ends| {
+            ends.iter().all(|end| end.data_type() == data_type && end.null_count() == 0 && end.len() == object.row_groups.len())
+        });
+        let of_file: Vec<Vec<u32>> = groups.chunks(if finer.is_some() { 1 } else { usize::MAX }).map(<[_]>::to_vec).collect();
+        for part in &of_file {
+            let [least, greatest] = match &finer {
+                Some(ends) => ends.each_ref().map(|end| ScalarValue::try_from_array(end, part[0] as usize).ok()),
+                None => [Some(least.clone()), Some(greatest.clone())],
+            };
+            bounds.extend(if key.options.descending { [greatest?, least?] } else { [least?, greatest?] });
+            rows.push(part.iter().map(|&group| object.row_groups[group as usize].0 as usize).fold(0, usize::saturating_add));
+        }
+        parts.push((partition, file, of_file));
     }
     let converter = RowConverter::new(vec![SortField::new_with_options(data_type.clone(), key.options)]).ok()?;
     let bounds = converter.convert_columns(&[scalars_to_array(bounds).ok()?]).ok()?;
@@ -91,10 +153,15 @@ fn narrowed_scan(
     (places.iter().any(|place| place.is_ne()) && places.contains(&Ordering::Equal)).then_some(())?;
     let skipped = rows.iter().zip(&places).filter(|(_, place)| place.is_lt()).map(|(rows, _)| rows).sum();
     let mut places = places.into_iter();
-    let mut needed = |files: &FileGroup| files.iter().filter(|_| places.next() == Some(Ordering::Equal)).cloned().collect();
-    let narrow = FileScanConfigBuilder::from(config.clone())
-        .with_file_groups(config.file_groups.iter().map(|files| FileGroup::new(needed(files))).collect())
-        .with_statistics(config.statistics().to_inexact());
+    let mut needed = vec![FileGroup::default(); config.file_groups.len()];
+    for (partition, file, of_file) in parts {
+        let groups: Vec<u32> = of_file.into_iter().filter(|_| places.next() == Some(Ordering::Equal)).flatten().collect();
+        if !groups.is_empty() {
+            needed[partition].push(file.clone().with_extension(RowGroups(groups)));
+        }
+    }
+    let narrow =
+        FileScanConfigBuilder::from(config.clone()).with_file_groups(needed).with_statistics(config.statistics().to_inexact());
     Some((DataSourceExec::from_data_source(narrow.build()), skipped))
 }
 
