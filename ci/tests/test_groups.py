@@ -2,6 +2,7 @@
 
 import itertools
 import math
+import re
 
 import numpy as np
 import pyarrow as pa
@@ -86,6 +87,8 @@ def skewed(tmp_path_factory):
     ("visitor", "count(*)", "DESC", True),
     ("visitor", "sum(gain)", "DESC NULLS FIRST", True),
     ("page", "sum(gain)", "DESC NULLS LAST", True),
+    ("visitor", "sum(gain::DOUBLE / 8)", "DESC NULLS LAST", True),
+    ("visitor", "sum(CASE WHEN gain = 77 THEN 'NaN'::DOUBLE ELSE gain END)", "DESC NULLS LAST", False),
     ("visitor", "min(gain)", "ASC", True),
     ("page", "max(gain)", "DESC", True),
     ("visitor", "sum(-abs(gain))", "DESC", False),
@@ -109,3 +112,48 @@ def test_a_deep_page_reads_only_the_files_that_may_have_its_rows(both, clauses, 
     both.check(sql, ordered=True)
     plan = analyzed(both, sql)
     assert sum(f"{first:08}.parquet" in plan for first in range(0, ROWS, ROWS // 3)) == files, plan
+
+
+@pytest.fixture(scope="module")
+def nearly_sorted(tmp_path_factory):
+    """Readings in the order of their devices, except for one late row. Device 3 has a constant level, and device 4 has NULLs."""
+    ids = np.arange(ROWS)
+    device = np.where(ids == 30_000, 70, ids // 300)
+    level = pa.array(np.where(device == 3, 0.1, ids * 37 % 101 / 4), mask=(device == 4) & (ids % 90 == 0))
+    readings = {"id": ids, "device": device, "name": [f"device {number:03}" for number in device], "level": level}
+    # The last row repeats a key, after several batches of unique keys.
+    labels = {"key": [*range(20_000), 5], "label": [f"label {number % 9}" for number in range(20_001)]}
+    with pair(tmp_path_factory.mktemp("sorted"), {"readings": readings, "labels": labels}, row_group_rows=4_000) as both:
+        yield both
+
+
+@pytest.mark.parametrize(("order", "offset", "max_row_groups"), [
+    ("id", 50_000, 1), ("id", 48_001, 1), ("id DESC", 51_998, 2), ("device DESC, level, id", 50_000, 3), ("name, id", 21_298, 4),
+])
+def test_a_deep_page_reads_only_the_row_groups_that_may_have_its_rows(nearly_sorted, order, offset, max_row_groups):
+    sql = f"SELECT * FROM readings ORDER BY {order} LIMIT 5 OFFSET {offset}"
+    nearly_sorted.check(sql, ordered=True)
+    plan = analyzed(nearly_sorted, sql)
+    assert 1 <= int(re.search(r" row_groups=(\d+)", plan)[1]) <= max_row_groups, plan
+
+
+def test_statistics_of_runs_keep_the_digits_of_large_values(nearly_sorted):
+    calls = "var_samp(level + SHIFT), stddev_pop(level + SHIFT) FILTER (WHERE id % 200 > 0), regr_slope(level + SHIFT, id % 50)"
+    sql = f"SELECT {calls} FROM readings GROUP BY device ORDER BY device"
+    for ours, right in zip(nearly_sorted.ours(sql.replace("SHIFT", "1e9")), nearly_sorted.theirs(sql.replace("SHIFT", "0")), strict=True):
+        assert ours == tuple(value and pytest.approx(value, rel=1e-4, abs=1e-7) for value in right)
+
+
+@pytest.mark.parametrize("sql", [
+    "SELECT device, arg_max(level, id), arg_min(id, id) FILTER (WHERE level > 20) FROM readings GROUP BY device",
+    "SELECT id FROM readings QUALIFY rank() OVER (PARTITION BY name ORDER BY level DESC) = 1",
+])
+def test_the_first_rows_of_runs_include_ties_and_late_rows(nearly_sorted, sql):
+    nearly_sorted.check(sql)
+
+
+@pytest.mark.parametrize("labels", ["labels", "(SELECT * FROM labels WHERE key <> 5)"])
+def test_groups_by_the_key_and_the_text_of_a_dimension(nearly_sorted, labels):
+    sql = f"SELECT key, label, sum(level) FROM readings LEFT JOIN {labels} AS l ON id % 21000 = key GROUP BY 1, 2"
+    nearly_sorted.check(sql)
+    assert "DecodeKeysExec" in analyzed(nearly_sorted, sql)

@@ -18,6 +18,16 @@ pub(crate) const PREFETCH_ROWS: usize = 32;
 /// Number of values up to which an array is assumed to be in the CPU caches, so that prefetching would only cost time.
 const CACHED_VALUES: usize = 128 << 10;
 
+/// Number of adjacent rows that are aggregated as a whole if they belong to one group. Their mask fills one word.
+pub(crate) const BLOCK_ROWS: usize = 64;
+
+/// Returns the first value of `block`, if all others equal it.
+#[inline]
+pub(crate) fn only_value<T: Copy + Eq>(block: &[T]) -> Option<T> {
+    let [first, .., last] = *block else { return None };
+    (first == last && first == block[1] && block[1..] == block[..block.len() - 1]).then_some(first)
+}
+
 /// Converts row indices to an Arrow array in which [`NONE`] becomes NULL.
 pub(crate) fn indices(mut rows: Vec<u32>) -> UInt32Array {
     if !rows.contains(&NONE) {
@@ -52,6 +62,13 @@ pub(crate) fn take(values: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
         return Ok(new_null_array(values.data_type(), rows.len()));
     }
     let numbers: &[u32] = rows.values();
+    if let (Some(strings), Some(nulls)) = (values.as_string_opt::<i32>().filter(|_| values.null_count() == 0), rows.nulls()) {
+        let empty = StringArray::from(vec![""]);
+        let place = |(&row, is_valid): (&u32, bool)| [(&empty, 0), (strings, row as usize)][usize::from(is_valid)];
+        if let Some(taken) = texts::gather(numbers.iter().zip(nulls).map(place), Some(nulls.clone())) {
+            return Ok(taken);
+        }
+    }
     let is_faster = rows.null_count() == 0 && (values.len() > CACHED_VALUES || values.data_type().is_string());
     let taken = is_faster.then(|| gather(&[&**values], rows.len(), |at| (0, numbers[at] as usize)));
     Ok(taken.flatten().map_or_else(|| compute::take(values, rows, None), Ok)?)

@@ -40,7 +40,7 @@ pub(super) fn own_accumulator(aggregate: &AggregateFunctionExpr) -> Option<Box<d
     (AllValues::of(aggregate).map(erased))
         .or_else(|| DistinctValues::of(aggregate).map(erased))
         .or_else(|| FirstValues::of(aggregate).map(erased))
-        .or_else(|| GroupedMoments::of(aggregate.fun().name()).map(erased))
+        .or_else(|| GroupedMoments::of(aggregate.fun().name()).filter(|_| !aggregate.is_distinct()).map(erased))
 }
 
 /// Returns a mask of the rows in which `filter` is true and `nulls` marks no NULL, or `None` if neither is given.

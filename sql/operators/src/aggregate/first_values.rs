@@ -18,7 +18,7 @@ use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use super::accumulators::{check_all, passing};
 use super::buffered::BufferedRows;
 use crate::NONE;
-use crate::gather::{indices, mask_of, take};
+use crate::gather::{fill_nulls, indices, take};
 use crate::sort::words::{has_words, lower_least, ordered_words};
 
 /// Number of candidates beyond two for each group at which they are compared.
@@ -80,16 +80,13 @@ impl GroupsAccumulator for FirstValues {
         self.least_words.resize(groups, u64::MAX);
         let numbers = self.seen_rows..self.seen_rows + ids.len() as u64;
         self.seen_rows = numbers.end;
-        let words = match self.order.first() {
+        let mut words = match self.order.first() {
             Some(&options) => ordered_words(&values[1], options)?,
             None => numbers.map(|number| if self.is_last { !number } else { number }).collect(),
         };
         let eligible = self.eligible(&values[0], filter);
-        let least = &mut self.least_words[..];
-        for (start, end) in eligible.set_slices() {
-            lower_least(least, ids[start..end].iter().copied(), &words[start..end]);
-        }
-        let leading = &eligible & &mask_of(ids, &words, |id, word| word == least[id]);
+        fill_nulls(&mut words, Some(&eligible.clone().into()), u64::MAX);
+        let leading = &eligible & &lower_least(&mut self.least_words, ids, |id| id, &words);
         self.candidates.push(values, ids, Some(&leading.into()))?;
         if self.candidates.len() > 2 * groups + SPARE_CANDIDATES {
             let (columns, best) = self.take_best()?;

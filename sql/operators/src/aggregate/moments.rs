@@ -1,4 +1,5 @@
-//! `corr`, `covar_*` and `regr_*` for many groups, with the states and results of `DataFusion`'s accumulators for a single group.
+//! Variances, `corr`, `covar_*` and `regr_*` for many groups, with the states and results of `DataFusion`'s accumulators for a
+//! single group.
 //!
 //! A state holds means and sums of products of deviations (Welford, 1962; Chan et al., 1979). Unlike sums of raw
 //! products, these keep their digits if the values are large and close together.
@@ -13,7 +14,7 @@ use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use prefetch_index::prefetch_index;
 
 use super::accumulators::passing;
-use crate::gather::PREFETCH_ROWS;
+use crate::gather::{BLOCK_ROWS, PREFETCH_ROWS, only_value};
 
 /// The moments of pairs of values. As in SQL, `y` is the first argument and `x` is the second.
 #[derive(Clone, Copy, Default)]
@@ -38,6 +39,34 @@ impl Moments {
         self.xx += dx * (x - self.mean_x);
         self.xy += dy * (x - self.mean_x);
         self
+    }
+
+    /// Like [`Moments::with_pair`], for a function that has only the argument `y`.
+    #[inline]
+    fn add_value(&mut self, y: f64) {
+        let dy = y - self.mean_y;
+        self.count += 1.0;
+        self.mean_y += dy / self.count;
+        self.yy += dy * (y - self.mean_y);
+    }
+
+    /// Computes the moments of a full block in two passes, which need no division for each row. Returns `None` if a result is not
+    /// finite, because adding the rows one by one may then give another result.
+    #[inline]
+    fn of_block(y: &[f64], x: Option<&[f64]>) -> Option<Self> {
+        let count = BLOCK_ROWS as f64;
+        // Subtracting the first value makes the mean of equal values exact.
+        let mean = |of: &Block| of[0] + block_sum(|row| of[row] - of[0]) / count;
+        let products = |a: &Block, mean_a: f64, b: &Block, mean_b: f64| block_sum(|row| (a[row] - mean_a) * (b[row] - mean_b));
+        let y = y.first_chunk()?;
+        let mean_y = mean(y);
+        let mut block = Self { count, mean_y, yy: products(y, mean_y, y, mean_y), ..Self::default() };
+        if let Some(x) = x.and_then(<[f64]>::first_chunk) {
+            block.mean_x = mean(x);
+            block.xx = products(x, block.mean_x, x, block.mean_x);
+            block.xy = products(x, block.mean_x, y, mean_y);
+        }
+        (block.yy + block.xx).is_finite().then_some(block)
     }
 
     #[inline]
@@ -67,14 +96,34 @@ impl Moments {
         (self.count > 1.0 && of_y != 0.0 && of_x != 0.0).then(|| self.xy / self.count / of_y / of_x)
     }
 
+    fn sample_variance(&self) -> Option<f64> {
+        (self.count > 1.0).then(|| self.yy / (self.count - 1.0))
+    }
+
     fn slope(&self) -> Option<f64> {
         (self.count > 1.0 && self.xx != 0.0).then(|| self.xy / self.xx)
     }
 }
 
+type Block = [f64; BLOCK_ROWS];
+
+/// Sums a term of each row of a block. Several partial sums let the compiler use vector instructions.
+#[inline]
+fn block_sum(term: impl Fn(usize) -> f64) -> f64 {
+    const LANES: usize = 8;
+    let mut sums = [0.0; LANES];
+    for step in 0..BLOCK_ROWS / LANES {
+        for (lane, sum) in sums.iter_mut().enumerate() {
+            *sum += term(step * LANES + lane);
+        }
+    }
+    sums.iter().sum()
+}
+
 type StateColumn = fn(&mut Moments) -> &mut f64;
 
 /// The state columns of each family of functions. The count precedes them.
+const VARIANCE: &[StateColumn] = &[|of| &mut of.mean_y, |of| &mut of.yy];
 const COVARIANCE: &[StateColumn] = &[|of| &mut of.mean_y, |of| &mut of.mean_x, |of| &mut of.xy];
 const CORRELATION: &[StateColumn] =
     &[|of| &mut of.mean_y, |of| &mut of.yy, |of| &mut of.mean_x, |of| &mut of.xx, |of| &mut of.xy];
@@ -93,6 +142,10 @@ impl GroupedMoments {
         Some(match function {
             // The planner gives `corr` this name. Under its own name, it has other states if it is grouped.
             "_plain_corr" => new(CORRELATION, Moments::correlation),
+            "var" => new(VARIANCE, Moments::sample_variance),
+            "stddev" => new(VARIANCE, |of| of.sample_variance().map(f64::sqrt)),
+            "var_pop" => new(VARIANCE, |of| Some(of.yy / of.count)),
+            "stddev_pop" => new(VARIANCE, |of| Some((of.yy / of.count).sqrt())),
             "covar_pop" => new(COVARIANCE, |of| Some(of.xy / of.count)),
             "covar_samp" => new(COVARIANCE, |of| (of.count > 1.0).then(|| of.xy / (of.count - 1.0))),
             "regr_slope" => new(REGRESSION, Moments::slope),
@@ -117,14 +170,29 @@ impl GroupsAccumulator for GroupedMoments {
     fn update_batch(&mut self, values: &[ArrayRef], ids: &[usize], filter: Option<&BooleanArray>, groups: usize) -> Result<()> {
         self.groups.resize(groups, Moments::default());
         let groups = &mut self.groups[..];
-        let [y, x] = [0, 1].map(|at| &values[at].as_primitive::<Float64Type>().values()[..]);
-        let add = |row: usize| {
-            prefetch_index(&*groups, ids.get(row + PREFETCH_ROWS).copied().unwrap_or(0));
-            groups[ids[row]] = groups[ids[row]].with_pair(y[row], x[row]);
-        };
-        match passing(filter, NullBuffer::union(values[0].nulls(), values[1].nulls()).as_ref()) {
-            Some(rows) => rows.valid_indices().for_each(add),
-            None => (0..ids.len()).for_each(add),
+        let doubles = |at: usize| values.get(at).map(|values| &values.as_primitive::<Float64Type>().values()[..]);
+        let y = doubles(0).unwrap_or_default();
+        let x = doubles(1);
+        let mask = passing(filter, NullBuffer::union(values[0].nulls(), values.get(1).and_then(|x| x.nulls())).as_ref());
+        let mask = mask.unwrap_or_else(|| NullBuffer::new_valid(ids.len()));
+        for (first, mut bits) in (0..).step_by(BLOCK_ROWS).zip(mask.inner().bit_chunks().iter_padded()) {
+            if bits == u64::MAX
+                && let Some(id) = only_value(&ids[first..first + BLOCK_ROWS])
+                && let Some(block) = Moments::of_block(&y[first..], x.map(|x| &x[first..]))
+            {
+                groups[id] = groups[id].merged(block);
+                continue;
+            }
+            while bits != 0 {
+                let row = first + bits.trailing_zeros() as usize;
+                bits &= bits - 1;
+                prefetch_index(&*groups, ids.get(row + PREFETCH_ROWS).copied().unwrap_or(0));
+                let group = &mut groups[ids[row]];
+                match x {
+                    Some(x) => *group = group.with_pair(y[row], x[row]),
+                    None => group.add_value(y[row]),
+                }
+            }
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::StreamExt as _;
 
-use crate::keys::KeyTable;
+use super::values::NumberedRows;
 use crate::task::batch_of;
 use crate::{Expr, MAX_ROWS, Plan};
 
@@ -26,7 +26,7 @@ pub(super) struct Dictionary {
     /// The position of each encoded column among the aggregate's keys.
     positions: Vec<usize>,
     /// The lock is held for one batch, and never across an await. A panic under the lock fails the statement.
-    table: RwLock<KeyTable>,
+    table: RwLock<NumberedRows>,
     reservation: OnceLock<MemoryReservation>,
 }
 
@@ -38,7 +38,7 @@ impl fmt::Debug for Dictionary {
 
 impl Dictionary {
     pub(super) fn new(positions: Vec<usize>, types: &[DataType]) -> Result<Arc<Self>> {
-        let mut table = KeyTable::new(types);
+        let mut table = NumberedRows::new(types);
         // A row of NULLs gets the number 0. Its code is NULL, so that it is grouped with the rows that an outer join pads.
         table.add(&types.iter().map(|data_type| new_null_array(data_type, 1)).collect::<Vec<_>>())?;
         Ok(Arc::new(Self { positions, table: RwLock::new(table), reservation: OnceLock::new() }))

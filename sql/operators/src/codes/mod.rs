@@ -14,9 +14,11 @@
 //! can repartition and spill it. The dictionary is in the memory of one process, so a plan that runs in stages is not rewritten.
 //!
 //! `route.rs` carries a code up to the aggregate, and `exec.rs` has the dictionary and both operators.
+//! `values.rs` assigns the codes.
 
 mod exec;
 mod route;
+mod values;
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use super::Join;
 use crate::compact_batches::own;
 use crate::gather::fill_nulls;
 use crate::keys::KeyTable;
-use crate::sort::words::words;
+use crate::sort::words::{map_words, words};
 use crate::task::{KeptRows, evaluate};
 use crate::{Batches, MAX_ROWS, NONE};
 
@@ -112,11 +112,11 @@ impl JoinTable {
 
     /// Returns, for each row of the probe side's `keys`, the first build row with an equal key, or [`NONE`].
     pub(super) fn first_matches(&self, keys: &[ArrayRef]) -> Result<Vec<u32>> {
-        let first_row = |number: usize| self.first_rows.get(number).copied().unwrap_or(NONE);
+        let first_rows = &self.first_rows[..];
+        let first_row = move |number: usize| first_rows.get(number).copied().unwrap_or(NONE);
         match &self.index {
-            Index::Direct(least) => {
-                let mut rows: Vec<u32> =
-                    words(&keys[0])?.iter().map(|word| first_row(word.wrapping_sub(*least) as usize)).collect();
+            &Index::Direct(least) => {
+                let mut rows = map_words(&keys[0], move |word| first_row(word.wrapping_sub(least) as usize))?;
                 fill_nulls(&mut rows, keys[0].nulls(), NONE);
                 Ok(rows)
             }

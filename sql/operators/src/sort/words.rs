@@ -1,12 +1,12 @@
 //! Maps values to *words*: unsigned 64-bit integers that preserve the order of the values.
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _};
-use arrow::buffer::NullBuffer;
+use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::SortOptions;
 use arrow::datatypes::{ArrowNativeType, DataType};
 use datafusion::common::Result;
 
-use crate::gather::fill_nulls;
+use crate::gather::{BLOCK_ROWS, fill_nulls, only_value};
 use crate::texts::{Texts, is_text};
 
 const SIGN: u64 = 1 << 63;
@@ -30,41 +30,42 @@ pub(crate) fn has_distinct_words(array: &ArrayRef) -> bool {
 /// Returns an order-preserving word for each row: if `a < b`, then `word(a) <= word(b)`. The word of a NULL is arbitrary. The
 /// type must [have words](has_words).
 pub(crate) fn words(array: &ArrayRef) -> Result<Vec<u64>> {
-    fn map<T: ArrowNativeType>(array: &ArrayRef, word: impl Fn(T) -> u64) -> Vec<u64> {
-        array.to_data().buffer::<T>(0)[..array.len()].iter().map(|&value| word(value)).collect()
+    map_words(array, |word| word)
+}
+
+/// Applies `f` to the [word](words) of each row, in the loop that computes the words.
+pub(crate) fn map_words<R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R) -> Result<Vec<R>> {
+    fn map<T: ArrowNativeType, R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R, word: impl Fn(T) -> u64) -> Vec<R> {
+        array.to_data().buffer::<T>(0)[..array.len()].iter().map(move |&value| f(word(value))).collect()
     }
     let signed = |value: i64| value as u64 ^ SIGN;
     // Floats follow the total order of IEEE 754, as in Arrow.
     let float = |bits: u64| bits ^ ((bits as i64 >> 63) as u64 | SIGN);
     let data_type = array.data_type();
     Ok(match (data_type, data_type.primitive_width()) {
-        (DataType::Boolean, _) => array.as_boolean().values().iter().map(u64::from).collect(),
-        (DataType::Float32, _) => map(array, |bits: u32| float(u64::from(bits) << 32) >> 32),
-        (DataType::Float64, _) => map(array, float),
-        (DataType::UInt8, _) => map::<u8>(array, u64::from),
-        (DataType::UInt16, _) => map::<u16>(array, u64::from),
-        (DataType::UInt32, _) => map::<u32>(array, u64::from),
-        (DataType::UInt64, _) => map::<u64>(array, u64::from),
-        (_, Some(1)) => map(array, |value: i8| signed(value.into())),
-        (_, Some(2)) => map(array, |value: i16| signed(value.into())),
-        (_, Some(4)) => map(array, |value: i32| signed(value.into())),
-        (_, Some(8)) => map(array, signed),
-        (_, Some(_)) => map(array, |value: i128| signed(value.clamp(i64::MIN.into(), i64::MAX.into()) as i64)),
+        (DataType::Boolean, _) => array.as_boolean().values().iter().map(u64::from).map(f).collect(),
+        (DataType::Float32, _) => map(array, f, |bits: u32| float(u64::from(bits) << 32) >> 32),
+        (DataType::Float64, _) => map(array, f, float),
+        (DataType::UInt8, _) => map::<u8, R>(array, f, u64::from),
+        (DataType::UInt16, _) => map::<u16, R>(array, f, u64::from),
+        (DataType::UInt32, _) => map::<u32, R>(array, f, u64::from),
+        (DataType::UInt64, _) => map::<u64, R>(array, f, u64::from),
+        (_, Some(1)) => map(array, f, |value: i8| signed(value.into())),
+        (_, Some(2)) => map(array, f, |value: i16| signed(value.into())),
+        (_, Some(4)) => map(array, f, |value: i32| signed(value.into())),
+        (_, Some(8)) => map(array, f, signed),
+        (_, Some(_)) => map(array, f, |value: i128| signed(value.clamp(i64::MIN.into(), i64::MAX.into()) as i64)),
         (_, None) => {
             let texts = Texts::of(array)?;
-            (0..array.len()).map(|row| first_word(texts.value(row))).collect()
+            (0..array.len()).map(|row| f(first_word(texts.value(row)))).collect()
         }
     })
 }
 
 /// Returns a word for each row, such that a row with a smaller word sorts earlier under `options`.
 pub(crate) fn ordered_words(array: &ArrayRef, options: SortOptions) -> Result<Vec<u64>> {
-    let mut words = words(array)?;
-    if options.descending {
-        for word in &mut words {
-            *word = !*word;
-        }
-    }
+    let inversion = if options.descending { u64::MAX } else { 0 };
+    let mut words = map_words(array, move |word| word ^ inversion)?;
     fill_nulls(&mut words, array.nulls(), if options.nulls_first { 0 } else { u64::MAX });
     Ok(words)
 }
@@ -79,10 +80,33 @@ pub(crate) fn bounds(words: &[u64], nulls: Option<&NullBuffer>) -> Option<(u64, 
     (least <= greatest).then_some((least, greatest))
 }
 
-/// Lowers the least word of each row's group to the row's word.
-#[inline]
-pub(crate) fn lower_least(least: &mut [u64], groups: impl Iterator<Item = usize>, words: &[u64]) {
-    groups.zip(words).for_each(|(group, &word)| least[group] = least[group].min(word));
+/// Lowers the least word of each row's group to the row's word, and returns a mask of the rows that then have their group's least
+/// word. `index` converts the group of a row to a position in `least`.
+pub(crate) fn lower_least<G: Copy + Eq>(
+    least: &mut [u64],
+    groups: &[G],
+    index: impl Fn(G) -> usize,
+    words: &[u64],
+) -> BooleanBuffer {
+    let blocks = || groups.chunks(BLOCK_ROWS).zip(words.chunks(BLOCK_ROWS));
+    let mut lower = |group: G, word: u64| least[index(group)] = least[index(group)].min(word);
+    // A block of one group is represented by its least word. Any other block is represented by 0, which no group's word is below.
+    let mut of_blocks = vec![0; blocks().len()];
+    for ((groups, words), of_block) in blocks().zip(&mut of_blocks) {
+        if let Some(group) = only_value(groups) {
+            *of_block = words.iter().copied().fold(u64::MAX, u64::min);
+            lower(group, *of_block);
+        } else {
+            groups.iter().zip(words).for_each(|(&group, &word)| lower(group, word));
+        }
+    }
+    let bits = |((groups, words), of_block): ((&[G], &[u64]), u64)| {
+        if of_block > least[index(groups[0])] {
+            return 0;
+        }
+        groups.iter().zip(words).rev().fold(0, |bits, (&group, &word)| bits << 1 | u64::from(word == least[index(group)]))
+    };
+    BooleanBuffer::new(blocks().zip(of_blocks).map(bits).collect::<Vec<u64>>().into(), 0, words.len())
 }
 
 /// Returns a word made of the first 7 bytes of a string, followed by its length capped at 8. Strings with the same word are

@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
-use arrow::array::{Array as _, RecordBatch};
+use arrow::array::{Array as _, AsArray as _, RecordBatch};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::{SortOptions, filter_record_batch};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::{RandomState, create_hashes};
 
@@ -22,6 +22,11 @@ const EMPTY: i64 = i64::MIN;
 const MIN_USED_BUCKETS: usize = BUCKETS / 4;
 /// Bounds are used only if they keep at most one in this number of the buckets with rows.
 const MIN_REDUCTION: usize = 4;
+/// Factor that turns the floats of a sum into fixed-point scores. The score of a float below `MAX_FLOAT` fits 64 bits.
+const FLOAT_SCALE: f64 = 65_536.0;
+const MAX_FLOAT: f64 = 1e14;
+/// Upper bound of the rounding error of a sum of up to 2³⁰ floats in any order, relative to the sum of their magnitudes.
+const FLOAT_ERROR: f64 = 1e-6;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Measure {
@@ -52,11 +57,19 @@ pub(super) struct BucketedRows {
 
 impl Ranking {
     /// Returns a score for each row, and the rows that have none. A group with a greater sum or maximum of scores comes earlier.
-    /// Returns `None` if a term of a sum does not fit 64 bits.
-    fn scores(&self, batch: &RecordBatch) -> Result<Option<(Vec<i64>, Option<NullBuffer>)>> {
+    /// Returns `None` if a term of a sum does not fit 64 bits. The terms of a sum of floats are rounded up if `rounding` is 1, and
+    /// down if it is -1.
+    fn scores(&self, batch: &RecordBatch, rounding: f64) -> Result<Option<(Vec<i64>, Option<NullBuffer>)>> {
         let values = evaluate([&self.value], batch)?.remove(0);
         let scores = match self.measure {
             Measure::Count => vec![1; values.len()],
+            Measure::Sum if let Some(floats) = values.as_primitive_opt::<Float64Type>() => {
+                if !floats.values().iter().all(|value| value.abs() < MAX_FLOAT) {
+                    return Ok(None);
+                }
+                let scaled = floats.values().iter().map(|value| value * FLOAT_SCALE);
+                scaled.map(|value| (value + rounding * (value.abs() * FLOAT_ERROR + 1.0)) as i64).collect()
+            }
             Measure::Sum if !has_distinct_words(&values) => return Ok(None),
             // In descending order, this mapping turns a signed number's word back into the number.
             _ => ordered_words(&values, self.options)?.into_iter().map(|word| word as i64 ^ i64::MAX).collect(),
@@ -66,7 +79,7 @@ impl Ranking {
 
     /// Adds a batch to `rows`. Returns false, and adds nothing, if its values have no bounds.
     pub(super) fn add(&self, rows: &mut BucketedRows, batch: &RecordBatch) -> Result<bool> {
-        let Some((mut scores, nulls)) = self.scores(batch)? else { return Ok(false) };
+        let Some((mut scores, nulls)) = self.scores(batch, 1.0)? else { return Ok(false) };
         // A group that has only NULLs comes first if NULLs do. Its bucket is then always kept.
         let of_null = if self.options.nulls_first && self.measure != Measure::Count { i64::MAX } else { i64::MIN };
         fill_nulls(&mut scores, nulls.as_ref(), of_null);
@@ -117,7 +130,7 @@ impl Ranking {
         for part in parts {
             for (batch, buckets) in &part.batches {
                 let batch = rows_in(batch, buckets, is_chosen)?;
-                let Some((scores, nulls)) = self.scores(&batch)? else { return Ok(None) };
+                let Some((scores, nulls)) = self.scores(&batch, -1.0)? else { return Ok(None) };
                 let numbers = groups.add(&evaluate(&self.keys, &batch)?)?;
                 totals.resize(groups.len(), None);
                 for row in (0..numbers.len()).filter(|&row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row))) {
@@ -145,7 +158,7 @@ pub(super) fn rows_in(batch: &RecordBatch, buckets: &[u16], is_chosen: &[bool]) 
 mod tests {
     use std::sync::Arc;
 
-    use arrow::array::{ArrayRef, AsArray as _, Int64Array};
+    use arrow::array::{ArrayRef, Int64Array};
     use arrow::datatypes::Int64Type;
     use datafusion::physical_expr::expressions::Column;
     use futures::FutureExt as _;

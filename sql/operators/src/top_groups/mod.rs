@@ -16,6 +16,7 @@ mod exec;
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::physical_expr::expressions::Column;
@@ -121,6 +122,7 @@ fn ranking(aggregate: &AggregateExec, at: usize, key: &PhysicalSortExpr, places:
     let measure = match (function.fun().name(), key.options.descending) {
         ("count", true) if is_partial => Measure::Count,
         ("count" | "sum", true) if is_exact && (value_type.is_signed_integer() || value_type.is_decimal()) => Measure::Sum,
+        ("sum", true) if value_type == DataType::Float64 => Measure::Sum,
         ("max", true) | ("min", false) if is_exact || (has_words(&value_type) && !key.expr.is::<Column>()) => Measure::Extreme,
         _ => return None,
     };

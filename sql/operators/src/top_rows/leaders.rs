@@ -60,12 +60,12 @@ impl Leaders {
         self.words.resize(self.partitions.as_ref().map_or(1, KeyTable::len) * places, u64::MAX);
         self.seen_rows += batch.num_rows();
         let words = self.words(batch)?;
-        if places == 1 {
-            lower_least(&mut self.words, partitions.iter().map(|&partition| partition as usize), &words);
+        let leading = if places == 1 {
+            lower_least(&mut self.words, &partitions, |partition| partition as usize, &words).into()
         } else {
             self.insert(&partitions, &words);
-        }
-        let leading = self.leading(&partitions, &words);
+            self.leading(&partitions, &words)
+        };
         // If most rows remain candidates, filtering would cost more in copying than it saves in memory.
         if leading.true_count() > batch.num_rows() / 2 {
             return Ok(Candidates { batch: own(batch)?, partitions });
