@@ -25,7 +25,7 @@ pub enum Path {
     ByRow,
     /// A sum, minimum or maximum was computed on narrow integers.
     NarrowAccumulator,
-    /// An accumulator received each (group, value) pair only once.
+    /// Duplicate (group, value) pairs were removed before they reached an accumulator.
     DistinctPairs,
     /// The groups of a single integer key were numbered without a hash table.
     UnhashedKey,

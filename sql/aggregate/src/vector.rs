@@ -1,4 +1,4 @@
-//! The values of a column or an expression in the rows of one step.
+//! The values of a column or an expression in the rows of one batch.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ macro_rules! with_offsets {
 }
 pub(crate) use with_offsets;
 
-/// The values of one step, in their cheapest representation. The caller keeps track of the row count and the data type.
+/// The values of one batch, in their cheapest representation. The caller keeps track of the row count and the data type.
 #[derive(Clone, Debug)]
 pub(crate) enum Vector {
     /// A single-row array that holds the value of every row.
@@ -225,7 +225,7 @@ fn spread<I: Offset>(codes: &[I], bytes: &[u8]) -> BooleanBuffer {
                 for (flag, code) in flags.iter_mut().zip(codes) {
                     *flag = bytes[code.index()];
                 }
-                // The product gathers the low bits of eight bytes in its top byte.
+                // The multiplication collects the lowest bit of each of the eight bytes into the top byte of the product.
                 for (at, eight) in flags.as_chunks::<8>().0.iter().enumerate() {
                     *word |= (u64::from_le_bytes(*eight).wrapping_mul(0x0102_0408_1020_4080) >> 56) << (8 * at);
                 }

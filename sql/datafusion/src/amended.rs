@@ -85,7 +85,7 @@ pub fn log() -> Arc<ScalarUDF> {
     amended(math::log(), invoke, |_| true)
 }
 
-/// Returns the amended functions that scans compute too.
+/// Returns the corrected versions of `DataFusion` functions that can also be evaluated inside a scan.
 pub fn functions_of_scans() -> [Arc<ScalarUDF>; 3] {
     [amended(math::round(), without_overflow, |_| true), amended(math::trunc(), without_overflow, |_| true), get_field()]
 }
@@ -133,7 +133,8 @@ fn without_overflow(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<Co
     if rounded.values().iter().all(|value| value.is_finite()) {
         return Ok(result);
     }
-    // The float has no digit that far from the decimal point. So it is unchanged for positive `places`, and 0 for negative.
+    // If scaling overflowed, the rounding position lies beyond all digits of the float. The result is then the value itself for
+    // positive `places`, and 0 for negative `places`.
     let unscaled = |value: f64, places: f64| if places < 0.0 && value.is_finite() { 0.0 } else { value };
     let values = doubles(values)?;
     let places = doubles(places)?;

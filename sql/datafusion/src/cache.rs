@@ -43,8 +43,8 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Describes a table with only as many of its first objects as hold the given number of rows. Only the server's in-process
-    /// cache supports this; other caches return `None`.
+    /// Describes only the first objects of a table, enough to supply the given number of rows. Only the server's in-process cache
+    /// supports this; other caches return `None`.
     #[doc(hidden)]
     fn preview(&self, _url: &str, _rows: u64) -> Option<BoxFuture<'static, Result<TableSnapshot>>> {
         None
@@ -65,7 +65,8 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Returns whether [`Cache::read_typed`] takes requests that cover many objects, and passes its `top` on to the server.
+    /// Returns whether the cache supports top-k pushdown: [`Cache::read_typed`] accepts requests that span many objects, and
+    /// forwards its `top` argument to the server.
     #[doc(hidden)]
     fn finds_top_rows(&self) -> bool {
         false
@@ -89,15 +90,16 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(Err(error)))
     }
 
-    /// Streams the rows of a share, in order. Dropping the stream stops the work.
+    /// Streams the rows of `share`, the part of a scan that one request reads, in order. Dropping the stream stops the work.
     ///
-    /// The share's row groups belong to one object, unless its plan has `object_runs`.
+    /// The requested row groups belong to a single object, unless the share's plan lists several in `object_runs`.
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>>;
 
     /// The variant of [`Cache::read`] that plans call.
     ///
-    /// If `typed` is given, the share holds only a placeholder for that predicate. `top` describes the rows that a sort needs,
-    /// but other rows may be returned too. The server's in-process cache labels its errors, which may have to reach another node.
+    /// If `typed` is given, it is the scan's predicate, and `share` holds only a placeholder for it. `top` describes the rows
+    /// that a sort with a limit needs, but other rows may be returned too. The server's in-process cache labels its errors so
+    /// that they can be forwarded to another node.
     #[doc(hidden)]
     fn read_typed(&self, share: Share, typed: Option<TypedPredicate>, _top: Option<Arc<Top>>, stats: SharedScanStats) -> Batches {
         let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);

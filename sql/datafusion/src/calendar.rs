@@ -130,7 +130,7 @@ impl AllYears {
         let period = period_ns / nanos_of_unit(&data_type);
         let shift = |time: i64| (i128::from(time) + period / 2).div_euclid(period) * period;
         let times = ticks(&call.args[TIME])?;
-        // No time ends up further from 1970 than it was.
+        // The shift only moves a timestamp towards 1970, so the result fits in an `i64`.
         let near: Int64Array = times.unary(|time| (i128::from(time) - shift(time)) as i64);
         call.args[TIME] = ColumnarValue::Array(cast(&near, &data_type)?);
         call.number_rows = near.len();
@@ -155,7 +155,8 @@ fn period_ns(bucket: &ColumnarValue, time: &DataType) -> Option<i128> {
         }
         ScalarValue::IntervalMonthDayNano(Some(width)) => i128::from(width.days) * DAY_NS + i128::from(width.nanoseconds),
         ScalarValue::IntervalDayTime(Some(width)) => i128::from(width.days) * DAY_NS + i128::from(width.milliseconds) * 1_000_000,
-        // Only `date_trunc` heeds the zone, and the rules of a zone do not repeat.
+        // `date_trunc`, unlike `date_bin`, depends on the time zone. A zone's offset changes are not periodic, so only UTC has a
+        // period.
         _ => zone.as_deref().is_none_or(is_utc).then_some(CYCLE_NS)?,
     };
     (period_ns > 0 && period_ns % nanos_of_unit(time) == 0).then_some(period_ns)

@@ -43,7 +43,7 @@ struct ScanMessage {
     /// The schema of all table columns, as an IPC message.
     #[prost(bytes = "vec", tag = "4")]
     schema: Vec<u8>,
-    /// The schema to send with each request for a part of the scan, if the objects do not determine it.
+    /// The schema to send with each request of the scan, if it cannot be inferred from the scanned files.
     #[prost(bytes = "vec", optional, tag = "5")]
     ipc_schema: Option<Vec<u8>>,
     #[prost(message, repeated, tag = "6")]

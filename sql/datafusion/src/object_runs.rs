@@ -1,7 +1,8 @@
 //! Packs the files of a scan into runs, each of which is read with one request to the cache.
 //!
 //! A scan normally requests each object separately. If an object's result is small or cached, that request costs more than the
-//! result. In a cluster, each request also costs a request to every other owner. So there, a whole scan becomes one run if it can.
+//! result. In a cluster, each request also costs a request to every other owner. So there, a whole scan becomes one run if it
+//! can.
 
 use std::sync::Arc;
 
@@ -25,21 +26,23 @@ use crate::top::with_top_scan;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// On one node, a scan of fewer files stays as it is, so that idle partitions can take over single files.
+/// Minimum number of files at which a single-node scan combines several files into one request. Smaller scans keep their files
+/// separate, so that idle partitions can take over individual files.
 const MIN_FILES: usize = 8;
-/// Maximum number of objects in a run on one node. The plan of a run holds the footers of all its objects.
+/// Maximum number of objects that one request reads on a single node. The request's plan holds the footers of all these objects.
 const MAX_RUN_OBJECTS: usize = 64;
-/// A run for other nodes may have more objects, as long as their footers describe at most this many column chunks, …
+/// Maximum total number of column chunks in the objects of a request to other nodes, if the request has more than
+/// `MAX_RUN_OBJECTS` objects.
 const MAX_RUN_CHUNKS: u64 = 128 << 10;
-/// … and it has at most this many objects, which keeps its ticket small.
+/// Maximum number of objects in one request to other nodes. The limit keeps the Flight ticket small.
 const MAX_REMOTE_RUN_OBJECTS: u64 = 4 << 10;
-/// Size at which a run ends if a scan on one node has several partitions, in bytes. An idle partition can take over only whole
-/// runs.
+/// Total file size, in bytes, at which no more files are added to a request, if a single-node scan has several partitions. The
+/// limit balances the load, because an idle partition can take over only whole requests.
 const MAX_RUN_BYTES: u64 = 128 << 20;
 const MANY_STATES: f64 = 4_096.0;
 
-/// Packs the files of a plan's scans into runs, and has scans below a sort with a limit read only the [top rows](crate::top).
-/// Apply it last: the plan can be run, but no longer be optimised.
+/// Combines the files of each scan into groups (runs) that are read with one request each. Also makes scans below a sort with a
+/// limit read only the [top rows](crate::top). Call this last: the resulting plan can be executed, but not optimised further.
 pub fn pack(plan: Plan) -> Result<Plan> {
     plan.transform_down(|plan| {
         let packed = if let Some(top) = with_top_scan(&plan) {
@@ -49,7 +52,8 @@ pub fn pack(plan: Plan) -> Result<Plan> {
         {
             Some(replace_children_if_necessary(Arc::clone(&plan), vec![scan])?)
         } else if let Some(scan) = in_one_partition(&plan) {
-            // A repartition reads ahead, so a run would send its requests before the sort above has set its filter.
+            // Do not repartition a scan that uses a sort's dynamic filter. A repartition reads ahead, so the scan would send its
+            // requests before the sort has set the filter.
             let follows_sort =
                 cached_scan(&*scan).is_some_and(|(_, source)| source.order.is_some() && !source.dynamic.is_empty());
             let partitions = Partitioning::RoundRobinBatch(plan.output_partitioning().partition_count());
@@ -62,8 +66,8 @@ pub fn pack(plan: Plan) -> Result<Plan> {
     .data()
 }
 
-/// Packs the files of all partitions of a cluster's scan together. Returns `None` if the scan has only one partition, or if the
-/// operators above it may rely on its partitions.
+/// Combines the files of all partitions of a scan into multi-file requests in a single partition, for use in a cluster. Returns
+/// `None` if the scan has only one partition, or if the operators above it may rely on its partitioning.
 fn in_one_partition(plan: &Plan) -> Option<Plan> {
     let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
     let has_structure = plan.output_ordering().is_some() || config.output_partitioning.is_some();
@@ -77,13 +81,14 @@ fn in_one_partition(plan: &Plan) -> Option<Plan> {
     Some(DataSourceExec::from_data_source(config))
 }
 
-/// Packs the files of each partition of a scan separately.
+/// Combines a scan's files into multi-file requests, separately within each partition.
 fn in_each_partition(plan: &Plan) -> Option<Plan> {
     let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
     let mut config = config.clone();
     let is_shared = config.file_groups.len() > 1 && source.cache.is_in_process() && !has_many_states(source);
     let max_bytes = if is_shared { MAX_RUN_BYTES } else { u64::MAX };
-    // A run is named after its first file, and has no statistics by which it could be reordered later.
+    // Order the files before combining them. A combined entry has only its first file's name and no statistics, so it cannot be
+    // reordered later.
     let ordered = |files: &FileGroup| FileGroup::new(source.reorder_files(files.files().to_vec()));
     let keeps_order = plan.output_ordering().is_some() || source.order.is_none();
     let pack =
@@ -92,8 +97,8 @@ fn in_each_partition(plan: &Plan) -> Option<Plan> {
     Some(Arc::new(plan.downcast_ref::<DataSourceExec>()?.clone().with_data_source(Arc::new(config))))
 }
 
-/// Returns false for scans on one node that gain more from deciding object by object what to read, and for scans that return each
-/// row's file or its index there.
+/// Returns whether a scan's files should be combined into multi-file requests. Returns false for single-node scans that gain more
+/// from deciding file by file what to read, and for scans that return file names or row indices.
 fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
     let files = config.file_groups.iter().map(FileGroup::len).sum::<usize>();
     let is_worthwhile = !source.cache.is_in_process()
@@ -104,8 +109,9 @@ fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
     is_worthwhile && source.routed.is_none() && !names_files(source)
 }
 
-/// Returns whether a scan may have so many groups that filling their tables again for each request would take a large part of its
-/// time. Such a scan gets long runs. No core stays idle, because a request aggregates its row groups in parallel.
+/// Returns whether a scan's aggregate may have so many groups that rebuilding the hash table for each request would be a major
+/// cost. Such a scan reads many files per request. This leaves no core idle, because a request aggregates its row groups in
+/// parallel.
 fn has_many_states(source: &CachedSource) -> bool {
     source.most_states.is_some_and(|states| states > MANY_STATES)
 }
@@ -119,7 +125,8 @@ pub(crate) fn calls_file_function(expr: &Arc<dyn PhysicalExpr>) -> bool {
     expr.exists(|part| Ok(part.downcast_ref().is_some_and(is_file_function))).unwrap_or(true)
 }
 
-/// Packs the files of one partition into runs. A run ends once its files have `max_bytes`.
+/// Combines the files of one partition into groups (runs) that are read with one request each. A run ends once its files total
+/// `max_bytes`.
 pub(crate) fn runs(files: &FileGroup, source: &CachedSource, max_bytes: u64) -> FileGroup {
     let max_objects = if source.cache.is_in_process() { MAX_RUN_OBJECTS } else { max_remote_objects(files) };
     runs_of_equal_length(files, max_objects, max_bytes)
@@ -132,7 +139,7 @@ fn max_remote_objects(files: &FileGroup) -> usize {
     (MAX_RUN_CHUNKS / mean_chunks.max(1)).clamp(MAX_RUN_OBJECTS as u64, MAX_REMOTE_RUN_OBJECTS) as usize
 }
 
-/// Cuts files into runs of about equal length. Each run is named after its first file.
+/// Splits files into groups (runs) of about equal length, one per request. Each run is named after its first file.
 fn runs_of_equal_length(files: &FileGroup, max_objects: usize, max_bytes: u64) -> FileGroup {
     let run_objects = files.len().div_ceil(files.len().div_ceil(max_objects).max(1));
     let mut runs: Vec<PartitionedFile> = Vec::new();
@@ -150,7 +157,7 @@ fn runs_of_equal_length(files: &FileGroup, max_objects: usize, max_bytes: u64) -
     FileGroup::new(runs)
 }
 
-/// Returns the files of a partition, with each run replaced by its files.
+/// Iterates over the individual files of a partition, expanding the entries that combine several files.
 pub(crate) fn unpacked(files: &FileGroup) -> impl Iterator<Item = &PartitionedFile> {
     files.iter().flat_map(ObjectRun::files_of)
 }

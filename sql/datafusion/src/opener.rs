@@ -56,13 +56,13 @@ pub(crate) struct Opener {
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
     pub(crate) join_filters: Vec<ScanFilter>,
     pub(crate) limit: Option<u64>,
-    /// The history in which requests record the size of their output, and the scan's shape.
+    /// The history in which requests record the size of their output, and the hash under which this scan is recorded.
     pub(crate) history: Option<(Arc<ScanHistory>, u64)>,
     pub(crate) metrics: ExecutionPlanMetricsSet,
     pub(crate) partition: usize,
 }
 
-/// A file extension that lists the row groups to read, in order.
+/// An extension of `PartitionedFile` that lists the row groups to read, in order.
 #[derive(Clone, Debug)]
 pub(crate) struct RowGroups(pub(crate) Vec<u32>);
 

@@ -1,7 +1,7 @@
 //! Estimates how many bytes a scan returns to the operators above it, after the cache has filtered and aggregated its rows.
 //!
-//! The first run of a scan is estimated from statistics. Later runs of the same shape use the bytes that earlier runs returned for
-//! each row that they read. A *shape* is a scan's table, columns, aggregate and filters, without the filters' constants.
+//! The first run of a scan is estimated from statistics. Later runs of the same shape use the bytes that earlier runs returned
+//! for each row that they read. A *shape* is a scan's table, columns, aggregate and filters, without the filters' constants.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,18 +19,20 @@ use crate::source::CachedSource;
 use crate::spread::{self, cached_scan};
 use crate::top::with_top_scan;
 
-/// Number of shapes that a history holds. A shape replaces an earlier shape whose hash selects the same slot.
+/// Number of slots in the history of scan output sizes. A new entry replaces any earlier entry that hashes to the same slot.
 const SLOTS: usize = 4 << 10;
 /// Number of distinct values that a column is assumed to have if its statistics do not say.
 const DEFAULT_DISTINCT: usize = 10;
-/// The share of a scan's rows that is assumed to match the keys of a filtered table.
+/// Fraction of a scan's rows that is assumed to find a match when joined with a filtered table.
 const JOIN_SELECTIVITY: f64 = 0.1;
 
-/// The output sizes of recent scans, by shape. It allocates nothing after its creation, so the threads of a statement may use it.
+/// The output sizes of recent scans, keyed by a hash of each scan that ignores its filter constants. It allocates nothing after
+/// its creation, so the threads of a statement may use it.
 #[derive(Debug)]
 pub struct ScanHistory(Box<[Mutex<ScanShapeTotals>]>);
 
-/// The totals of one shape's runs. Their lock guards only these fields.
+/// Total rows read and bytes returned by scans that differ only in their filter constants. The enclosing lock guards only these
+/// fields.
 #[derive(Debug, Default)]
 struct ScanShapeTotals {
     shape: u64,
@@ -59,7 +61,8 @@ impl ScanHistory {
         totals.bytes_returned += bytes_returned as f64;
     }
 
-    /// Returns the bytes that a shape has returned for each row read. Each call halves the weight of the runs so far.
+    /// Returns the mean output bytes per row read for earlier scans with the hash `shape`. Each call halves the weight of the
+    /// scans recorded so far.
     fn bytes_per_row(&self, shape: u64) -> Option<f64> {
         let mut totals = Some(self.slot(shape)).filter(|totals| totals.shape == shape && totals.rows_read > 0.0)?;
         let ratio = totals.bytes_returned / totals.rows_read;
@@ -70,7 +73,8 @@ impl ScanHistory {
 }
 
 impl CachedSource {
-    /// Returns a hash of the scan's shape. It does not depend on the order of the filters.
+    /// Returns a hash of the scan's table, columns, aggregate and filters. It ignores the order of the filters and their
+    /// constants.
     pub(crate) fn shape(&self) -> u64 {
         let mut filter_hashes = Vec::new();
         for conjunct in self.exact.iter().flat_map(split_conjunction) {
@@ -97,7 +101,8 @@ pub fn returns_much(plan: &Arc<dyn ExecutionPlan>, min_bytes: u64) -> bool {
     returns_much_below(plan, min_bytes, false)
 }
 
-/// `is_joined_selectively` says whether the plan is on the probe side of a join whose build side is filtered.
+/// Recursive part of `returns_much`, which looks for a scan with at least `min_bytes` of output. `is_joined_selectively` is true
+/// if `plan` is on the probe side of a join whose build side is filtered.
 fn returns_much_below(plan: &Arc<dyn ExecutionPlan>, min_bytes: u64, is_joined_selectively: bool) -> bool {
     if let Some(size) = spread::size(&**plan) {
         let expected = || expected_bytes(&**plan, size.bytes, is_joined_selectively);
@@ -135,7 +140,8 @@ fn expected_bytes(plan: &dyn ExecutionPlan, bytes_read: u64, is_joined_selective
     Some(bytes_read as f64 * (rows / rows_read).min(1.0))
 }
 
-/// Estimates the share of rows that match `=` or `IN`. Returns 1 for other conjuncts: a range has already pruned the scan's files.
+/// Estimates the fraction of rows that match `=` or `IN`. Returns 1 for other conjuncts, because the effect of a range condition
+/// is already reflected in the scan's pruned files.
 fn selectivity(conjunct: &Arc<dyn PhysicalExpr>, statistics: &Statistics) -> f64 {
     let is_equality = |binary: &&BinaryExpr| *binary.op() == Operator::Eq && binary.right().is::<Literal>();
     let equality = conjunct.downcast_ref::<BinaryExpr>().filter(is_equality).map(|binary| (binary.left(), 1));

@@ -31,8 +31,8 @@ pub struct TableSnapshot {
     pub(crate) pinned: Option<String>,
     /// Whether the table was opened without its objects, so that nothing is known about its rows.
     pub(crate) is_undescribed: bool,
-    /// Lower-case names of the only columns whose filters are sent to select the objects of a scan. `None` if filters on any
-    /// column are sent.
+    /// Lower-case names of the partition columns. Only filters on these columns are sent when a scan looks up its objects. `None`
+    /// if filters on any column are sent.
     pub(crate) partition_columns: Option<Arc<[String]>>,
     /// Whether a plan has begun to read this snapshot.
     pub(crate) is_read: Arc<AtomicBool>,
@@ -42,14 +42,14 @@ pub struct TableSnapshot {
     pub(crate) aggregation_version: u32,
     /// The version of ticket options that the server reads, or zero if it reads none.
     pub(crate) options_version: u32,
-    /// The schema to send with each request for a part of the scan, as an IPC message, if the objects do not determine it.
+    /// The schema to send with each scan request, as an IPC message, if it cannot be inferred from the scanned files.
     pub(crate) ipc_schema: Option<Vec<u8>>,
     pub(crate) objects: Arc<Objects>,
     /// The column statistics that are loaded, by column index.
     pub(crate) columns: BTreeMap<usize, Arc<ColumnArrays>>,
     /// The source from which the statistics of further columns are loaded.
     pub(crate) source: Option<Arc<dyn StatisticsSource>>,
-    /// See [`TableSnapshot::objects`].
+    /// The statistics of each object, built on first use by [`TableSnapshot::objects`].
     pub(crate) of_objects: Arc<OnceLock<Vec<Arc<Statistics>>>>,
 }
 

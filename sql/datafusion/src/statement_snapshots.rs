@@ -12,8 +12,8 @@ use datafusion::catalog::Session;
 
 use crate::snapshot::TableSnapshot;
 
-/// Maximum time for which a plan that is kept but never run pins later statements to its snapshot, if the statement's start time
-/// is unknown.
+/// Maximum time for which later scans reuse the table snapshot of a plan that has not run yet. It applies if the statement's
+/// start time is unknown, so that an unexecuted plan cannot keep later statements on an old snapshot.
 const MAX_PLANNING: Duration = Duration::from_secs(10);
 
 /// The first scans of the statements that are being planned. The lock guards the list only.

@@ -26,7 +26,7 @@ pub(crate) use self::file::FileStatistics;
 const FIGURES: usize = 5;
 const MIN_IS_EXACT: u8 = 1;
 const MAX_IS_EXACT: u8 = 2;
-/// Metadata key, on the first statistics field of each column, of the estimated distinct counts.
+/// Metadata key under which a column's estimated distinct counts are stored, on the first of its statistics fields.
 ///
 /// The value is a comma-separated list with a number or an empty entry for each object. Metadata is used because released readers
 /// ignore it, but reject additional columns.

@@ -54,7 +54,7 @@ pub struct CachedTable {
     /// The most recent snapshot of the table.
     known: Mutex<Arc<TableSnapshot>>,
     statements: Arc<StatementSnapshots>,
-    /// For a table returned by [`Self::described_for`], the filters for which `known` holds the objects.
+    /// The filters that were used to select the objects in `known`. Set only for a table returned by [`Self::described_for`].
     described_filters: Option<Vec<Arc<dyn PhysicalExpr>>>,
     /// The filters that [`Self::hiding`] keeps from the planner.
     hidden_filters: Option<Vec<Arc<dyn PhysicalExpr>>>,
@@ -114,7 +114,8 @@ impl CachedTable {
 
     /// Plans a scan of all columns, for a caller that will push `filters` and a projection to `columns` into it.
     ///
-    /// The returned scan applies neither. They only select its objects, and tell the server what will be read.
+    /// The returned scan applies neither the filters nor the projection. They are used only to select its objects, and to tell
+    /// the server what will be read.
     pub async fn scan_to_narrow(
         &self,
         state: &dyn Session,
@@ -163,9 +164,9 @@ impl CachedTable {
         if now.pinned.is_some() && pinned.is_none() {
             self.statements.note(state, &now);
         }
-        // Keep the snapshot only if it is complete, which it may not be with filters. Only plans may hold a pinned snapshot, so
-        // that it is dropped with them. The server's own table has one version for its whole statement, and keeps the statistics
-        // that it has loaded.
+        // Remember the snapshot only if it is complete, which it may not be if filters were applied. A snapshot that pins a table
+        // version is not remembered, because it must be dropped with the plans that use it. A table inside the server has one
+        // version for its whole statement, so it keeps its existing snapshot and the statistics already loaded.
         if filters.is_empty() && now.pinned.is_none() && (now.source.is_none() || self.known().is_undescribed) {
             *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
         }

@@ -154,7 +154,8 @@ fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
     let order = ReadOrder::By { column: top.keys[0].0.clone(), descending: top.keys[0].1.descending };
     let files = order.files(config.file_groups.iter().flat_map(FileGroup::iter).cloned().collect(), table);
     let mut config = FileScanConfig::clone(config);
-    // Each run of objects returns its own top rows. The sort's filter prunes the row groups of later runs.
+    // Each request for a group of objects returns its own top rows. The sort's dynamic filter prunes the row groups of later
+    // requests.
     config.file_groups = vec![runs(&FileGroup::new(files), source, u64::MAX)];
     config.output_ordering.clear();
     config.file_source = Arc::new(source.of_top(top));

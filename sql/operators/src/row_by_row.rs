@@ -1,4 +1,4 @@
-//! Filters and projections whose expressions have [shortcuts](crate::shortcuts).
+//! Filters and projections whose expressions can use [faster kernels](crate::shortcuts).
 
 use std::sync::Arc;
 

@@ -32,10 +32,10 @@ const DAY_MICROSECONDS: i64 = 86_400_000_000;
 const DAY_NANOSECONDS: i64 = 1_000 * DAY_MICROSECONDS;
 /// Number of days before and after 1970 that is safely within the range of Arrow's calendar.
 const MAX_DAYS: i64 = 90_000_000;
-/// Maximum number of branches for the `CASE` shortcut, since each branch costs a pass over all rows.
+/// Maximum number of branches for the specialized `CASE` kernel, since each branch costs a pass over all rows.
 const MAX_BRANCHES: usize = 8;
 
-/// Rewrites `expr` to use all shortcuts that apply. Returns the same `Arc` if no shortcut applies.
+/// Rewrites `expr` to use this module's faster kernels wherever they apply. Returns the same `Arc` if none applies.
 pub(crate) fn with_shortcuts(expr: &Expr, schema: &Schema) -> Expr {
     let rewrite = |expr: Expr| {
         Ok(Shortcut::of(&expr, schema)
@@ -44,7 +44,7 @@ pub(crate) fn with_shortcuts(expr: &Expr, schema: &Schema) -> Expr {
     Arc::clone(expr).transform_up(rewrite).map_or_else(|_| Arc::clone(expr), |rewritten| rewritten.data)
 }
 
-/// Returns the name of each shortcut in `exprs`, which is the name of its counter in `EXPLAIN ANALYZE`.
+/// Returns the name of each specialized kernel in `exprs`, which is the name of its counter in `EXPLAIN ANALYZE`.
 pub(crate) fn shortcut_names<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Vec<&'static str> {
     let mut names = Vec::new();
     for expr in exprs {
@@ -91,7 +91,7 @@ fn as_duration(expr: &Expr, schema: &Schema) -> Option<Expr> {
 
 #[derive(Debug)]
 struct Shortcut {
-    /// The expression that this shortcut replaces. Its children are the kernel's operands.
+    /// The expression that the specialized kernel replaces. Its children are the kernel's operands.
     original: Expr,
     kernel: Kernel,
     /// Whether a branch of `CASE` has failed, possibly for rows that do not take the branch. Once this is set, `original` is
@@ -124,7 +124,7 @@ enum Kernel {
     /// Evaluates a `CASE`. The operands are the condition and value of each branch, followed by the value of `ELSE` if there is
     /// one.
     Case,
-    /// Compares strings with a short constant. Holds the constant's head: its length and bytes, packed into one integer.
+    /// Compares strings with a short constant. Holds the constant's length and bytes, packed into one integer.
     EqualsText(u128),
 }
 

@@ -34,7 +34,7 @@ pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
     /// Returns the algorithm's name, as `EXPLAIN ANALYZE` shows it.
     fn name(&self) -> &'static str;
 
-    /// Returns the expressions that the algorithm evaluates with [shortcuts](crate::shortcuts).
+    /// Returns the expressions that the algorithm evaluates with [specialized kernels](crate::shortcuts).
     fn expressions(&self) -> Vec<&Expr> {
         Vec::new()
     }
@@ -60,7 +60,8 @@ fn substituted(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool, 
     Ok(with_algorithm(plan, needs_order))
 }
 
-/// Returns whether the order of an operator's input may matter. `needs_order` says whether the order of its output may.
+/// Returns whether the order of an operator's input rows may matter. `needs_order` is true if the order of its output rows may
+/// matter.
 fn reads_order(plan: &Plan, needs_order: bool) -> bool {
     if let Some(sort) = plan.downcast_ref::<SortExec>() {
         let known = sort.input().equivalence_properties().extract_common_sort_prefix(sort.expr().clone());

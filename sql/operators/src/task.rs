@@ -1,4 +1,5 @@
-//! One partition of an operator: its input, its memory, and the hand-over to `DataFusion`'s algorithm.
+//! One partition of an operator: its input, its memory, and the fallback (hand-over) to `DataFusion`'s algorithm when memory runs
+//! out.
 
 use std::fmt;
 use std::ops::Range;
@@ -21,8 +22,8 @@ use futures::{StreamExt as _, stream};
 use crate::compact_batches::{CompactBatchesExec, compacted};
 use crate::{Batches, Expr, MAX_ROWS, Plan};
 
-/// Divisor of the memory pool's size that gives the budget of all partitions of an operator together. The rest leaves room for
-/// `DataFusion`'s operator after a hand-over.
+/// All partitions of an operator together may use the memory pool's size divided by this number. The rest leaves room for falling
+/// back to `DataFusion`'s operator.
 const POOL_SHARE: usize = 2;
 
 pub(crate) struct Task {
@@ -116,7 +117,7 @@ impl Budget {
     }
 
     /// Grows the reservation by `bytes` for a final step, and returns whether the pool had the memory. The reservation may exceed
-    /// the partition's share, because no hand-over follows once that step has begun.
+    /// the partition's share, because no memory is needed for a fallback to `DataFusion`'s operator once that step has begun.
     pub(crate) fn grow_to_finish(&self, bytes: usize) -> bool {
         self.reservation.try_grow(bytes).is_ok()
     }
@@ -190,7 +191,7 @@ pub(crate) fn cancellable(batches: Batches) -> Batches {
     batches.then(next).boxed()
 }
 
-/// A plan that replaces an operator's input in a hand-over, and returns the remaining rows of one partition.
+/// A plan that feeds the remaining rows of one partition to `DataFusion`'s operator, when execution falls back to that operator.
 struct RemainingRows {
     properties: Arc<PlanProperties>,
     /// The remaining rows. The mutex is locked only to take the stream out.

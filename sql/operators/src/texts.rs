@@ -61,7 +61,7 @@ impl Texts {
     }
 }
 
-/// Masks that select the bytes of a string that belong in its head, indexed by the string's length (capped at 13).
+/// Masks that select the bytes of a string to pack with its length into a `u128`, indexed by the string's length (capped at 13).
 static MASKS: [u128; 14] = {
     let mut masks = [u32::MAX as u128; 14];
     let mut length = 0;
@@ -72,7 +72,7 @@ static MASKS: [u128; 14] = {
     masks
 };
 
-/// Returns the [head](Texts::for_each_head) of the string that consists of the first `length` bytes of `bytes`.
+/// Packs the string `bytes[..length]` into a `u128` that holds its length and leading bytes (its [head](Texts::for_each_head)).
 #[inline]
 pub(crate) fn head(bytes: &[u8], length: usize) -> u128 {
     (first_block(bytes) & MASKS[length.min(13)]) << 32 | length as u128

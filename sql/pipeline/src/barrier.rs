@@ -4,8 +4,8 @@
 //! 2. `PushHarmlessFilters` moves the conditions that cannot fail below it. From there they reach the scans like any other.
 //! 3. `BarrierPlanner` makes it a [`BarrierExec`], which stops the rules for physical plans.
 //!
-//! Take the view `SELECT id, code::INT AS n FROM t WHERE tenant = 'a'`, and the filter `id > 7 AND n = 5`. The barrier lies between the view's
-//! projection and its filter. `id > 7` passes it. `n = 5` arrives as `code::INT = 5`, and stays above.
+//! Take the view `SELECT id, code::INT AS n FROM t WHERE tenant = 'a'`, and the filter `id > 7 AND n = 5`. The barrier lies
+//! between the view's projection and its filter. `id > 7` passes it. `n = 5` arrives as `code::INT = 5`, and stays above.
 //!
 //! Tests: `ci/tests/test_two_lakes.py`, `ci/tests/test_grants.py`.
 
@@ -32,12 +32,12 @@ use flightcache_macros::async_impl;
 
 /// Functions that cannot fail for any string input.
 const TOTAL_FUNCTIONS: [&str; 6] = ["character_length", "contains", "ends_with", "lower", "starts_with", "upper"];
-/// Maximum length of a `LIKE` pattern that may pass a barrier. A longer pattern might fail to compile, and the error would reveal
-/// that a row reached it.
+/// Maximum length of a `LIKE` pattern that may be pushed below a view's security barrier. A longer pattern might fail to compile,
+/// and the error would reveal that a row reached it.
 const MAX_PATTERN_BYTES: usize = 256;
 
-/// Inserts barriers into a view's analysed plan. `is_exposed` is true if the optimizer may push arbitrary expressions down to
-/// this node.
+/// Inserts security barriers into a view's analysed plan, so that a caller's expressions never see the rows that the view hides.
+/// `is_exposed` is true if the optimizer may push arbitrary expressions down to this node.
 ///
 /// A view that only computes columns needs no barrier.
 pub fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<LogicalPlan> {
@@ -49,7 +49,8 @@ pub fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<LogicalPlan>
             | LogicalPlan::Sort(_)
             | LogicalPlan::Union(_)
     );
-    // Pushing a harmless condition below a computed column inlines the column's expression, which may fail.
+    // Even a condition that cannot fail becomes unsafe when it is pushed below a computed column, because the column's expression
+    // is inlined and may fail.
     let may_fail = |exprs: &[Expr], input: &LogicalPlan| !exprs.iter().all(|expr| is_harmless(expr, input.schema()));
     let exposes = match &plan {
         LogicalPlan::Projection(projection) => may_fail(&projection.expr, &projection.input),
@@ -195,8 +196,8 @@ impl UserDefinedLogicalNodeCore for Barrier {
     }
 }
 
-/// Wraps `DataFusion`'s filter pushdown so that only harmless conditions pass a barrier. The wrapped rule never sees a barrier,
-/// because it would push any condition without columns through it.
+/// Wraps `DataFusion`'s filter pushdown so that only conditions that cannot fail pass a view's security barrier. The wrapped rule
+/// never sees a barrier, because it would push any condition without columns through it.
 #[derive(Debug)]
 pub(crate) struct PushHarmlessFilters(pub(crate) Arc<dyn OptimizerRule + Send + Sync>);
 

@@ -6,8 +6,8 @@
 //!       --analyzer--> --optimizer--> --physical rules--> operators
 //! ```
 //!
-//! **`order.rs` lists every hook and rule in the order in which it runs.** The crates below this one define them, and place only
-//! the five hooks that hold data of one statement. That file says where those are.
+//! **`order.rs` lists every hook and rule in the order in which it runs.** They are defined in this crate's dependencies. The
+//! dependencies register only five hooks themselves, which hold per-statement data, and `order.rs` documents their positions too.
 //!
 //! The `.slt` files in `cases/` say what statements mean. The tests in `faults/` say when a workaround for a library can be
 //! deleted.

@@ -1,6 +1,6 @@
 //! Lists every planner hook and rule of a session in execution order. A condition after `=>` limits a step to some profiles.
 //!
-//! Five hooks hold data of one statement, so they are added to its copy of the session:
+//! Five planner hooks hold per-statement data, so they are added to the statement's own copy of the session:
 //!
 //! | hook | added by | for a statement with | place |
 //! |---|---|---|---|
@@ -105,7 +105,8 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
 pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<LogicalRule> {
     use logical::Around;
     let push_down_filter: LogicalRule = Arc::new(df::push_down_filter::PushDownFilter::new());
-    // The barrier check for granted views is the innermost wrapper, so it sees each filter exactly as it would be pushed down.
+    // The wrapper that protects the hidden rows of views is innermost, so that it sees each filter exactly as it would be pushed
+    // down.
     let push_down_filter = if profile.is_server() { Arc::new(PushHarmlessFilters(push_down_filter)) } else { push_down_filter };
     steps![
         df::optimize_unions::OptimizeUnions::new(),
@@ -131,7 +132,8 @@ pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<Lo
         df::extract_leaf_expressions::ExtractLeafExpressions::new(),
         df::extract_leaf_expressions::PushDownLeafProjections::new(),
         correct_calls,
-        // This rule hides aggregates from the previous rule, which must replace them first.
+        // This rule must follow the previous one, which replaces aggregates and would not recognise them once this rule has
+        // wrapped them.
         functions::CalendarFrames,
         corrections::ComputeSortKeys,
         optimize_projections(),
@@ -200,7 +202,7 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         rules::FullSorts => matches!(profile, Profile::Server { spills: true, .. }),
         // A cluster applies this rule later, and only to plans that it does not split into stages.
         tables::join_filters::JoinFilters => !matches!(profile, Profile::Server { is_cluster: true, .. }),
-        // The server applies this rule later, when it packs a scan's files into runs.
+        // The server applies this rule later, when it combines a scan's files into multi-file requests.
         tables::top::ScanTopRows => profile == Profile::Python,
         operators::KeepTopRows => is_server,
         operators::InsertCompactBatches => is_server,

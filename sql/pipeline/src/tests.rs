@@ -48,7 +48,7 @@ fn the_session_of_a_rust_user_gets_our_rules_in_the_same_order() {
     let mut users = flightcache_datafusion::rules::with_rules(builder, None).build();
     flightcache_datafusion::checked::register(&mut users).unwrap();
     assert_has(&ours(Profile::Python), steps(&users));
-    // The server finds top rows after the optimizer has run.
+    // The server's session lacks this top-k rule, because the server applies it after the optimizer has run.
     let top_rows = flightcache_datafusion::top::ScanTopRows.name();
     assert_has(&ours(PROFILES[0]), steps(&users).into_iter().filter(|step| step != top_rows).collect());
 }

@@ -43,8 +43,8 @@ const BATCH_ROWS: usize = 8 << 10;
 const MAX_MERGED_ROWS: usize = 32 << 10;
 
 impl Scanner {
-    /// Returns the states of a scan's aggregate, in no order. Each owner aggregates its own rows. Dropping the stream stops the
-    /// work.
+    /// Streams the partial aggregate states of a scan, in no particular order. Each server aggregates the row groups that it
+    /// owns. Dropping the stream stops the work.
     pub(super) fn states(
         self: &Arc<Self>,
         plan: &Arc<ScanPlan>,
@@ -74,7 +74,7 @@ impl Scanner {
                 states.push(of_owner.boxed());
             }
         }
-        // An aggregate over no rows has states too.
+        // Run the aggregate locally if no other server contributes, because even an empty input can produce a row of states.
         if states.is_empty() || !here.is_empty() || !copied.is_empty() {
             let (reader, units) = if has_other_owners {
                 let own = Arc::new(plan.of_units(&here));
@@ -88,8 +88,8 @@ impl Scanner {
         states
     }
 
-    /// Returns the states of `units`, which are read here, merged with the `copied` states of other units. Dropping the stream
-    /// stops the work.
+    /// Aggregates the row groups `units` on this server, and merges the partial states with `copied`, the local copies of other
+    /// servers' states. Dropping the stream stops the work.
     fn states_here(
         reader: UnitReader,
         aggregate: Arc<Aggregate>,
@@ -111,7 +111,7 @@ impl Scanner {
 struct Driver {
     run: Arc<Run>,
     queue: VecDeque<Unit>,
-    /// Copies of other owners' states that are not merged yet.
+    /// Local copies of partial aggregate states from other servers, waiting to be merged.
     copied: VecDeque<Batch>,
     running: VecDeque<(Unit, EagerTask<Result<Progress>>)>,
     max_ahead: usize,
@@ -119,7 +119,7 @@ struct Driver {
     finer: FinerStates,
     merger: Merger,
     merger_memory: Share,
-    /// States that the reader gets next.
+    /// Batches of partial aggregate states that are ready to be sent.
     ready: VecDeque<Batch>,
     has_states: bool,
 }
@@ -146,7 +146,8 @@ impl Driver {
     /// Returns the next batch of states, or `None` after the last batch.
     async fn next(&mut self) -> Result<Option<Batch>> {
         loop {
-            // Cached states may be ready to send without any task, so no unit is started while too many batches are ready.
+            // Cached states become ready without running a task, so limiting the tasks is not enough. Also stop starting row
+            // groups while too many batches are waiting to be sent.
             if self.running.len() < self.max_ahead
                 && self.ready.len() <= self.max_ahead
                 && let Some(unit) = self.queue.pop_front()
@@ -179,7 +180,8 @@ impl Driver {
         }
         let begun = reader.begin(unit, &mut self.current_run);
         let work = scheduled(reader.meter.payer(), Arc::clone(&self.run).aggregate(unit, begun));
-        // Another thread would gain nothing for the only unit, or for a few rows.
+        // Start on the current thread if this is the only row group left, or if it has few rows to read. Spawning would gain
+        // nothing.
         let begins_here = self.queue.is_empty() && self.running.is_empty() || reader.planned(unit).has_few_candidates();
         self.running.push_back((unit, if begins_here { eager_task::begin(work) } else { eager_task::spawn(work) }));
         Ok(())
@@ -220,7 +222,7 @@ impl Driver {
 
     fn last(&mut self) -> Result<Option<Batch>> {
         self.flush()?;
-        // Without keys, an aggregate over no rows has states too.
+        // An aggregate without group keys produces one row of states even for an empty input.
         if !self.has_states && !self.run.aggregate.plan.has_keys() {
             let mut empty = Aggregator::new(Arc::clone(&self.run.aggregate.plan));
             let states = self.timed(|_| empty.emit())?;

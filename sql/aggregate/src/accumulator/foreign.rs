@@ -14,8 +14,8 @@ use super::targets::Targets;
 use crate::expression::{NodeId, Step};
 use crate::groups::Domain;
 
-/// Maximum number of tracked (group, code) pairs per row of a step. The limit bounds the cost of clearing the bitmap of pairs,
-/// which happens whenever a dictionary changes.
+/// Maximum size of the bitmap of seen (group, dictionary code) pairs, in bits per row of a batch. The limit bounds the cost of
+/// clearing the bitmap, which happens whenever a dictionary changes.
 const MAX_PAIRS_A_ROW: u64 = 512;
 
 /// A `DataFusion` accumulator, of the kind that `DataFusion` itself would choose. The kind matters because grouped and ungrouped
@@ -88,7 +88,7 @@ impl SeenPairs {
     }
 
     /// Returns the indices of the selected `rows` whose (group, value) pair is new, and marks these pairs as seen. Returns `None`
-    /// if the argument has no codes, or if there are too many possible pairs.
+    /// if the argument cannot be represented as small integer codes, or if there are too many possible pairs.
     pub(super) fn new_rows(
         &mut self,
         step: &mut Step<'_>,

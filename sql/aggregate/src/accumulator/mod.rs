@@ -112,7 +112,8 @@ impl AccumulatorPlan {
             let filtered = is_filtered.then(|| graph.whole(expr, scope)).transpose()?;
             arguments.push(Argument { node: graph.add(expr, scope)?, filtered });
         }
-        // The cast may also be in a projection below the aggregate.
+        // Also look for an integer-to-float cast in a projection below the aggregate, so that the integers can be summed
+        // directly.
         if let (Kind::FloatSum, [Argument { node, filtered: None }]) = (kind, &mut arguments[..])
             && let Some(operand) = graph.cast_operand(*node).filter(|&operand| graph.data_type(operand).is_integer())
         {
@@ -135,7 +136,7 @@ fn is_summable(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Int64 | DataType::UInt64 | DataType::Decimal128(..))
 }
 
-/// An argument's values in one step.
+/// An argument's values in one batch.
 enum Values {
     Node(NodeId),
     /// Values that were evaluated only for the rows that pass the filter.

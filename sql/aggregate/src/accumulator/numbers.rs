@@ -15,10 +15,10 @@ use flightcache_piece::{Integers, PIECE_ROWS};
 use super::targets::{Mask, Targets};
 use crate::vector::{Offset, array_of, with_offsets};
 
-/// Largest offset for which the sum of all offsets in a step is guaranteed to fit in 64 bits.
+/// Largest offset from a base value for which the sum of a whole batch of offsets is guaranteed to fit in 64 bits.
 const MAX_NARROW_SPAN: u64 = u64::MAX / PIECE_ROWS as u64;
 
-/// The integer-like values of a step.
+/// The integer-like values of a batch.
 pub(super) enum Numbers {
     Narrow(Arc<Integers>),
     Wide(Vec<i128>),

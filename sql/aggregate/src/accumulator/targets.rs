@@ -15,16 +15,17 @@ use crate::groups::GroupIds;
 
 /// Number of partial results per group when there are few groups.
 const LANES: usize = 4;
-/// Minimum number of rows per group in a step for lanes to be used.
+/// Minimum mean number of rows per group in a batch at which each group is accumulated in several independent partial results
+/// (lanes).
 const MIN_ROWS_A_GROUP: usize = 32;
 /// Number of partial results when all rows are in one group. They fill two SIMD registers.
 const VECTOR_LANES: usize = 8;
 
-/// Identifies a mask by the node of its filter and the node of the argument whose NULLs it excludes. Masks with equal origins are
-/// equal.
+/// Cache key of a row mask: the expression node of the aggregate's filter, and the node of the argument whose NULLs are excluded.
+/// Masks with equal keys are equal.
 type Origin = (Option<NodeId>, Option<NodeId>);
 
-/// The rows of a step that contribute to an aggregate.
+/// The rows of a batch that contribute to an aggregate.
 pub(super) struct Mask {
     /// Bitmap of the contributing rows, or `None` if all rows contribute.
     pub(super) rows: Option<BooleanBuffer>,
@@ -33,10 +34,10 @@ pub(super) struct Mask {
 
 pub(crate) struct Targets {
     ids: Ids,
-    /// Total number of groups, including the groups that have no row in this step.
+    /// Total number of groups, including the groups that have no row in this batch.
     pub(super) groups: usize,
     rows: usize,
-    /// Cached number of rows in each lane, keyed by the origin of the mask.
+    /// For each row mask seen so far, the cached number of selected rows in each lane (one of a group's partial results).
     counts: Vec<(Origin, Vec<u32>)>,
     indices: Option<Vec<usize>>,
 }
@@ -44,7 +45,7 @@ pub(crate) struct Targets {
 enum Ids {
     One(usize),
     Runs(Vec<(u32, Range<usize>)>),
-    /// The lane of each row, which is `group * LANES + row % LANES`.
+    /// For each row, the index of the partial result that it is added to: `group * LANES + row % LANES`.
     Lanes(Vec<u32>),
     Each(Vec<u32>),
 }
@@ -70,8 +71,8 @@ impl Targets {
         Self { ids, groups, rows, counts: Vec::new(), indices: None }
     }
 
-    /// Returns whether there are too many groups for lanes, so that each partial result of [`Targets::reduce`] covers exactly one
-    /// row.
+    /// Returns whether there are too many groups to keep partial results for each. [`Targets::reduce`] then passes on every row
+    /// individually.
     pub(super) fn has_many_groups(&self) -> bool {
         matches!(self.ids, Ids::Each(_))
     }
@@ -165,7 +166,8 @@ impl Targets {
     }
 }
 
-/// Returns the number of masked rows in each of `len` lanes. The counts are cached in `known` by the origin of the mask.
+/// Counts the rows that `mask` selects in each of `len` lanes (partial results), where `lanes` gives each row's lane. The counts
+/// are cached per mask in `known`.
 fn lane_counts<'a>(known: &'a mut Vec<(Origin, Vec<u32>)>, lanes: &[u32], len: usize, mask: &Mask) -> &'a [u32] {
     if let Some(at) = known.iter().position(|(origin, _)| *origin == mask.origin) {
         return &known[at].1;

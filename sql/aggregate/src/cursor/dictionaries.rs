@@ -13,10 +13,10 @@ use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader};
 use super::failed;
 use crate::vector::{Dictionary, Vector, nulls_of, with_null_appended};
 
-/// Maximum number of dictionary values per row of a step. A larger dictionary is unpacked, because evaluating expressions on all
+/// Maximum number of dictionary values per row of a batch. A larger dictionary is unpacked, because evaluating expressions on all
 /// of its values would cost too much.
 const MAX_VALUES_A_ROW: usize = 4;
-/// Number of values up to which a dictionary is kept, however few rows the step has.
+/// Number of values up to which a dictionary is kept, however few rows the batch has.
 const FEW_VALUES: usize = 256;
 /// Size of the length prefix of a plain-encoded Parquet string, in bytes. Pages that average fewer bytes per value must be mostly
 /// dictionary-encoded.

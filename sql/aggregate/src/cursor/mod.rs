@@ -1,6 +1,7 @@
 //! Reads the selected rows of a row group in steps, each column in its cheapest form.
 //!
-//! A step lies within one piece of each column, so a column has one dictionary or one base for all of its rows.
+//! A *step* processes one batch of rows. It never crosses a boundary between *pieces*, the separately encoded row ranges of a
+//! column chunk. So within a step, each column has a single dictionary or a single base value.
 
 mod dictionaries;
 
@@ -20,10 +21,10 @@ use self::dictionaries::{DictionaryCache, read_type};
 use crate::plan::Plan;
 use crate::vector::{Vector, external};
 
-/// Maximum number of selected rows in a step, chosen so that the step's vectors stay in the CPU's L2 cache.
+/// Maximum number of selected rows in a batch, chosen so that the batch's vectors stay in the CPU's L2 cache.
 const STEP_ROWS: usize = 16 << 10;
-/// Maximum estimated size of the columns and expression results of a step, in bytes. A step reads fewer rows to stay within this
-/// size.
+/// Maximum estimated size of the columns and expression results of a batch, in bytes. A batch reads fewer rows to stay within
+/// this size.
 const STEP_BYTES: u64 = 8 << 20;
 /// Estimated size of one row in the result of one expression, in bytes.
 const NODE_BYTES: u64 = 16;
@@ -62,8 +63,8 @@ pub struct Cursor {
     position: usize,
     rows_left: usize,
     step_rows: usize,
-    /// Whether any column is read from Parquet pages. Parquet is decoded in batches of `step_rows`, so steps then follow these
-    /// batches instead of piece boundaries.
+    /// Whether any column is read from Parquet pages. If so, the cursor advances by the decoder's batches of `step_rows` rows,
+    /// and ignores the boundaries at which encoded chunks are split.
     has_parquet: bool,
     decoding: Duration,
 }
@@ -85,11 +86,11 @@ struct ChunkReader {
 
 enum Rows {
     Parquet(ColumnReader),
-    /// The pieces of the chunk, and the index and reader of the piece that was read last.
+    /// The separately encoded row ranges (pieces) of the chunk, and the index and reader of the piece that was read last.
     Pieces(PieceList, Option<(usize, PieceReader)>),
 }
 
-/// The rows of one step.
+/// The rows of one batch.
 struct Window {
     range: Range<usize>,
     mask: Option<BooleanBuffer>,
@@ -138,7 +139,7 @@ impl Cursor {
         std::mem::take(&mut self.decoding)
     }
 
-    /// Reads the next step, and returns its row count and columns. The cursor must have rows left.
+    /// Reads the next batch, and returns its row count and columns. The cursor must have rows left.
     pub(crate) fn next(&mut self) -> Result<(usize, Vec<Option<Vector>>)> {
         let started = Instant::now();
         let window = if self.has_parquet { self.next_batch() } else { self.next_in_piece()? };
@@ -204,7 +205,8 @@ impl ChunkReader {
         Ok(Self { rows, data_type, conversion, name_error, dictionary: DictionaryCache::default(), fields })
     }
 
-    /// Returns the end (exclusive) of the piece that contains `row`, or `None` if the chunk holds Parquet pages.
+    /// Returns the end (exclusive) of the separately encoded row range (piece) that contains `row`, or `None` if the chunk holds
+    /// Parquet pages.
     fn piece_end(&self, row: usize) -> Option<usize> {
         let Rows::Pieces(pieces, _) = &self.rows else { return None };
         pieces.starts().get(pieces.starts().partition_point(|&start| start <= row)).copied()

@@ -67,7 +67,8 @@ impl Arithmetic {
             return None;
         }
         let nulls = NullBuffer::union(left.nulls.as_ref(), right.nulls.as_ref());
-        // With a constant, the result's offsets are a linear function of the other operand's.
+        // If one operand is constant, each result is a linear function of the other operand, and can be computed on the offsets
+        // from its base value.
         let linear = |varying: &Integers, factor: i64, is_reversed: bool| {
             let span = max.abs_diff(base);
             let offsets = if is_reversed { affine(varying, factor.wrapping_neg(), span) } else { affine(varying, factor, 0) };

@@ -33,8 +33,8 @@ impl Grain {
     /// Returns whether each bucket of `self` lies within a single bucket of `coarser`.
     pub fn refines(&self, coarser: &Self) -> bool {
         let shift = i128::from(coarser.origin_ns) - i128::from(self.origin_ns);
-        // Local time may skip the start of an hour, as on the Chatham Islands. The truncated value of that hour then lies in the
-        // next hour, but on the same day.
+        // A clock change may skip the start of an hour, as on the Chatham Islands. Truncating to that hour then gives a time in
+        // the next hour, though still on the same day.
         let is_on_clock = self.zone == coarser.zone && (self.zone.is_none() || coarser.width_ns >= DAY_NS);
         is_on_clock && coarser.width_ns % self.width_ns == 0 && shift % i128::from(self.width_ns) == 0
     }

@@ -217,7 +217,7 @@ impl Graph {
     }
 
     fn shortcut(&mut self, expr: &Expr, data_type: &DataType, scope: &Scope, call: &Call) -> Result<Shortcut> {
-        // An operand is one of the call's inputs, or a constant.
+        // Map each operand to a graph node. A column refers to one of the call's inputs, and anything else is a constant.
         let mut operand = |child: &Expr| match child.downcast_ref::<Column>() {
             Some(column) => Ok(call.inputs[column.index()]),
             None => self.add_whole(child, scope, Shortcut::None),
@@ -293,7 +293,8 @@ fn logic_operator(expr: &Expr) -> Option<Operator> {
 /// Returns whether the children of an expression may be evaluated first, and for all rows.
 fn is_divisible(expr: &Expr) -> bool {
     if let Some(case) = expr.downcast_ref::<CaseExpr>() {
-        // A function call may be expensive, and its branch may apply to only a few rows.
+        // Do not evaluate `CASE` branches with function calls for all rows: a call may be expensive, and few rows may take its
+        // branch.
         let mut results = case.when_then_expr().iter().map(|(_, then)| then).chain(case.else_expr());
         let is_dear =
             |expr: &Expr| expr.is::<ScalarFunctionExpr>() && Operation::of_physical(expr).is_none() && has_columns(expr);

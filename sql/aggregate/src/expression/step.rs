@@ -23,10 +23,11 @@ use super::{Call, Graph, NodeId, Shortcut};
 use crate::path::{Path, Paths};
 use crate::vector::{Dictionary, Vector, array_of, nulls_of, repeat, with_null_appended};
 
-/// Minimum number of rows in a step per integer of a range, for the range to be evaluated as a dictionary.
+/// Minimum ratio of a batch's rows to the width of an integer range at which an expression is evaluated once per integer in the
+/// range, instead of once per row.
 const MIN_ROWS_A_VALUE: u64 = 4;
 
-/// Per-node caches that the steps of a row group share.
+/// Per-node caches that the batches of a row group share.
 pub(crate) struct Caches(Vec<NodeCache>);
 
 #[derive(Default)]
@@ -37,7 +38,8 @@ struct NodeCache {
     range: Option<((i64, i64, bool), ArrayRef)>,
     buckets: Option<BucketValues>,
     strings: Option<StringDictionary>,
-    /// Whether the node below this guard has failed in an earlier step.
+    /// Whether evaluating this conditional expression's operands for all rows failed in an earlier batch. If so, `DataFusion`
+    /// evaluates the whole expression instead.
     has_failed: bool,
 }
 
@@ -47,7 +49,7 @@ impl Caches {
     }
 }
 
-/// The representations of one node's values that have been computed so far in this step.
+/// The representations of one node's values that have been computed so far in this batch.
 #[derive(Clone, Default)]
 struct Forms {
     vector: Option<Vector>,
@@ -59,7 +61,7 @@ struct Forms {
 
 pub(crate) struct Step<'a> {
     pub(crate) graph: &'a Graph,
-    /// Number of rows in the step, which is at least one.
+    /// Number of rows in the batch, which is at least one.
     pub(crate) rows: usize,
     pub(crate) paths: &'a mut Paths,
     forms: Vec<Forms>,

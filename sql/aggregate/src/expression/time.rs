@@ -28,17 +28,18 @@ pub(super) const DAY_NS: i64 = 24 * HOUR_NS;
 /// Granularity of time zone offsets, in nanoseconds. Since 1980, all offsets are multiples of 15 minutes.
 const ZONE_STEP_NS: i64 = 15 * MINUTE_NS;
 const YEAR_1980_NS: i64 = 315_532_800 * SECOND_NS;
-/// Minimum number of rows per bucket in a step for buckets to be used.
+/// Minimum mean number of rows per time bucket in a batch at which a function is evaluated once per bucket, instead of once per
+/// row.
 const MIN_ROWS_A_BUCKET: i64 = 2;
-/// Maximum ratio of cached buckets to the buckets that a step needs. A larger cached range is dropped, because unused buckets
-/// enlarge the table of groups.
+/// Maximum ratio of cached time buckets to the buckets that the current batch needs. A larger cached range is dropped, because
+/// unused buckets enlarge the table of groups.
 const MAX_EXCESS: i64 = 4;
 
 /// Time buckets of equal width: bucket `k` begins at `origin + k * width`. All fields are in the unit of the timestamps.
 pub(super) struct Buckets {
     width: i64,
     origin: i64,
-    /// Earliest timestamp for which the buckets are valid. A step with an earlier timestamp is evaluated row by row.
+    /// Earliest timestamp for which the buckets are valid. A batch with an earlier timestamp is evaluated row by row.
     earliest: i64,
 }
 
@@ -83,7 +84,7 @@ impl Buckets {
             !buckets.contains(&first) || !buckets.contains(&last) || (buckets.end() - buckets.start()) / MAX_EXCESS > count
         });
         if cache.is_none() && count <= (times.len() as i64 / MIN_ROWS_A_BUCKET).max(1) {
-            // Add a margin, because the next steps usually have slightly different bounds.
+            // Add a margin, because the next batches usually have slightly different bounds.
             let buckets = first.checked_sub(count / 16)?..=last.checked_add(count / 16)?;
             *cache = Some(BucketValues { values: self.values(call, &buckets), buckets });
         }

@@ -16,8 +16,8 @@ use crate::vector::{Offset as _, Vector, gather, nulls_of, with_offsets};
 /// Number of values up to which a computed dictionary is not deduplicated. In a larger dictionary, equal values share one code.
 const FEW_VALUES: usize = 8;
 
-/// The values that the codes of one key represent. A domain is reused from step to step for as long as it covers the key's
-/// values, so that the tables indexed by the codes stay valid.
+/// The mapping from a group key's integer codes to its values. It is reused across batches for as long as it covers the key's
+/// values, so that tables indexed by the codes stay valid.
 #[derive(Default)]
 pub(crate) enum Domain {
     #[default]
@@ -29,11 +29,11 @@ pub(crate) enum Domain {
     Range(i64, i64),
 }
 
-/// The codes of one key in one step.
+/// The values of one group key in one batch, represented as small integer codes.
 pub(crate) struct Codes {
     /// Number of possible codes. Every code is less than this number.
     pub(crate) cardinality: u64,
-    /// Whether the codes represent different values than in the previous step.
+    /// Whether the codes represent different values than in the previous batch.
     pub(crate) is_new_domain: bool,
     /// The offset of each row, or `None` for a constant. A row's code is its offset plus `shift`, and a NULL row has the last
     /// code.
@@ -84,7 +84,7 @@ impl Domain {
         let fits = |base: i64, max: i64| base <= integers.base && integers.max <= max && max.abs_diff(base) <= 4 * span + 16;
         let (base, max, is_new_domain) = match *self {
             Self::Range(base, max) if fits(base, max) => (base, max, false),
-            // Add a margin, because the next pieces usually have slightly different bounds.
+            // Add a margin, because the next batches usually have slightly different bounds.
             _ => (integers.base.saturating_sub_unsigned(span / 16), integers.max.saturating_add_unsigned(span / 16), true),
         };
         *self = Self::Range(base, max);

@@ -33,12 +33,14 @@ use crate::vector::{Offset, Vector, array_of, nulls_of, with_offsets};
 
 /// Number of rows after which the aggregator decides whether grouping is worthwhile, as in `DataFusion`'s partial aggregate.
 const PROBE_ROWS: usize = 100_000;
-/// Number of rows after which the aggregator decides whether the hash table of packed codes saves look-ups.
+/// Number of rows after which the aggregator decides whether it is worth caching group ids in a hash table keyed by the combined
+/// integer codes of the keys.
 const PACKED_PROBE_ROWS: usize = 64 << 10;
 
-/// Minimum mean number of rows in a run for runs to be used.
+/// Minimum mean length of the runs of adjacent rows with equal keys at which each run is aggregated as a whole.
 const MIN_RUN_ROWS: usize = 12;
-/// Number of runs that may be shorter, because a step may begin anywhere.
+/// Number of short runs of equal keys that are tolerated before the search for long runs gives up. A batch may begin in the
+/// middle of a run.
 const SHORT_RUNS: usize = 16;
 
 /// Approximate size of an Arrow array without its values, in bytes.
@@ -49,7 +51,7 @@ pub(crate) fn is_worth_grouping(rows: usize, groups: usize) -> bool {
     rows < PROBE_ROWS || groups <= rows / 5 * 4
 }
 
-/// The groups of a step's rows.
+/// The groups of a batch's rows.
 pub(crate) enum GroupIds {
     /// All rows are in this group.
     One(u32),
@@ -68,10 +70,11 @@ pub(crate) struct Groups {
     /// Number of rows seen so far. `emitted` is the number of groups emitted so far.
     rows: usize,
     emitted: usize,
-    /// Number of rows looked up in the hash table of packed codes. `packed_misses` is the number of new entries that they added.
+    /// Number of rows looked up in the hash table that is keyed by the keys' combined integer codes. `packed_misses` counts the
+    /// look-ups that added an entry.
     packed_rows: usize,
     packed_misses: usize,
-    /// Number of rows whose group was known from their codes, so that their keys were not looked up.
+    /// Number of rows whose group id was found in the cache of key codes, so that their key values needed no look-up.
     known_rows: usize,
 }
 
@@ -165,7 +168,7 @@ impl Groups {
         {
             return Ok(ids);
         }
-        // `by_codes` may have changed the domains without updating the slot table, so invalidate the table.
+        // `by_codes` may have changed which values the codes represent, so invalidate the cache from codes to group ids.
         self.slots.clear();
         step.paths.insert(if is_listed { Path::Ungrouped } else { Path::HashedKeys });
         let keys = self.nodes.iter().map(|&key| step.array(key)).collect::<Result<_>>()?;
@@ -177,7 +180,8 @@ impl Groups {
         let codes = self.domains.iter_mut().zip(&self.nodes).map(|(domain, &key)| domain.encode(step, key));
         let Some(codes) = codes.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
         let is_constant = codes.iter().all(|codes| codes.cardinality == 1);
-        // Packing does not help a single key, because the table of groups is then already a hash table of integers.
+        // Hashing the combined codes helps only with several keys. With a single key, the table of groups is already a hash table
+        // of integers.
         let may_pack = codes.len() > 1 && (self.packed_rows < PACKED_PROBE_ROWS || self.packed_misses < self.packed_rows / 2);
         let keeps_slots = self.slots.is_direct() && !codes[0].is_new_domain;
         let Some(slots) = self.slots.slots(&codes, if is_constant { 1 } else { step.rows }, may_pack) else { return Ok(None) };
@@ -222,7 +226,8 @@ impl Groups {
         }))
     }
 
-    /// Returns whether codes alone have grouped at least half of the rows.
+    /// Returns whether at least half of the rows found their group by the keys' integer codes, without a look-up of the key
+    /// values.
     fn codes_reduce(&self) -> bool {
         self.known_rows > self.rows / 2
     }
@@ -234,7 +239,8 @@ impl Groups {
         let will_repeat = self.slots.is_direct() && self.rows < 2 * MAX_DIRECT_SLOTS as usize;
         // Concatenating dictionary arrays may overflow their key type.
         let is_flat = |data_type: &DataType| !data_type.is_nested() && !matches!(data_type, DataType::Dictionary(..));
-        // With skewed strings, each dictionary groups the frequent values, and most of its other values are new to the table.
+        // Detect strings with a long tail of rare values. Dictionary codes already group the frequent strings, and most other
+        // strings miss the hash table, so the table gains little.
         let has_long_tail = has_dictionary && table.len() > PROBE_ROWS.max((self.rows - self.known_rows) / 2);
         if (!has_long_tail && (will_repeat || is_worth_grouping(self.rows, self.emitted + table.len())))
             || !self.key_schema.fields().iter().all(|key| is_flat(key.data_type()))

@@ -10,12 +10,13 @@ use flightcache_piece::vectorized;
 use super::codes::{Codes, Slot};
 use crate::vector::gather;
 
-/// Maximum number of slots in a direct table.
+/// Maximum number of slots in a table that is indexed directly by the keys' codes, without hashing.
 pub(super) const MAX_DIRECT_SLOTS: u64 = 5 << 18;
-/// Maximum number of slots in a direct table per row of a step. The limit bounds the cost of clearing the table, which happens
-/// whenever a dictionary changes.
+/// Maximum number of slots in a directly indexed table, per row of a batch. The limit bounds the cost of clearing the table,
+/// which happens whenever a dictionary changes.
 const MAX_SLOTS_A_ROW: u64 = 80;
-/// Minimum number of rows of a step per slot at which so few rows are the first of their slot that a branch predicts well.
+/// Minimum ratio of a batch's rows to table slots at which the loop uses a branch to find empty slots. Few rows then hit an empty
+/// slot, so the branch is well predicted.
 const MANY_ROWS_A_SLOT: usize = 16;
 /// Marks a slot without a group.
 const EMPTY: u32 = u32::MAX;
@@ -35,7 +36,7 @@ impl SlotTable {
         self.ids.clear();
     }
 
-    /// Returns whether the last step's codes indexed the table directly.
+    /// Returns whether the last batch's codes indexed the table directly.
     pub(super) fn is_direct(&self) -> bool {
         self.packed.is_none() && !self.ids.is_empty()
     }

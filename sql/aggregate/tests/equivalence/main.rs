@@ -309,7 +309,7 @@ async fn keys_that_hardly_repeat_are_not_grouped() {
 #[tokio::test]
 async fn runs_of_equal_keys_are_aggregated_as_a_whole() {
     let mut oracle = Oracle::new(table(ROWS));
-    // The first key ascends, the second starts again, and the last is interrupted by single rows.
+    // Three key patterns: ascending, a sawtooth that restarts, and runs that are interrupted by single rows.
     for keys in ["id / 200", "saw / 10, id / 900", "CASE WHEN id % 997 = 0 THEN NULL ELSE saw / 20 END"] {
         let aggregates = "count(small), sum(price), min(small), max(price) FILTER (WHERE flag), count(DISTINCT word)";
         let sql = format!("SELECT {keys}, {aggregates} FROM t GROUP BY {keys}");
@@ -327,7 +327,7 @@ async fn counts_of_many_groups_outgrow_a_byte() {
 
 #[tokio::test]
 async fn keys_that_repeat_only_within_dictionaries_are_grouped_by_their_codes() {
-    // Each piece has 10,000 keys, four times each. The last piece repeats the keys of the first.
+    // Each encoded row range has 10,000 keys, and each key occurs four times. The last range repeats the keys of the first.
     let key = |row: i64| (row / 4 % 120_000).wrapping_mul(0x5851_F42D_4C95_7F2D);
     let keys: ArrayRef = Arc::new((0..520_000).map(key).collect::<Int64Array>());
     let keys = arrow::compute::cast(&keys, &arrow::datatypes::DataType::Utf8).unwrap();

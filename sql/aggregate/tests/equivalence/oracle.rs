@@ -31,7 +31,7 @@ pub(crate) struct Oracle {
 /// How the table is read.
 #[derive(Clone, Debug)]
 pub(crate) struct Reading {
-    /// The chunk forms, which are assigned to the columns in rotation.
+    /// The storage formats of the column chunks, which are assigned to the columns in rotation.
     pub(crate) forms: Vec<Form>,
     /// The selected rows of each row group. All row groups share the table's chunks.
     pub(crate) masks: Vec<BooleanBuffer>,
@@ -67,7 +67,8 @@ impl Oracle {
         Reading { forms: vec![form], masks: vec![BooleanBuffer::new_set(self.table.num_rows())], emits_early: false }
     }
 
-    /// Asserts that both runs give the same rows, or that both fail.
+    /// Runs `sql` with this crate's aggregator and with plain `DataFusion`, and asserts that both return the same rows or both
+    /// fail.
     pub(crate) async fn check(&mut self, sql: &str, reading: &Reading) -> Outcome {
         let selected = |mask: &BooleanBuffer| filter_record_batch(&self.table, &BooleanArray::new(mask.clone(), None)).unwrap();
         let rows = MemTable::try_new(self.table.schema(), vec![reading.masks.iter().map(selected).collect()]).unwrap();

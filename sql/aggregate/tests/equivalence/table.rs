@@ -109,7 +109,7 @@ pub(crate) fn table(rows: usize) -> RecordBatch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Form {
-    /// Encoded pieces with the given number of rows each.
+    /// The cache's own encoding, split into pieces of the given number of rows.
     Encoded(usize),
     Arrow,
     Parquet,

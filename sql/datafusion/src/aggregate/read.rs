@@ -71,7 +71,7 @@ fn refused(what: impl std::fmt::Display) -> Error {
     Error::invalid(format!("aggregation: {what}"))
 }
 
-// Errors are mapped by value.
+// The error is taken by value so that this function can be passed to `map_err`.
 #[allow(clippy::needless_pass_by_value)]
 fn invalid(error: DataFusionError) -> Error {
     refused(crate::error::from_datafusion(&error).error.message)

@@ -120,7 +120,7 @@ async fn a_flipped_bit_is_refused_or_gives_the_states_that_the_aggregation_decla
                 }
                 Ok((exec, parsed)) => {
                     assert_eq!(types(&exec.schema()), types(&crate::schema::read(&parsed.state).unwrap()), "{select}, byte {at}");
-                    // Another expression may fail on the rows, but it must not panic.
+                    // Corrupt bytes may decode to a different, valid expression. Executing it may fail, but must not panic.
                     if at % 8 == 0 {
                         drop(collect(Arc::new(exec), Arc::default()).await);
                     }

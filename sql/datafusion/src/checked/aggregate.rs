@@ -61,7 +61,7 @@ pub fn built_in(function: &AggregateUDF) -> Option<&AggregateUDF> {
 pub(crate) fn wire_name(aggregate: &AggregateFunctionExpr) -> &str {
     let function = aggregate.fun();
     match function.inner().downcast_ref::<CheckedAggregate>() {
-        // The states of `DISTINCT` are lists of values, with nothing to check.
+        // A `DISTINCT` aggregate needs no checked variant, because its states are lists of values and cannot overflow.
         Some(checked) if !aggregate.is_distinct() && checked.accumulators(aggregate.field().data_type()).is_some() => {
             if checked.is_average { CHECKED_AVG } else { CHECKED_SUM }
         }
@@ -211,8 +211,8 @@ impl AggregateUDFImpl for CheckedAggregate {
 
     /// Rewrites `sum(x + 1), sum(x + 2), …` to share `sum(x)` and `count(x)`.
     ///
-    /// A plain `+` remains in the plan only where `x` is a narrow type, so the rewritten expression overflows no sooner than the
-    /// original.
+    /// An unchecked `+` remains in the plan only if the type of `x` is too narrow for it to overflow. So the rewritten expression
+    /// overflows no sooner than the original.
     fn simplify_expr_op_literal(
         &self,
         call: &AggregateFunction,

@@ -64,7 +64,7 @@ pub(super) fn negate(operand: &ColumnarValue) -> Result<ColumnarValue> {
 fn explained(error: DataFusionError, operation: Operation, data_type: &DataType) -> DataFusionError {
     let DataFusionError::ArrowError(cause, _) = error.find_root() else { return error };
     let ArrowError::ArithmeticOverflow(text) = &**cause else { return error };
-    // Arrow shows the operands of decimals without their points.
+    // Quote the operands only for integers, because Arrow's message prints decimals without their decimal points.
     let value = text.rsplit_once(": ").filter(|_| data_type.is_integer()).map_or("the result", |(_, value)| value);
     overflow(operation.noun(), value, data_type)
 }

@@ -49,8 +49,8 @@ pub(super) fn rounded_division(division: &BinaryExpr, schema: &DFSchema) -> Opti
     Some(cast(Operation::Divide.call(operands), result))
 }
 
-/// Returns the type of the average of a `Decimal128`. It has more decimal places than `DataFusion`'s type only where that costs
-/// no digit before the point.
+/// Returns the result type of `avg` for a `Decimal128`. It has more decimal places than `DataFusion`'s result type, as long as
+/// that does not reduce the number of integer digits.
 pub(super) fn average_type(argument: &DataType) -> Option<DataType> {
     let (whole, places) = digits(argument).filter(|_| matches!(argument, DataType::Decimal128(_, 0..)))?;
     let most = i16::from(DECIMAL128_MAX_PRECISION);

@@ -58,7 +58,8 @@ impl AnalyzerRule for CheckArithmetic {
                 if is_limit {
                     report_failure(&expr)?;
                 }
-                // The keys of a grouping set have no aliases that could keep their names.
+                // Skip grouping sets. Rewriting their keys would rename them, and an alias cannot be used there to preserve the
+                // names.
                 if !matches!(expr, Expr::GroupingSet(_)) {
                     let lazy = expr.transform_up_dyn(|expr| Ok(keep_lazy(expr, &schema)))?;
                     are_schemas_stale |= lazy.transformed;

@@ -14,9 +14,9 @@ pub(super) const MAX_NAME_BYTES: usize = 4 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldPath {
     pub column: usize,
-    /// The field's position in each enclosing struct, outermost first. A list adds no step.
+    /// The field's position in each enclosing struct, outermost first. Enclosing lists have no entry.
     pub steps: Vec<usize>,
-    /// The part to extract, if the steps lead to a variant.
+    /// The value to extract, if the path leads to a field of the `VARIANT` type.
     pub extraction: Option<Extraction>,
     /// The calls that are applied to the field, innermost first. Only [`FieldColumns`](super::FieldColumns) parses names with
     /// calls.
@@ -29,7 +29,7 @@ pub fn fields_within(field: &Field) -> Option<&Fields> {
     Some(innermost_item(field)).filter(|item| !is_variant(item)).and_then(stored_fields)
 }
 
-/// Like [`fields_within`], with the parts of a variant as its fields.
+/// Like [`fields_within`], but for a variant it returns the fields of the struct in which the variant is stored.
 pub fn stored_fields(field: &Field) -> Option<&Fields> {
     if let DataType::Struct(fields) = innermost_item(field).data_type() { Some(fields) } else { None }
 }

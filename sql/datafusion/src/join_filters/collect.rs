@@ -34,7 +34,7 @@ use futures::{FutureExt as _, StreamExt as _};
 
 use crate::join_keys::{JoinFilter, Keys};
 
-/// Divisor of the memory pool's size that gives the maximum size of one bitmap.
+/// One bitmap of join keys may take at most the memory pool's size divided by this number.
 const POOL_SHARE: usize = 32;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
@@ -53,7 +53,7 @@ pub(super) struct BuildKey {
 pub(super) struct CollectKeysExec {
     input: Arc<dyn ExecutionPlan>,
     filters: Vec<Arc<JoinFilter>>,
-    /// Taken by the first execution of this operator or of a copy of it.
+    /// The join keys to collect. Copies of this operator share them, and the first execution takes them out.
     keys: Arc<Mutex<Option<Vec<BuildKey>>>>,
     /// Whether NULL keys join with each other.
     nulls_match: bool,
@@ -295,7 +295,8 @@ impl ExecutionPlan for CollectKeysExec {
             return Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)));
         }
         drop(streams);
-        // A second execution may have other keys, so its scans read all rows.
+        // If the plan is executed again, the build side may produce different keys. Clear the filters, so that the scans read all
+        // rows.
         for filter in &self.filters {
             filter.set_keys(None);
         }

@@ -1,7 +1,7 @@
 //! Traces an operator's output column to the input columns to which a join filter can be pushed.
 //!
-//! A join filter may remove any of the rows whose key is not in its set. It can be pushed through an operator if that changes
-//! only output rows whose key is not in the set either.
+//! A join filter may remove any subset of the rows whose key is absent from the build side. It can be pushed below an operator if
+//! that affects only output rows whose key is absent from the build side too.
 
 use std::sync::Arc;
 
@@ -32,7 +32,8 @@ use crate::join_keys::plain;
 pub(super) struct Origin {
     pub(super) child: usize,
     pub(super) column: usize,
-    /// Removing only some rows of a key may make the operator emit a wrong row for that key, such as half a sum.
+    /// Whether the join filter must be applied again above the operator. If the scan removes only some rows of a key, the
+    /// operator may emit a wrong row for that key, such as an incomplete sum.
     pub(super) needs_recheck: bool,
 }
 
@@ -44,7 +45,7 @@ impl Origin {
 
 /// Returns the input columns to which a filter on the output column `column` can be pushed.
 pub(super) fn origins(plan: &dyn ExecutionPlan, column: usize, config: &ConfigOptions) -> Vec<Origin> {
-    // With fewer input rows, a limit would let other rows pass.
+    // Do not push a filter below a limit, because that would change which rows the limit returns.
     if plan.fetch().is_some() {
         return Vec::new();
     }
@@ -132,11 +133,12 @@ fn join_origin(join: &dyn ExecutionPlan, join_type: JoinType, projection: Option
 
 /// Returns the columns on a join's other side that are equated with `key`. Their rows match only rows with the same key.
 fn equal_keys(join: &HashJoinExec, key: Origin) -> Vec<Origin> {
-    // Any NULL on the other side decides all rows of `NOT IN`.
+    // Do not filter the other side of `NOT IN`, because a single NULL there changes the result for all rows.
     if join.null_aware {
         return Vec::new();
     }
-    // A row of an outer, anti or mark join that has lost its match is emitted as if it had none.
+    // If the filter removes a row's match, an outer, anti or mark join wrongly emits the row as unmatched. The filter must then
+    // be applied again above the join.
     let needs_recheck = !matches!(join.join_type(), JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi);
     let left = join.left().schema();
     let right = join.right().schema();

@@ -1,8 +1,8 @@
-//! Removes the rows that a join filter may have made wrong, right where they arise.
+//! Applies a join filter again directly above an operator that may emit wrong rows when its input is only partly filtered.
 //!
-//! A server may apply a hint to some row groups and skip it for others. An aggregate above then emits incomplete groups for keys
-//! that are not in the set. The join would drop these groups, but an expression below the join might fail first. For example,
-//! `sum(a) / count(b)` might divide by zero.
+//! A server may apply a join filter to some row groups and skip it for others. An aggregate above then emits incomplete groups
+//! for keys that are not in the set. The join would drop these groups, but an expression below the join might fail first. For
+//! example, `sum(a) / count(b)` might divide by zero.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -36,8 +36,8 @@ pub(super) fn rechecked(
     })
 }
 
-/// An expression that is true for the key values whose rows no scan can have removed. It is true for all values if the join has
-/// published no keys.
+/// An expression that tests whether a key passes a join filter, in which case no scan has removed any of its rows. It is true for
+/// all values if the join has published no keys.
 #[derive(Debug)]
 struct InJoinKeys {
     key: Arc<dyn PhysicalExpr>,

@@ -80,7 +80,8 @@ fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions)
         let mut to_recheck = Vec::new();
         for (at, origins) in origins.iter().enumerate() {
             for origin in origins.iter().filter(|origin| origin.child == child) {
-                // If the filter has reduced the build side, the join's own keys are a subset of it.
+                // Skip a filter that was already applied to this join's build side. The join's own filter on the same column is
+                // then at least as selective.
                 if is_covered[at] && own.iter().any(|((column, _), _)| *column == origin.column) {
                     continue;
                 }
@@ -94,7 +95,8 @@ fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions)
         let before: Vec<usize> = (0..routes.len()).map(scans).collect();
         children.push(route(Arc::clone(input), &passed, config)?);
         rechecks.extend(to_recheck.into_iter().filter(|&at| scans(at) > before[at]));
-        // One filter may arrive for several columns, and the count does not tell which of them reached a scan.
+        // Scans are counted per filter, not per column. So if a filter is pushed down for several columns, the count cannot show
+        // which column reached a scan.
         let is_alone = |at: usize| routes.iter().filter(|(_, other)| Rc::ptr_eq(other, &routes[at].1)).count() == 1;
         is_covered = (0..routes.len()).map(|at| scans(at) > before[at] && is_alone(at)).collect();
     }
@@ -107,7 +109,8 @@ fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions)
     rechecked(plan, rechecks.into_iter().map(|at| (routes[at].0, Arc::clone(&routes[at].1.filter))))
 }
 
-/// Returns a route into the probe side for each key of a join. Returns none if the join's result depends on unmatched probe rows.
+/// Creates a filter for each key of a join, to be pushed down its probe side. Returns no filters if the join's result depends on
+/// unmatched probe rows.
 fn own_routes(join: &HashJoinExec) -> Vec<(Route, BuildKey)> {
     let emits_unmatched =
         matches!(join.join_type(), JoinType::Right | JoinType::Full | JoinType::RightAnti | JoinType::RightMark);
@@ -129,11 +132,12 @@ fn own_routes(join: &HashJoinExec) -> Vec<(Route, BuildKey)> {
     join.on().iter().filter_map(of_key).collect()
 }
 
-/// If `plan` is a scan of the cache, returns a copy with the filters of the routes that lead to a table column. Returns `None` if
-/// no filter is added.
+/// If `plan` is a scan of the cache, returns a copy that also applies the join filters in `routes`. Only filters on a table
+/// column are added. Returns `None` if there are none.
 fn filtered_scan(plan: &dyn ExecutionPlan, routes: &[Route]) -> Option<Arc<dyn ExecutionPlan>> {
     let (config, source) = cached_scan(plan).filter(|_| !routes.is_empty())?;
-    // Rerouted files and older servers keep the join's own filter.
+    // Scans that were converted from native Parquet scans, and scans on older servers, keep `DataFusion`'s own dynamic join
+    // filter.
     if config.limit.is_some() || source.routed.is_some() || source.table.predicate_version < predicate::HINTS_VERSION {
         return None;
     }

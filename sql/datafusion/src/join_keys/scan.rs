@@ -14,12 +14,14 @@ use super::keys::{Keys, Members};
 use crate::prune;
 use crate::snapshot::TableSnapshot;
 
-/// Fraction of the integers in a column's range at which a key set removes too few rows to be sent.
+/// A set of join keys is not sent if it covers at least this fraction of the integers in the column's range, because it would
+/// remove too few rows.
 const COVERING_SHARE: f64 = 0.9;
-/// Fraction of a column's values below which a scan of aggregate states sends the keys. The limit is low because filtering by
-/// them prevents the states from being reused.
+/// A scan that computes a partial aggregate is filtered by join keys only if they make up less than this fraction of the column's
+/// values. The limit is low because the filtered states cannot be reused.
 const STATES_SHARE: f64 = 0.125;
-/// Number of keys from which a row group has too many states to be cached, so that a less selective filter is worth sending.
+/// Number of join keys at which a row group has too many aggregate states to cache. Filtering then prevents no reuse, so even a
+/// less selective filter is worth sending.
 const UNCACHED_KEYS: usize = 16 << 10;
 const UNCACHED_STATES_SHARE: f64 = 0.5;
 /// Number of keys at which a set may be too large for a request. Its bounds are then sent too, so that they still prune row
@@ -42,7 +44,7 @@ impl fmt::Display for ScanFilter {
 /// Waits for the filters, and returns the conditions that are worth sending for an object, most selective first. Returns `None`
 /// if no row of the object can match.
 ///
-/// Call it before the object's scan holds any chunk or permit, which the build side may need.
+/// Call this before the scan acquires any column chunk or permit, because the join's build side may need them in order to finish.
 pub(crate) async fn conditions_for(
     filters: &[ScanFilter],
     table: &TableSnapshot,

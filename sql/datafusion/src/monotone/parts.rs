@@ -49,8 +49,8 @@ fn has_part(expr: &Expr) -> bool {
     expr.exists(|expr| Ok(part_of(expr).is_some())).unwrap_or(false)
 }
 
-/// For a call of `date_part`, returns its time argument, the extracted part, and the parts that identify the period within which
-/// that part only increases.
+/// For a call of `date_part`, returns its time argument, the extracted part, and the enclosing parts within which that part never
+/// decreases. For example, the month never decreases within a year.
 fn part_of(expr: &Expr) -> Option<(&Expr, DatePart, &'static [DatePart])> {
     use DatePart::{Day, DayOfYear, Hour, Minute, Month, Quarter, Week, Year, YearISO};
     let [name, time] = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == "date_part")?.args() else {
@@ -151,8 +151,8 @@ impl Containers<'_> {
     }
 }
 
-/// Moves bounds outwards by the size of nearby clock changes, so that the local time of every instant between the bounds lies
-/// between the bounds' local times.
+/// Widens timestamp bounds in `direction` by the size of any nearby clock change. The bounds then remain valid after conversion
+/// to local time.
 fn widened(times: &ArrayRef, direction: i64) -> Option<ArrayRef> {
     let Some(zone) = named_zone(times.data_type()) else { return Some(Arc::clone(times)) };
     let counts = cast(times, &DataType::Int64).ok()?;

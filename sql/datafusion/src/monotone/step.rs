@@ -1,7 +1,7 @@
 //! Inverts a monotone function of one integer, date or timestamp, by searching for the operands that yield given results.
 //!
-//! The search evaluates the function itself, so it agrees with the rows about units, zones and rounding. It covers a *window* of
-//! operands in which nothing overflows. Any operand outside the window may give any result.
+//! The search evaluates the function itself, so units, time zones and rounding are handled exactly as for real rows. It covers a
+//! *window* of operands in which nothing overflows. Any operand outside the window may give any result.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -37,7 +37,7 @@ pub(super) struct MonotoneFunction {
     /// A schema whose only column is the operand.
     schema: SchemaRef,
     function: Expr,
-    /// The named zones whose clocks the function may read.
+    /// The named time zones on which the function's result may depend.
     zones: BTreeSet<String>,
     adds_months: bool,
 }
@@ -69,7 +69,7 @@ impl MonotoneFunction {
         Some(())
     }
 
-    /// Converts alternative tests of the result into alternative tests of the operand.
+    /// Converts conditions on the function's result into conditions on its operand. Both lists are disjunctions.
     ///
     /// Wherever one of `alternatives` passes, one of the returned alternatives passes. Returns `None` if no operand can be ruled
     /// out.
@@ -147,7 +147,8 @@ impl MonotoneFunction {
         if ends.value(0) == last_passes {
             return Some(if last_passes { (first, last) } else { (i64::MAX, i64::MIN) });
         }
-        // The comparison has the result of `first` at `below`, and that of `last` at `above`.
+        // Loop invariant: the comparison gives the same result at `below` as at `first`, and the same result at `above` as at
+        // `last`.
         let mut below = first;
         let mut above = last;
         while below + 1 < above {

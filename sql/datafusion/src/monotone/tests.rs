@@ -1,4 +1,4 @@
-//! Ranges have every row for which their comparison is true, and few others.
+//! Tests that the column ranges derived from a comparison include every matching row, and few other rows.
 
 use std::sync::Arc;
 
@@ -72,14 +72,15 @@ fn ranges_are_exact_where_no_clock_changes() {
 
 #[test]
 fn ranges_allow_for_clocks_that_are_set_back() {
-    // St. John's went from 00:01 back to 23:01, Havana from 01:00 to 00:00, and Lord Howe by half an hour.
+    // Clocks were set back from 00:01 to 23:01 in St. John's, from 01:00 to 00:00 in Havana, and by half an hour on Lord Howe.
     for (zone, change) in
         [("America/St_Johns", 1_162_089_060), ("America/Havana", 1_730_610_000), ("Australia/Lord_Howe", 1_712_415_600)]
     {
         let times =
             rows((-150..150).map(|step| change + step * 300 - 1), &DataType::Timestamp(TimeUnit::Second, Some(zone.into())));
         for function in ["CAST(x AS DATE)", "date_trunc('day', x)", "date_trunc('hour', x)", "to_char(x, '%Y-%m-%d %H:%M')"] {
-            // Each end may move by twice the change, and may lie in either of the repeated hours.
+            // Allow some excess rows: each end of a range may be widened by twice the clock change, and may lie in either
+            // occurrence of the repeated hour.
             assert!(most_excess_rows(function, &times) <= 6 * 12, "{function} in {zone}");
         }
     }
@@ -103,7 +104,8 @@ fn ranges_keep_what_wraps_around_or_lies_far_away() {
 
 #[test]
 fn parts_keep_every_stretch_with_a_match() {
-    // Every stretch of up to 12 times around St. John's change from 00:01 back to 23:01, and around a new year.
+    // Test every sequence of up to 12 consecutive timestamps around the St. John's clock change from 00:01 back to 23:01, and
+    // around a new year.
     for (middle, step) in [(1_162_089_060, 659), (1_167_609_600, 29 * HOUR)] {
         let times = rows(
             (-30..30).map(|at| middle + at * step - 1),

@@ -1,7 +1,8 @@
-//! Opens a run of objects, which [`pack`](crate::object_runs::pack) has made, with one request.
+//! Reads a *run*, a group of objects that [`pack`](crate::object_runs::pack) has combined, with one request.
 //!
-//! A large run below a sort with a limit is the exception. Without a bound, its request would return all rows. So the run first
-//! reads its most promising row groups, until the sort has set its filter, and then requests the rest with that filter.
+//! A large group of objects below a sort with a limit needs several requests, because a request sent before the sort has set its
+//! dynamic filter returns all rows. So the most promising row groups are read first, until the filter is set, and the rest are
+//! then requested with that filter.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -21,10 +22,11 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use super::{Opener, ScanMetrics, row_groups_of};
 use crate::statistics::FileStatistics;
 
-/// A run of at most this many rows is always read with one request.
+/// Maximum number of rows for which a group of objects is always read with one request, without waiting for a sort's dynamic
+/// filter.
 const MAX_UNBOUNDED_ROWS: u64 = 256 << 10;
 
-/// The extension of a file that stands for several files of a plan.
+/// Metadata attached to a `PartitionedFile` that represents several files, which are read with one request.
 #[derive(Clone)]
 pub(crate) struct ObjectRun(pub(crate) Arc<[PartitionedFile]>);
 
@@ -58,7 +60,8 @@ impl ObjectRun {
                 }
                 left.extend(groups.into_iter().map(|group| (Arc::clone(object), group)));
             }
-            // The conditions of one object omit what its statistics prove, so they do not suit the other objects.
+            // Build the join conditions without statistics. Conditions that were simplified by one object's statistics would not
+            // suit the other objects.
             let conditions = if has_conditions { opener.join_conditions(None).await } else { None };
             let reader = RunReader::new(opener, left, conditions.unwrap_or_default(), metrics);
             let requests = futures::stream::try_unfold(reader, |mut reader| async move {

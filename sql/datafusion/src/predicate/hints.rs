@@ -1,6 +1,7 @@
 //! Predicates with hints: the filters of joins and top-k operators, which the plan checks again.
 //!
-//! A server may skip a hint, and keeps no result that a hint has reduced. So hints travel apart from the exact filters.
+//! Hints are optional filters: a server may skip them, and never caches a result that they have filtered. So they are sent
+//! separately from the exact filters.
 
 use std::sync::Arc;
 
@@ -35,8 +36,9 @@ pub(crate) struct HintOptions {
 /// Builds the predicate of one request. Returns `None` if the `exact` filters cannot be encoded together, and `Some(None)` if
 /// there is nothing to send.
 ///
-/// The plan checks `dynamic` again. The conjuncts of `dynamic` that never change are added to the exact part where they can be
-/// encoded. Its other conjuncts, and `join_conditions`, become hints. A server of version 1 gets `dynamic` in the exact part.
+/// The plan evaluates the `dynamic` filters again, so the server need not apply them. Their conjuncts that never change are sent
+/// as exact filters where they can be encoded. Their other conjuncts, and `join_conditions`, are sent as optional filters
+/// (hints). A server of predicate version 1 gets `dynamic` as exact filters.
 #[allow(clippy::option_option)]
 pub(crate) fn write_with_hints(
     exact: &[Arc<dyn PhysicalExpr>],
@@ -62,7 +64,7 @@ pub(crate) fn write_with_hints(
     for condition in join_conditions.iter().chain(changing) {
         hints.add(condition, &mut writer);
     }
-    // If the predicate is too long with its hints, try again without them.
+    // If the predicate is too long with the optional filters (hints), try again without them.
     writer.predicate(conjuncts, hints.hints).or_else(|| write_for(options.server_version, exact, constant, table))
 }
 

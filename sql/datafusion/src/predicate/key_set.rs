@@ -1,4 +1,4 @@
-//! Exact sets of integer keys as a function of one column.
+//! A scalar function that tests whether a column's value is in an exact set of integer keys.
 //!
 //! A set is normally sent as bytes. Within one process it is passed by reference instead, because a scan makes a request for each
 //! object, and a bitmap may take megabytes.

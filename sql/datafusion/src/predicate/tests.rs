@@ -73,7 +73,8 @@ fn arrived(expr: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Arc<dyn Physical
     let typed = write_for(FIRST_VERSION, [expr], [], schema).flatten().unwrap_or_else(|| panic!("{expr} cannot be said"));
     let bytes = typed.encode().to_bytes();
     let sent = Predicate::parse(&bytes).unwrap();
-    // Local and remote scans share masks and states only if they get the same expression. `==` ignores the zones of timestamps.
+    // Local and remote scans share cached filter results and aggregate states only if they get the same expression. `==` ignores
+    // the zones of timestamps.
     assert_eq!(format!("{:?}", typed.parts()), format!("{:?}", read_parts(&sent)));
     assert!(bytes.len() <= 2 * typed.estimated_bytes(), "{expr}");
     logical(read(&sent).unwrap(), schema)
@@ -169,7 +170,7 @@ fn what_cannot_be_said_stays() {
     let expr = logical(upper.call(vec![datafusion::prelude::col("s")]).eq(datafusion::prelude::lit("a")), &schema);
     assert!(!can_say(&expr, &schema));
     assert!(can_say(&planned("upper(s) = 'a'", &schema), &schema));
-    // Too deep.
+    // An expression that is nested too deeply cannot be encoded.
     let deep = (0..MAX_DEPTH)
         .fold(planned("b", &schema), |expr, _| Arc::new(datafusion::physical_expr::expressions::NotExpr::new(expr)) as _);
     assert!(!can_say(&deep, &schema));
@@ -205,7 +206,7 @@ fn dynamic_filters_are_said_as_they_stand_or_wider() {
     assert_eq!(rows(said().unwrap()), (0..10).collect::<Vec<_>>());
     filter.update(binary(binary(l(), Operator::Lt, lit(-400_i64)), Operator::Or, Arc::clone(&unsayable))).unwrap();
     assert!(said().is_none());
-    // A partitioned join: which partition a row belongs to is not known here.
+    // The filter of a partitioned join has one branch per partition, and the scan does not know which partition a row belongs to.
     let partition = binary(planned("l % 2", &schema), Operator::Eq, lit(0_i64));
     let cases = vec![
         (Arc::clone(&partition), binary(l(), Operator::Lt, lit(-499_i64))),
@@ -271,7 +272,7 @@ fn one_list_that_is_referred_to_often_is_refused() {
     };
     let in_list = Expression::new(Kind::InList(Box::new(in_list)));
     assert_eq!(read(in_list.clone(), flags).unwrap_err().kind, ErrorKind::InvalidRequest);
-    // NULLs take no bytes.
+    // An array of NULLs can have a huge length while taking no bytes in the message.
     let nothing: ArrayRef = Arc::new(arrow::array::NullArray::new(1 << 30));
     assert_eq!(read(in_list, nothing).unwrap_err().kind, ErrorKind::InvalidRequest);
 }

@@ -1,4 +1,5 @@
-//! A predicate within a process. It is encoded only if a share leaves the process, or has to be planned from its ticket.
+//! The in-process form of a predicate. It is serialized only if a scan request is sent to another process, or has to be planned
+//! from its Flight ticket.
 
 use arrow::array::ArrayRef;
 use datafusion::logical_expr::Expr;
@@ -16,7 +17,7 @@ const LIST_BYTES: usize = 512;
 #[doc(hidden)]
 #[derive(Debug, PartialEq)]
 pub struct TypedPredicate {
-    /// Its own `values` are absent.
+    /// The predicate's message, with its `values` field unset. The values are held in `lists` instead.
     pub(super) message: Predicate,
     pub(super) lists: Vec<ArrayRef>,
 }
@@ -26,7 +27,8 @@ impl TypedPredicate {
     /// lost silently.
     pub(crate) const STAND_IN: [u8; 1] = [0];
 
-    /// Returns what [`read_parts`](super::read_parts) does for the encoded predicate.
+    /// Returns the exact filter and the optional dynamic filters, as [`read_parts`](super::read_parts) would for the encoded
+    /// predicate.
     pub fn parts(&self) -> Result<(Option<Expr>, Vec<Expr>)> {
         Reader::of_lists(self.lists.clone()).parts(&self.message)
     }
@@ -40,7 +42,7 @@ impl TypedPredicate {
         Predicate { values: values::write(self.lists.clone()), ..self.message.clone() }
     }
 
-    /// Replaces the stand-in of a request that has a typed predicate by that predicate's bytes.
+    /// If `typed` is given, encodes it into `request`, replacing the request's placeholder predicate.
     pub fn encode_into(typed: Option<&Self>, request: ScanRequest) -> ScanRequest {
         ScanRequest { predicate: typed.map(|typed| typed.encode().to_bytes()).or(request.predicate), ..request }
     }

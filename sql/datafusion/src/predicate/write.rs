@@ -148,7 +148,7 @@ impl<'a> Writer<'a> {
             if hints.is_empty() {
                 return Some(None);
             }
-            // A reader of version 1 skips the hints, and needs an expression.
+            // Add a constant `true`, because a version 1 reader ignores the optional filters and requires a main expression.
             conjuncts.push(self.literal(&ScalarValue::Boolean(Some(true)))?);
         }
         let message = Predicate { version: self.version, expression: Some(all_of(conjuncts)), values: None, hints };

@@ -103,7 +103,8 @@ fn with_columns_in_inputs(node: LogicalPlan) -> Result<Option<LogicalPlan>> {
     Ok(has_columns.then_some(node.data))
 }
 
-/// Returns whether the copies of a common table expression may be computed once. They must then keep the same columns.
+/// Returns whether all references to a common table expression may share a single evaluation. If so, they must all keep the same
+/// columns.
 fn may_be_shared(alias: &str, plan: &LogicalPlan) -> Result<bool> {
     use LogicalPlan::{Aggregate, Distinct, Limit, Window};
     let may_vary = |node: &LogicalPlan| {

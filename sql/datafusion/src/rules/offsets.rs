@@ -40,7 +40,8 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// Number of rows from which a limit without an offset is read by all partitions, in any order.
 ///
-/// A smaller limit, or a limit whose rows lie in at most `MAX_FIRST_PAGE_FILES` files, is read in order as a first page.
+/// A smaller limit is treated as the first page of a paginated query, and is read in file order. So is a limit whose rows lie in
+/// at most `MAX_FIRST_PAGE_FILES` files.
 const MIN_UNORDERED_ROWS: usize = 1_000_000;
 const MAX_FIRST_PAGE_FILES: usize = 8;
 
@@ -102,7 +103,8 @@ fn narrowed(plan: &Plan) -> Result<Option<Plan>> {
         return Ok(None);
     };
     let statistics = Statistics { num_rows: Precision::Exact(page.rows.len()), ..config.statistics().to_inexact() };
-    // The limit counts from the table's first row, so the server confirms the versions of all files up to the page's last one.
+    // Count the scan's limit from the table's first row, including the skipped rows. The server then validates the version of
+    // every file up to the last one that is read.
     let mut narrow = FileScanConfigBuilder::from(config.clone())
         .with_file_groups(vec![FileGroup::new(page.files)])
         .with_statistics(statistics)
@@ -159,7 +161,7 @@ impl Page {
         Some(page)
     }
 
-    /// Counts the rows of the next row group. Returns whether the page needs it.
+    /// Accounts for the next row group, which has `rows` rows. Returns whether it overlaps the `wanted` range of rows.
     fn add(&mut self, rows: usize, wanted: &Range<usize>) -> bool {
         if self.rows.end >= wanted.end {
             return false;

@@ -53,7 +53,7 @@ use crate::top::Top;
 pub struct CachedSource {
     pub(crate) cache: Arc<dyn Cache>,
     pub(crate) table: Arc<TableSnapshot>,
-    /// The files of the native Parquet scan, if this scan was rerouted from one.
+    /// The files of the original scan, if this scan replaces one of `DataFusion`'s own Parquet scans.
     pub(crate) routed: Option<Arc<RoutedFiles>>,
     /// Schema of the table's rows, even if the scan returns aggregate states.
     rows_schema: TableSchema,
@@ -73,7 +73,7 @@ pub struct CachedSource {
     pub(crate) most_states: Option<f64>,
     /// The order in which to read row groups, or `None` for file order.
     pub(crate) order: Option<ReadOrder>,
-    /// The only rows that the sort above needs.
+    /// The order and limit of a top-k sort above the scan, which let the cache omit all other rows.
     pub(crate) top: Option<Arc<Top>>,
     pub(crate) generic: Option<GenericScan>,
     metrics: ExecutionPlanMetricsSet,
@@ -265,7 +265,8 @@ impl FileSource for CachedSource {
         &self.table_schema
     }
 
-    /// A scan of top rows has groups of objects in place of files, and a group cannot be split into ranges.
+    /// Returns false for a top-k scan. Each of its file entries represents several objects, and so cannot be split into byte
+    /// ranges.
     fn supports_repartitioning(&self) -> bool {
         self.top.is_none()
     }
@@ -277,8 +278,8 @@ impl FileSource for CachedSource {
 
     /// Returns the scan's filters.
     ///
-    /// A scan of states reports none, because conditions on rows do not apply to states. The scan of a generic plan reports none
-    /// either, because its properties must be the same in each run.
+    /// A scan that returns aggregate states reports no filters, because conditions on rows do not apply to states. Nor does the
+    /// scan of a reusable (generic) plan, whose properties must be the same in each execution.
     fn filter(&self) -> Option<Arc<dyn PhysicalExpr>> {
         if self.aggregate.is_some() || self.generic.is_some() { None } else { self.all_filters() }
     }
@@ -317,7 +318,8 @@ impl FileSource for CachedSource {
     ) -> Result<FilterPushdownPropagation<Arc<dyn FileSource>>> {
         let mut source = self.clone();
         let mut answers = Vec::new();
-        // A filter that stays above the scan may remove rows for which the arithmetic of a later filter would fail.
+        // Track whether an earlier filter stays above the scan. It may remove the rows on which a later filter's arithmetic would
+        // fail, so that later filter must stay too.
         let mut is_one_left = false;
         let sayable = self.sayable_of_many(&filters);
         for (at, filter) in filters.into_iter().enumerate() {
@@ -337,7 +339,8 @@ impl FileSource for CachedSource {
                 // The cache can still prune by what the filter implies.
                 let ranges = implied_ranges(&filter, &self.table.schema);
                 source.exact.extend(ranges.filter(|ranges| !source.exact.contains(ranges) && source.can_say_too([ranges])));
-                // The server runs the subqueries of its own statements before it plans their scans.
+                // Only clients need to defer filters with subqueries. The server evaluates a statement's subqueries before it
+                // plans the scans.
                 if !self.cache.is_in_process()
                     && config.optimizer.enable_dynamic_filter_pushdown
                     && subqueries::has_subquery(&filter)

@@ -18,7 +18,8 @@ use crate::snapshot::TableSnapshot;
 
 type ResolveFuture = Shared<BoxFuture<'static, Result<Arc<ResolvedFile>, Error>>>;
 
-/// The files of one rerouted scan. Each file is looked up once, when it is first opened, so that all reads of it see one version.
+/// The files of a Parquet scan that was redirected to the cache. Each file is looked up once, when it is first opened, so that
+/// all reads of it see one version.
 #[derive(Debug)]
 pub(crate) struct RoutedFiles {
     cache: Arc<dyn Cache>,

@@ -3,28 +3,29 @@
 use datafusion::common::stats::Precision;
 use datafusion::common::{ScalarValue, Statistics};
 
-/// Ratio of distinct values to rows at which a part is treated as unique. It is below 1 because the parts' counts are estimates
-/// too.
+/// Ratio of distinct values to rows at which a column is treated as unique within a row group or object. It is below 1 because
+/// the distinct counts are estimates too.
 const UNIQUE: f64 = 0.9;
 /// Number of bisection steps, enough to find a number up to 2⁶⁴ with a relative error of a millionth.
 const STEPS: usize = 26;
 
-/// Estimates a column's distinct count from its parts, which are added in order.
+/// Estimates a column's distinct count from the counts of its parts (row groups or objects), which are added in order.
 ///
 /// 1. A part whose range does not overlap that of the part before it has new values, and begins a new *run*. A range that has
 ///    moved by a third of its width counts as a third of a run, as with dates of shipping in the order of sales.
 /// 2. The parts of a run are random samples of the same values. How often a part repeats its values tells how many there are.
 ///
-/// Ten row groups of 100,000 rows with 63,000 distinct values each thus have 630,000 if they are sorted, and otherwise 100,000.
+/// For example, ten row groups of 100,000 rows with 63,000 distinct values each give an estimate of 630,000 if the column is
+/// sorted, and 100,000 otherwise.
 #[derive(Debug, Default)]
 pub struct DistinctCount {
     parts: f64,
     runs: f64,
-    /// Sums, over all parts, of the non-NULL values and of the distinct counts.
+    /// Total number of non-NULL values in all row groups or objects added so far. The next field totals their distinct counts.
     values: f64,
     distinct: f64,
-    /// Sums, over all parts, of the distinct count and of the value count, each weighted by the value count, so that large parts
-    /// count more.
+    /// Weighted sums of the distinct counts and of the value counts. Each row group or object is weighted by its value count, so
+    /// that large ones count more.
     weighted: [f64; 2],
     largest: f64,
     last_bounds: Option<(ScalarValue, ScalarValue)>,
@@ -42,7 +43,7 @@ impl DistinctCount {
             return;
         };
         let is_apart = bounds.as_ref().zip(self.last_bounds.as_ref()).is_some_and(|(this, last)| {
-            // Sorted parts may share the value at which they meet.
+            // In sorted data, one range may end with the value that starts the next, which does not count as an overlap.
             this != last && (this.0 >= last.1 || this.1 <= last.0)
         });
         let moved = || bounds.as_ref().zip(self.last_bounds.as_ref()).and_then(|(this, last)| moved_share(this, last));
@@ -58,7 +59,8 @@ impl DistinctCount {
         self.largest = self.largest.max(distinct);
     }
 
-    /// Returns the estimated distinct count of a column with these bounds. The estimate is absent if any part has no count.
+    /// Returns the estimated distinct count of a column with these bounds. The estimate is absent if any row group or object
+    /// lacks a distinct count.
     pub fn estimate(&self, min: &Precision<ScalarValue>, max: &Precision<ScalarValue>) -> Precision<usize> {
         if self.is_unknown {
             return Precision::Absent;

@@ -9,7 +9,8 @@ use datafusion::datasource::listing::PartitionedFile;
 
 use crate::snapshot::TableSnapshot;
 
-/// A file extension with the statistics of the file's rows, which is present even if the scan returns states.
+/// The statistics of a file's rows, attached to its `PartitionedFile`. They are present even if the scan returns aggregate
+/// states.
 #[derive(Clone)]
 pub(crate) enum FileStatistics {
     /// The table that holds the statistics, and the file's position among its objects.

@@ -125,7 +125,8 @@ impl TableProvider for FileColumnsTable {
     }
 }
 
-/// Gives the files their paths as their URLs spell them, without percent-encoding. Returns what precedes each, such as `s3://`.
+/// Sets each file's path to the literal path in its URL, without percent-encoding. Returns the URL prefix that all files share,
+/// such as `s3://`.
 fn use_literal_paths(config: &mut FileScanConfig) -> Result<String> {
     let mut common: Option<String> = None;
     for group in &mut config.file_groups {

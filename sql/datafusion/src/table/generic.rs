@@ -1,4 +1,4 @@
-//! Generic plans: the operators above one scan, planned once for all values of some of its filters.
+//! Generic plans: reusable plans over a single scan, which are planned once and then executed with different filter values.
 //!
 //! 1. [`CachedTable::hiding`] gives the planner a table that has only the rows that pass these filters. The table reports no
 //!    filter, order, bound or exact count, so no rule can depend on a filter's value or on a snapshot.
@@ -33,8 +33,8 @@ use crate::spread::cached_scan;
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Names of the operators that share no state with a copy that has another input. `SortExec` is supported too, but needs
-/// `reset_state` first.
+/// Names of the operators that can be copied onto a new input without sharing execution state with the original. `SortExec` is
+/// supported too, but needs `reset_state` first.
 const OPERATORS: [&str; 10] = [
     "AggregateExec",
     "BoundedWindowAggExec",
@@ -48,10 +48,11 @@ const OPERATORS: [&str; 10] = [
     "WindowAggExec",
 ];
 
-/// The role of a scan in a generic plan.
+/// The role of a scan in a generic plan, which is planned once and reused with different filter values.
 #[derive(Clone, Debug)]
 pub(crate) enum GenericScan {
-    /// The scan lacks its hidden filters, and must not run. Holds the columns and filters that the planner passed to the table.
+    /// A template scan that must not be executed, because it lacks the filters that vary between executions. Holds the columns
+    /// and filters that the planner passed to the table.
     Planned(Option<Vec<usize>>, Vec<Expr>),
     Bound,
 }
@@ -86,7 +87,7 @@ impl CachedTable {
     }
 }
 
-/// A template of operators that each run copies. The template itself is never executed.
+/// A template of operators that is copied for each execution. The template itself is never executed.
 #[derive(Debug)]
 pub struct GenericPlan {
     /// The operators, lowest first. The lowest reads from `no_rows`, which has the scan's columns.

@@ -23,9 +23,10 @@ use crate::gather::take;
 use crate::sort::words::has_words;
 use crate::texts::is_text;
 
-/// Number of copies of the rows that are alive while they are brought together.
+/// Number of copies of the buffered rows that are in memory at once while the rows are reordered by group.
 const COPIES: usize = 2;
-/// The size that is reported before the rows outgrow 32-bit offsets. No budget allows it, so the operator emits its states.
+/// An artificially large memory size that is reported when the buffered rows are about to overflow 32-bit offsets. It exceeds
+/// every budget, which forces the operator to emit its states.
 const EXCESSIVE_BYTES: usize = usize::MAX >> 16;
 
 #[derive(Clone)]
@@ -38,7 +39,7 @@ enum Function {
 
 pub(super) struct AllValues {
     function: Function,
-    /// The type of the items of each list of a state.
+    /// The item type of each state column. All state columns are lists.
     item_types: Vec<DataType>,
     /// The order of each group's values. It is empty for quantiles.
     order: Vec<SortOptions>,
@@ -82,7 +83,7 @@ impl AllValues {
         Some(Self { function, rows: BufferedRows::new(&item_types), item_types, order, keeps_nulls, has_text, groups: 0 })
     }
 
-    /// Adds the rows of a batch of `arguments` to `rows`, as items of states.
+    /// Converts a batch of `arguments` to the item types of the aggregate's state lists, and appends them to `rows`.
     fn add(&self, rows: &mut BufferedRows, arguments: &[ArrayRef], ids: &[usize], filter: Option<&BooleanArray>) -> Result<()> {
         let mut columns = vec![Arc::clone(&arguments[0])];
         match self.item_types.get(1) {
@@ -100,7 +101,7 @@ impl AllValues {
         std::mem::replace(&mut self.rows, BufferedRows::new(&self.item_types))
     }
 
-    /// Returns the offsets of the groups, and the items of their states.
+    /// Reorders `rows` by group. Returns the offset of each group, and the reordered columns.
     fn grouped(&self, mut rows: BufferedRows, count: usize) -> Result<(OffsetBuffer<i32>, Vec<ArrayRef>)> {
         let (groups, columns) = rows.take()?;
         let (offsets, mut rows) = by_group(&groups, count);
@@ -139,7 +140,8 @@ impl GroupsAccumulator for AllValues {
         let lists = states[0].as_list::<i32>();
         let mut owners = Vec::with_capacity(columns[0].len());
         lists.offsets().lengths().zip(ids).for_each(|(length, &id)| owners.resize(owners.len() + length, id));
-        // `DataFusion` turns a row that does not count into a list that is NULL, but still has its item.
+        // Skip the items of NULL lists. `DataFusion` represents a filtered-out row as a NULL list that still has an item in the
+        // child array.
         let of_lists: Option<NullBuffer> = lists.nulls().map(|nulls| {
             nulls
                 .iter()

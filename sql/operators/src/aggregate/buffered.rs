@@ -15,7 +15,7 @@ use crate::task::slices;
 
 /// Mean number of rows that the accumulator of a single group should get in each call.
 const ROWS_PER_GROUP: usize = 32;
-/// Number of buffered rows at which these accumulators are called, however many groups there are.
+/// Number of buffered rows at which the buffer is flushed to the per-group accumulators, however many groups there are.
 const MAX_DEFERRED_ROWS: usize = 256 << 10;
 
 pub(super) struct BufferedRows {
@@ -87,8 +87,8 @@ pub(super) fn by_group(groups: &[u32], count: usize) -> (OffsetBuffer<i32>, Vec<
     (OffsetBuffer::new(places.into()), rows)
 }
 
-/// Joins small batches for an aggregate that has an accumulator for each group. Such an accumulator has a high cost per call: a
-/// t-digest, for example, is merged in each call.
+/// Coalesces small batches for an aggregate that has an accumulator for each group. Such an accumulator has a high cost per call:
+/// a t-digest, for example, is merged in each call.
 pub(super) struct Deferred {
     inner: GroupsAccumulatorAdapter,
     rows: Option<BufferedRows>,
@@ -100,7 +100,7 @@ impl Deferred {
         Self { inner, rows: None, groups: 0 }
     }
 
-    /// Passes the buffered rows on, and returns the accumulators.
+    /// Flushes the buffered rows to the accumulators, and returns the accumulators.
     fn flushed(&mut self) -> Result<&mut GroupsAccumulatorAdapter> {
         if let Some(mut rows) = self.rows.take() {
             let (groups, columns) = rows.take()?;

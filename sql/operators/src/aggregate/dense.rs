@@ -21,7 +21,7 @@ const MAX_WIDTH_PER_ROW: u64 = 128;
 /// Maximum number of rows of states per possible key. With more rows, a hash table takes much less memory than the buffered
 /// states.
 const MAX_ROWS_PER_KEY: u64 = 4;
-/// Row count and range width up to which the two ratio limits above do not apply.
+/// Row count and range width up to which `MAX_WIDTH_PER_ROW` and `MAX_ROWS_PER_KEY` do not apply.
 const SMALL: u64 = 1 << 16;
 /// Size of one group's key and group number, in bytes.
 const GROUP_BYTES: usize = 12;

@@ -1,5 +1,5 @@
-//! `count(DISTINCT)`, `sum(DISTINCT)`, `mode`, `quantile_disc` and `histogram` for many groups. A group's state is the list of its
-//! distinct values. For the last three functions, a second list says how often each value occurs.
+//! `count(DISTINCT)`, `sum(DISTINCT)`, `mode`, `quantile_disc` and `histogram` for many groups. A group's state is the list of
+//! its distinct values. For the last three functions, a second list says how often each value occurs.
 //!
 //! A single hash table holds all (group, value) pairs. The accumulators of single groups instead keep one set per group, which
 //! takes kilobytes even for a single string.
@@ -41,7 +41,8 @@ enum Statistic {
     Histogram(FieldRef),
     /// The most frequent value. Of several such values, it is the first in this order.
     Mode(SortOptions),
-    /// The first value in this order that the given fraction of the rows does not come after.
+    /// A discrete quantile: the first value, in the given order, at which the cumulative fraction of rows reaches the given
+    /// fraction.
     Quantile(SortOptions, f64),
 }
 
@@ -49,7 +50,7 @@ pub(super) struct DistinctValues {
     statistic: Statistic,
     value_type: DataType,
     pairs: KeyTable,
-    /// Number of rows with each pair. Empty unless the statistic needs it.
+    /// Number of rows with each (group, value) pair. Empty unless the statistic needs it.
     frequencies: Vec<i64>,
     /// Number of distinct values in each group.
     counts: Vec<i64>,

@@ -21,17 +21,17 @@ use crate::NONE;
 use crate::gather::{fill_nulls, indices, take};
 use crate::sort::words::{has_words, lower_least, ordered_words};
 
-/// Number of candidates beyond two for each group at which they are compared.
+/// The buffered candidate rows are reduced to one per group once they exceed two per group by this number.
 const SPARE_CANDIDATES: usize = 16 << 10;
 
 pub(super) struct FirstValues {
-    /// The order in which the wanted row comes first.
+    /// The sort order, chosen so that the row to return for each group sorts first.
     order: Vec<SortOptions>,
     is_last: bool,
     ignores_nulls: bool,
     seen_rows: u64,
     least_words: Vec<u64>,
-    /// The columns of the candidates are the value, and then the sort keys.
+    /// The rows that may still become a group's result. Their columns are the value, followed by the sort keys.
     candidates: BufferedRows,
 }
 
@@ -66,7 +66,8 @@ impl FirstValues {
         let mut best = vec![NONE; self.least_words.len()];
         for (row, group) in groups.into_iter().enumerate() {
             let best = &mut best[group as usize];
-            // Without an order, a row becomes a candidate only if it beats all earlier candidates.
+            // Without `ORDER BY`, a group's latest candidate is its best, because a row is buffered only if it beats all earlier
+            // candidates.
             if *best == NONE || self.order.is_empty() || keys.compare(row, *best as usize).is_lt() {
                 *best = row as u32;
             }

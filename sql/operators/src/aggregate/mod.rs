@@ -43,11 +43,11 @@ use crate::substitute::Algorithm;
 use crate::task::{Task, batch_of, batches_of, evaluate, slices};
 use crate::{Batches, Expr, MAX_ROWS, Plan};
 
-/// Maximum number of groups in the direct table of a partial aggregate whose rows keep returning to old groups.
+/// Maximum number of groups that a partial aggregate holds if its keys need no hashing and new rows often belong to older groups.
 const MAX_PARTIAL_GROUPS: usize = 4 << 20;
-/// Rows count as returning to old groups if at least one in this number does.
+/// A batch counts as revisiting older groups if at least one in this many rows belongs to such a group.
 const MAX_ROWS_PER_REVISIT: usize = 32;
-/// Number of rows of each batch that are sampled to see whether they return to old groups.
+/// Number of rows sampled from each batch to estimate how many of its rows belong to older groups.
 const REVISIT_SAMPLE_ROWS: usize = 2 << 10;
 
 #[derive(Debug)]
@@ -285,8 +285,8 @@ impl Aggregate {
 }
 
 impl Groups {
-    /// Returns whether a partial aggregate should emit these groups. A large hash table would miss the CPU caches as often as the
-    /// final aggregate does, so only a direct table may grow beyond `max_groups`.
+    /// Returns whether a partial aggregate should emit its groups now. Only a table that is indexed without hashing may grow
+    /// beyond `max_groups`, because a large hash table would miss the CPU caches as often as the final aggregate does.
     fn is_full(&self, max_groups: usize) -> bool {
         self.table.len() > if self.is_revisited && self.table.is_direct() { MAX_PARTIAL_GROUPS } else { max_groups }
     }

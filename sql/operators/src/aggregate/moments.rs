@@ -122,7 +122,7 @@ fn block_sum(term: impl Fn(usize) -> f64) -> f64 {
 
 type StateColumn = fn(&mut Moments) -> &mut f64;
 
-/// The state columns of each family of functions. The count precedes them.
+/// The state columns that follow the count in a variance. The next constants list them for the other functions.
 const VARIANCE: &[StateColumn] = &[|of| &mut of.mean_y, |of| &mut of.yy];
 const COVARIANCE: &[StateColumn] = &[|of| &mut of.mean_y, |of| &mut of.mean_x, |of| &mut of.xy];
 const CORRELATION: &[StateColumn] =
@@ -140,7 +140,8 @@ impl GroupedMoments {
     pub(super) fn of(function: &str) -> Option<Self> {
         let new = |columns, result: fn(&Moments) -> Option<f64>| Self { columns, result: Some(result), groups: Vec::new() };
         Some(match function {
-            // The planner gives `corr` this name. Under its own name, it has other states if it is grouped.
+            // The planner renames `corr` to `_plain_corr`, because `DataFusion`'s own `corr` uses a different state format with
+            // `GROUP BY`.
             "_plain_corr" => new(CORRELATION, Moments::correlation),
             "var" => new(VARIANCE, Moments::sample_variance),
             "stddev" => new(VARIANCE, |of| of.sample_variance().map(f64::sqrt)),

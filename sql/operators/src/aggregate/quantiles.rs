@@ -16,7 +16,8 @@ pub(super) enum Quantile {
     Deviation,
 }
 
-/// Returns the rank, from 0, of the first of `rows` rows that the given fraction of them does not come after.
+/// Returns the zero-based rank of a discrete quantile: the first of `rows` sorted rows at which the cumulative fraction reaches
+/// `fraction`.
 pub(super) fn discrete_rank(rows: i64, fraction: f64) -> i64 {
     ((rows as f64 * fraction * (1.0 - RANK_TOLERANCE)).ceil() as i64 - 1).max(0)
 }
@@ -57,8 +58,8 @@ impl Quantile {
     }
 }
 
-/// Returns the value at `rank`, and either the value at the next rank or the same one again. Only values without counts are
-/// reordered.
+/// Returns the values at `rank` and at `rank + 1` in sorted order, or the value at `rank` twice if `wants_next` is false.
+/// Reorders `values` only if `counts` is `None`.
 fn neighbours(values: &mut [f64], counts: Option<&[i64]>, rank: i64, wants_next: bool) -> Option<(f64, f64)> {
     let Some(counts) = counts else {
         let (_, &mut low, above) = values.select_nth_unstable_by(rank as usize, f64::total_cmp);

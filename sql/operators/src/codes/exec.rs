@@ -19,7 +19,7 @@ use super::values::NumberedRows;
 use crate::task::batch_of;
 use crate::{Expr, MAX_ROWS, Plan};
 
-/// The distinct values of the group keys that one build side supplies.
+/// The distinct values of the group keys that the build side of one join supplies.
 ///
 /// Its memory is released when the plan is dropped. Like the join's own table, it fails the statement if it does not fit.
 pub(super) struct Dictionary {
@@ -65,7 +65,7 @@ impl Dictionary {
 
 #[derive(Clone, Debug)]
 enum Direction {
-    /// Appends the code of the given columns.
+    /// Appends a column with the dictionary code of each row's values in the given columns.
     Encode(Arc<Dictionary>, Vec<usize>),
     /// Replaces the first columns, which hold the codes of these dictionaries, by the original keys.
     Decode(Vec<Arc<Dictionary>>),
@@ -80,7 +80,7 @@ pub(super) struct CodesExec {
 }
 
 impl CodesExec {
-    /// Appends the code of `columns` to `input`, and replaces the columns in `unread` by placeholders.
+    /// Appends a column with the dictionary code of `columns` to `input`, and replaces the columns in `unread` by placeholders.
     pub(super) fn encode(input: &Plan, columns: Vec<usize>, unread: &[usize], dictionary: &Arc<Dictionary>) -> Plan {
         let mut fields = input.schema().fields().to_vec();
         for &at in unread {
@@ -92,7 +92,7 @@ impl CodesExec {
         Self::plan(Arc::clone(input), Direction::Encode(Arc::clone(dictionary), columns), Arc::new(properties))
     }
 
-    /// Turns `groups` into the output of the `original` aggregate.
+    /// Decodes the dictionary codes in `groups` back to key values, so that the output matches that of the `original` aggregate.
     pub(super) fn decode(groups: Plan, dictionaries: Vec<Arc<Dictionary>>, original: &Plan) -> Plan {
         Self::plan(groups, Direction::Decode(dictionaries), Arc::clone(original.properties()))
     }
@@ -126,7 +126,8 @@ impl CodesExec {
     }
 }
 
-/// If `plan` decodes keys and `column` follows all of them, returns the position of that column in the plan's input.
+/// Maps an output column of a key-decoding operator to its position in the operator's input. Returns `None` if `plan` is
+/// another operator, or if `column` does not come after all decoded keys.
 pub(crate) fn result_before_decoding(plan: &Plan, column: usize) -> Option<usize> {
     let Direction::Decode(dictionaries) = &plan.downcast_ref::<CodesExec>()?.direction else { return None };
     let positions = || dictionaries.iter().flat_map(|dictionary| &dictionary.positions);

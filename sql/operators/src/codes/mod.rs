@@ -1,4 +1,4 @@
-//! Groups by codes in place of the columns that come from the build side of a join.
+//! Groups by integer dictionary codes in place of the columns that come from the build side of a join.
 //!
 //! ```text
 //!                                     Decode: code -> name, city
@@ -45,13 +45,13 @@ use crate::keys::KeyTable;
 use crate::texts::is_text;
 use crate::{CompactBatchesExec, Expr, Plan, TopRowsExec};
 
-/// Makes aggregates group by codes in place of the strings of a join's build side.
+/// Makes aggregates group by integer dictionary codes in place of the strings of a join's build side.
 pub(crate) fn group_by_codes(plan: Plan) -> Result<Plan> {
     rewritten(plan, true)
 }
 
-/// Rewrites all aggregates of a plan. Codes hash to other partitions than their values do, so `may_repartition` must be false if
-/// an operator above may rely on which partition has a row.
+/// Rewrites all aggregates of a plan to group by dictionary codes. A code hashes to a different partition than its value, so
+/// `may_repartition` must be false if an operator above may rely on the partitioning.
 fn rewritten(plan: Plan, may_repartition: bool) -> Result<Plan> {
     if plan.is::<RecursiveQueryExec>() {
         return Ok(plan);
@@ -79,7 +79,7 @@ pub(crate) fn as_partial(plan: &Plan) -> Option<&AggregateExec> {
     plan.downcast_ref::<AggregateExec>().filter(|aggregate| *aggregate.mode() == AggregateMode::Partial)
 }
 
-/// Rewrites the last step of an aggregate, and the steps below it.
+/// Rewrites a final aggregate, and the partial aggregate below it, to group by dictionary codes.
 fn by_codes(plan: &Plan) -> Option<Plan> {
     let last = plan.downcast_ref::<AggregateExec>()?;
     if matches!(last.mode(), AggregateMode::Single | AggregateMode::SinglePartitioned) {
@@ -93,7 +93,7 @@ fn by_codes(plan: &Plan) -> Option<Plan> {
     let (states, dictionaries) = if let Some(partial) = as_partial(states) {
         over_coded_rows(partial)?
     } else {
-        // The partial aggregate is below the join.
+        // The partial aggregate was pushed below the join, so encode the keys of the joined states instead.
         let coded = CodedRows::new(states, last.group_expr(), state_columns.clone().collect())?;
         let columns = coded.keys.into_iter().chain(state_columns.clone().map(|at| column(states, at)));
         (Arc::new(ProjectionExec::try_new(columns, coded.rows).ok()?) as Plan, coded.dictionaries)
@@ -110,7 +110,7 @@ fn by_codes(plan: &Plan) -> Option<Plan> {
     Some(CodesExec::decode(regrouped(last, keys, states)?, dictionaries, plan))
 }
 
-/// Rewrites an aggregate whose input is rows, as opposed to states.
+/// Rewrites an aggregate over raw rows (not partial states) to group by dictionary codes.
 fn over_coded_rows(aggregate: &AggregateExec) -> Option<(Plan, Vec<Arc<Dictionary>>)> {
     let arguments = aggregate.aggr_expr().iter().flat_map(|function| function.expressions());
     let operands: Vec<Expr> = arguments.chain(aggregate.filter_expr().iter().flatten().cloned()).collect();
@@ -139,7 +139,8 @@ struct CodedRows {
 }
 
 impl CodedRows {
-    /// Encodes the keys of each build side that contributes a string. The aggregate also reads the columns in `read`.
+    /// Dictionary-encodes the group keys that come from a join's build side, for each build side that supplies a string key.
+    /// `read` lists the other columns that the aggregate reads.
     fn new(rows: &Plan, grouping: &PhysicalGroupBy, mut read: Vec<usize>) -> Option<Self> {
         let schema = rows.schema();
         let type_of = |column: usize| schema.field(column).data_type().clone();

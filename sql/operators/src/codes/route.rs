@@ -1,4 +1,4 @@
-//! Carries a code from the build side of a join up through the operators above it.
+//! Carries a column of dictionary codes from the build side of a join up through the operators above it.
 //!
 //! The code becomes the last column of each operator, and all other columns keep their positions. So no expression has to be
 //! rewritten. An encoded column that nothing else reads stays as a placeholder of the type NULL, which costs nothing to copy.
@@ -46,7 +46,8 @@ struct Usage {
 }
 
 impl Usage {
-    /// Returns `None` for an operator through which no code can be carried.
+    /// Describes how `plan` uses its input columns. Returns `None` if a column of dictionary codes cannot be passed through the
+    /// operator.
     fn of(plan: &Plan) -> Option<Self> {
         let of_input = |input: usize, columns: Vec<usize>| columns.into_iter().map(move |column| (input, column));
         let selected = |all: Vec<Option<InputColumn>>, kept: Option<&[usize]>| match kept {
@@ -88,8 +89,8 @@ fn joined_columns(join: &HashJoinExec, left: &Plan, right: &Plan) -> Vec<Option<
     build_join_schema(&left.schema(), &right.schema(), join.join_type()).1.iter().map(input_column).collect()
 }
 
-/// Returns the depth below `plan` of the highest join whose build side supplies a column. All such joins lie on one path of probe
-/// sides, so the depth identifies the join.
+/// Finds the highest join whose build side supplies `column`, and returns its depth below `plan`. The search descends only
+/// through the probe sides of joins, so the depth identifies the join.
 pub(super) fn build_side_of(plan: &Plan, column: usize) -> Option<usize> {
     match Usage::of(plan)?.copied[column]? {
         (0, _) if plan.is::<HashJoinExec>() => Some(0),
@@ -97,8 +98,8 @@ pub(super) fn build_side_of(plan: &Plan, column: usize) -> Option<usize> {
     }
 }
 
-/// Appends the code of `columns` to the output of `plan`. The columns must come from one build side. Those in `unread` may become
-/// placeholders.
+/// Appends a column with the dictionary code of `columns` to the output of `plan`. The columns must come from one build side.
+/// Those in `unread` may become placeholders.
 pub(super) fn with_code(plan: &Plan, columns: &[usize], unread: &[usize], dictionary: &Arc<Dictionary>) -> Option<Plan> {
     let Usage { copied, mut read } = Usage::of(plan)?;
     read.extend(copied.iter().enumerate().filter(|(at, _)| !unread.contains(at)).filter_map(|(_, source)| *source));

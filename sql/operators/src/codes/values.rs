@@ -17,7 +17,8 @@ pub(super) struct NumberedRows {
     /// The distinct values of `unique_column` if there is such a column, and otherwise the distinct rows.
     table: KeyTable,
     unique_column: Option<usize>,
-    /// The rows while they have a unique column. Each batch is listed with the number of its first row.
+    /// The buffered rows, kept here for as long as one column has no duplicates. Each batch is paired with the number of its
+    /// first row.
     batches: Vec<(u32, Vec<ArrayRef>)>,
     batch_bytes: usize,
     types: Vec<DataType>,
@@ -38,7 +39,7 @@ impl NumberedRows {
         self.table.bytes() + self.batch_bytes
     }
 
-    /// Returns the number of each row. Equal rows have the same number.
+    /// Adds the rows of `columns`, and returns the id assigned to each row. Equal rows get the same id.
     pub(super) fn add(&mut self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
         if let Some(at) = self.unique_column {
             let first = self.len();

@@ -1,4 +1,5 @@
-//! Hash joins: inner, outer, semi and anti. The left input is the build side (`table.rs`), and each batch of the right one probes it (`probe.rs`).
+//! Hash joins: inner, outer, semi and anti. The left input is the build side (`table.rs`), and each batch of the right one probes
+//! it (`probe.rs`).
 //!
 //! Partitions that share a table also share the future that builds it. Every waiting partition polls the future, so dropping one
 //! partition does not block the others, and a build error reaches all partitions. The table is freed when the plan is dropped.

@@ -70,7 +70,7 @@ impl<'a> Probe<'a> {
         gather(&self.join.schema, &self.join.columns, self.table, Some(&self.batch), output)
     }
 
-    /// Returns the output for the whole batch, if each row's candidate is its only match.
+    /// Returns the join output for the whole probe batch, for the case in which each probe row matches at most one build row.
     fn with_unique_keys(&mut self) -> Result<RecordBatch> {
         self.table.mark_matched(&self.candidates);
         self.row = self.batch.num_rows();
@@ -82,7 +82,8 @@ impl<'a> Probe<'a> {
         gather(&self.join.schema, &self.join.columns, self.table, Some(&self.batch), output)
     }
 
-    /// Ends the probe, and pairs rows with their first candidates: either the rows that have one, or those that have none.
+    /// Finishes probing the batch. If `has_candidate` is true, pairs each probe row with the first build row that has its key, if
+    /// any. Otherwise, returns the probe rows whose key has no build row.
     fn first_pairs(&mut self, has_candidate: bool) -> Pairs {
         let mut build = std::mem::take(&mut self.candidates);
         self.row = build.len();
@@ -109,7 +110,8 @@ impl<'a> Probe<'a> {
         if next_rows.is_empty() || (!has_filter && matches!(self.join.kind, JoinType::RightSemi | JoinType::RightAnti)) {
             return self.first_pairs(true);
         }
-        // A left semi or anti join only needs to know whether a build row has a match, so each chain is walked only once.
+        // A left semi or anti join only needs to know whether a build row has a match, so the list of build rows for each key is
+        // traversed only once.
         let skips_matched = !has_filter && matches!(self.join.kind, JoinType::LeftSemi | JoinType::LeftAnti);
         let mut pairs = Pairs { build: Vec::with_capacity(max_pairs), probe: Vec::with_capacity(max_pairs) };
         while let Some(candidate) = self.candidates.get_mut(self.row) {

@@ -121,7 +121,7 @@ impl JoinTable {
                 Ok(rows)
             }
             Index::Hashed(table) if self.first_rows.is_empty() => table.find(keys),
-            // A key that contains NULL has no chain, unless the join treats NULLs as equal.
+            // A key that contains NULL matches no build row, unless the join treats NULLs as equal.
             Index::Hashed(table) => Ok(table.find(keys)?.into_iter().map(|number| first_row(number as usize)).collect()),
         }
     }

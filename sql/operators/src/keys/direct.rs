@@ -11,17 +11,19 @@ use crate::gather::{PREFETCH_ROWS, fill_nulls};
 use crate::sort::words::{bounds, has_distinct_words, words};
 use crate::{MAX_ROWS, NONE};
 
-/// Number of slots up to which the array may be used, however few of them are occupied.
+/// Number of slots up to which keys may index an array directly, however few of its slots are occupied.
 const SMALL_SLOTS: usize = 512 << 10;
 /// Number of slots up to which the array is assumed to be in the CPU caches.
 const CACHED_SLOTS: usize = 32 << 10;
-/// Maximum number of slots per key in a larger array, which then takes about as much memory as a hash table.
+/// Maximum number of slots per key once the array exceeds `SMALL_SLOTS`. The array then takes about as much memory as a hash
+/// table.
 const MAX_SLOTS_PER_KEY: usize = 16;
 /// Maximum number of slots per row seen so far. This bounds the cost of clearing the array.
 const MAX_SLOTS_PER_ROW: usize = 32;
 
 pub(super) struct DirectIndex {
-    /// The least and the greatest word that each column may have, or `None` while a column has had only NULLs.
+    /// The inclusive range of values, mapped to `u64`, that the index covers for each column. `None` while a column has had only
+    /// NULLs.
     ranges: Vec<Option<(u64, u64)>>,
     /// The key number in each slot, or [`NONE`]. Empty while the array is not in use.
     numbers: Vec<u32>,
@@ -100,12 +102,13 @@ impl DirectIndex {
     }
 }
 
-/// Returns whether all words lie in a narrow range. Unlike comparisons of 64 bits, subtractions are vectorised on every processor.
+/// Returns whether all `words` lie in `least..=greatest`, which must be a narrow range. It uses subtraction because, unlike
+/// 64-bit comparison, that is vectorised on every processor.
 fn covers((least, greatest): (u64, u64), words: &[u64]) -> bool {
     words.iter().fold(0, |signs, &word| signs | word.wrapping_sub(least) | greatest.wrapping_sub(word)) >> 63 == 0
 }
 
-/// Returns the number of different digits of a column, including the digit of NULL.
+/// Returns the number of values in `range`, plus one for NULL.
 fn digits(range: Option<(u64, u64)>) -> u64 {
     range.map_or(1, |(least, greatest)| (greatest - least).saturating_add(2))
 }

@@ -3,8 +3,8 @@
 //! A fixed-width value takes its own bits, plus one bit that marks NULL. A string takes the two words of its Arrow view. For a
 //! long string (more than 12 bytes), the second word is a hash of the bytes, and the table also compares the bytes themselves.
 //!
-//! A table begins with a *narrow* layout, in which 64-bit values and decimals take exactly one word, and one rare value stands for
-//! NULL. It changes to the wide layout when it meets that value, or a decimal that needs more bits.
+//! A table begins with a *narrow* layout, in which 64-bit values and decimals take exactly one word, and one rare value stands
+//! for NULL. It changes to the wide layout when it meets that value, or a decimal that needs more bits.
 
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use datafusion::common::hash_utils::RandomState;
 
 use crate::texts::{Texts, is_text};
 
-/// The first word of a NULL string. No string is that long.
+/// Marks a NULL string in the first 64-bit word of its packed form. That word holds the length, and no real string is this long.
 const NULL_TEXT: u64 = u64::MAX;
-/// The value that stands for NULL in a narrow layout. It is arbitrary.
+/// An arbitrary sentinel value that represents NULL in key layouts without a separate NULL flag.
 pub(super) const NULL_WORD: i64 = -0x7A3C_19E5_D284_6B0F;
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ enum Place {
         value: usize,
         null: usize,
     },
-    /// A column that takes one word of a narrow layout.
+    /// A column that takes exactly one 64-bit word, with a sentinel value for NULL.
     Word {
         word: usize,
     },

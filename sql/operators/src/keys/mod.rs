@@ -236,8 +236,8 @@ impl KeyTable {
         hashes
     }
 
-    /// Sets the `numbers` of most of the known keys among the rows from `first` on. Returns the positions in `numbers` of the
-    /// other rows, in ascending order.
+    /// Fast path of a look-up for the rows from `first` on, which finds most existing keys and writes their ids to `numbers`.
+    /// Returns the positions in `numbers` of the unresolved rows, in ascending order.
     #[inline(always)]
     fn find_most(
         &self,
@@ -274,7 +274,8 @@ impl KeyTable {
         (0..count).map(move |at| usize::from(others[at]))
     }
 
-    /// Sets a bit in the difference of each row that has another long string than the key with the row's number.
+    /// Compares each row's long (not inlined) strings with those of its candidate key in `numbers`. Makes the row's entry in
+    /// `differences` non-zero if they differ.
     fn compare_texts(&self, packed: &PackedKeys, first: usize, numbers: &[u32], differences: &mut [u64]) {
         for (text, values) in packed.texts.iter().enumerate() {
             let mut known = [None; STEP_ROWS];

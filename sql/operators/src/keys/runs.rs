@@ -12,7 +12,7 @@ use crate::task::slices;
 const SAMPLE_ROWS: usize = 64;
 /// Minimum number of rows in a batch that is searched for runs.
 const MIN_ROWS: usize = 1 << 10;
-/// Minimum mean length of the runs in the sample.
+/// Minimum mean length of the runs of equal keys in a sample for the whole batch to be searched for runs.
 const MIN_RUN_ROWS: usize = 8;
 
 /// Returns, for each row except the first, whether any key differs from that of the previous row.
@@ -22,7 +22,8 @@ pub(crate) fn changes(keys: &[ArrayRef], rows: usize) -> Result<BooleanBuffer> {
     })
 }
 
-/// Returns the result of `number` for `keys`. If the keys come in runs, `number` sees only the first row of each run.
+/// Assigns an id to each row of `keys` by calling `number`. If adjacent rows form long runs of equal keys, only the first row of
+/// each run is passed to `number`.
 pub(super) fn by_runs(keys: &[ArrayRef], number: impl FnOnce(&[ArrayRef]) -> Result<Vec<u32>>) -> Result<Vec<u32>> {
     let rows = keys[0].len();
     if rows < MIN_ROWS || changes(&slices(keys, &(0..SAMPLE_ROWS)), SAMPLE_ROWS)?.count_set_bits() > SAMPLE_ROWS / MIN_RUN_ROWS {

@@ -11,14 +11,15 @@ use crate::gather::PREFETCH_ROWS;
 
 const WINDOW: usize = 4;
 const EMPTY: u32 = u32::MAX;
-/// Capacity per key from which nearly every key is in its home slot.
+/// Ratio of capacity to keys at which collisions are so rare that nearly every key is in the slot that its hash selects.
 pub(super) const SPARSE_CAPACITY: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Slots {
-    /// The home slots, whose count is a power of two, followed by the rest of the last home slot's window.
+    /// The slots that a hash can select, whose count is a power of two, followed by a few extra slots for probing past the last
+    /// of them.
     slots: Vec<u32>,
-    /// Number of home slots minus one, which is also the mask of a slot's number.
+    /// Number of slots that a hash can select, minus one. It is also the mask that extracts the key number from a slot.
     mask: u32,
 }
 
@@ -58,14 +59,15 @@ impl Slots {
         prefetch_index(&self.slots, self.home(hash));
     }
 
-    /// Returns the number of a key in the window of `hash` that has the same tag. If there is none, the result is greater than
-    /// any key's number.
+    /// Probes the first few slots for `hash`, and returns the number of a key whose stored hash bits match. If there is none, the
+    /// result is greater than any key's number.
     #[inline]
     fn candidate(&self, hash: u64) -> u32 {
         self.window(hash).into_iter().fold(NONE, |least, slot| least.min(slot ^ self.tag(hash)))
     }
 
-    /// Guesses the `numbers` of the hashes from `first` on, in an index that has `len` keys. Every guess is some key's number.
+    /// Fills `numbers` with a candidate key number for each hash from `first` on. A candidate may be wrong, but is always less
+    /// than `len`, the number of keys in the index.
     #[inline(never)]
     pub(super) fn candidates(&self, hashes: &[u64], first: usize, len: usize, numbers: &mut [u32]) {
         let last = len as u32 - 1;
@@ -81,7 +83,7 @@ impl Slots {
         }
     }
 
-    /// Returns the first free slot in the window of `hash`, if the window proves that no key has this hash.
+    /// Probes the first few slots for `hash`, and returns the first free one if these slots prove that no key has this hash.
     #[inline]
     fn vacancy(&self, hash: u64) -> Option<usize> {
         let free = self.window(hash).into_iter().rev().fold(0, |bits, slot| bits << 1 | u32::from(slot == EMPTY));

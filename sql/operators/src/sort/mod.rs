@@ -42,18 +42,19 @@ use crate::{Batches, Expr, Plan};
 
 /// Minimum limit for which this sort is used, in rows. `DataFusion`'s heap is faster for smaller limits.
 const MIN_LIMIT: usize = 4 << 10;
-/// Multiple of the limit at which the buffered rows are sorted to drop those beyond the limit. Selection cannot drop ties.
+/// Once the buffer holds this many times the limit, its rows are sorted and truncated to the limit. This is needed because the
+/// cheaper filtering by a pivot row cannot drop ties.
 const LIMIT_FACTOR: usize = 4;
-/// Estimated working memory per sorted row, in bytes: the row's record, and its share of the temporary copies of a bucket. Tables
-/// of distinct strings are not included.
+/// Estimated working memory per sorted row, in bytes: the row's encoded sort key, and its share of the radix sort's temporary
+/// copies. Tables of distinct strings are not included.
 const RECORD_BYTES: usize = 40;
 
 #[derive(Debug)]
 pub(crate) struct Sort {
     keys: LexOrdering,
-    /// The ranks of the rows to return. Without a limit, the range ends at `usize::MAX`.
+    /// The positions, in sorted order, of the rows to return. Without a limit, the range ends at `usize::MAX`.
     wanted: Range<usize>,
-    /// Whether the keys can be compared with a pivot.
+    /// Whether the key types allow dropping unwanted rows before the sort, by comparing them with a pivot row.
     can_select: bool,
     /// The dynamic filter of the scan below the sort, which all partitions share.
     filter: Option<Arc<DynamicFilterPhysicalExpr>>,
@@ -80,7 +81,7 @@ impl Sort {
         let mut wanted = self.wanted.clone();
         let hand_over = |rows, wanted| Ok(sliced(task.hand_over(rows)?, wanted));
         let mut kept = KeptRows::default();
-        // No row after this pivot is wanted.
+        // The cut-off row, once one is known. Rows that sort after it are beyond the limit.
         let mut last: Option<Pivot> = None;
         let mut narrowed_rows = wanted.end.max(select::MIN_ROWS / 2);
         while let Some(mut batch) = input.try_next().await? {
@@ -219,8 +220,8 @@ pub fn sort_once(plan: Plan) -> Result<Plan> {
     .data()
 }
 
-/// Returns whether a single sort can replace `merge`. The merge may rely on a key that is constant within each partition. The
-/// sorts below the merge omit such a key.
+/// Returns whether a single sort can replace `merge`. It cannot if the merge orders by a key that the per-partition sorts omit
+/// because the key is constant within each partition.
 fn is_in_order(sort: &Plan, merge: &SortPreservingMergeExec) -> bool {
     sort.equivalence_properties().ordering_satisfy(merge.expr().clone()).unwrap_or(false)
 }

@@ -1,4 +1,5 @@
-//! A page at a deep `OFFSET`. The limit runs the sort below it, which then selects the page's rows and sorts only those.
+//! Executes a `LIMIT` with a large `OFFSET` together with the sort below it, so that the requested rows are selected first and
+//! only they are sorted.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ pub(crate) struct Page {
     sort: Arc<Sort>,
 }
 
-/// Returns the ranks of the rows that `plan` returns, if it is a limit with a deep offset.
+/// Returns the range of input positions that `plan` returns, if it is a limit with a large offset.
 fn ranks(plan: &Plan) -> Option<Range<usize>> {
     let limit = plan.downcast_ref::<GlobalLimitExec>().filter(|limit| limit.skip() >= MIN_LIMIT)?;
     Some(limit.skip()..limit.skip().checked_add(limit.fetch()?)?)

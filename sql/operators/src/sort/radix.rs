@@ -53,7 +53,7 @@ fn distribute<const N: usize>(records: &mut [[u64; N]], scratch: &mut Vec<[u64; 
     let first = records[0];
     let differing =
         records.iter().fold([0; N], |bits, record| std::array::from_fn(|word| bits[word] | (record[word] ^ first[word])));
-    // Records that are not sorted differ somewhere.
+    // The records are not yet sorted, so they must differ in at least one word.
     let word = differing.iter().position(|&bits| bits != 0).unwrap_or(0);
     let top = differing[word].ilog2() + 1;
     let bits = records.len().ilog2().min(MAX_DIGIT_BITS).min(top);

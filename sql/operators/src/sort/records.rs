@@ -1,7 +1,7 @@
 //! Encodes rows as fixed-width records that can be sorted as unsigned integers.
 //!
-//! Each row becomes a record of up to four words: its keys, in as few bits as their ranges need, and then its position. With ages from 20 to
-//! 70 and 200 countries, `ORDER BY country, age DESC` takes 8 bits for the country's rank and 6 for `70 - age`.
+//! Each row becomes a record of up to four words: its keys, in as few bits as their ranges need, and then its position. With ages
+//! from 20 to 70 and 200 countries, `ORDER BY country, age DESC` takes 8 bits for the country's rank and 6 for `70 - age`.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,8 @@ use crate::gather::fill_nulls;
 use crate::texts::is_text;
 
 const MAX_RECORD_BITS: u32 = 4 * 64;
-/// Number of bits reserved for a rank that replaces all the remaining keys if they do not fit in the record.
+/// Number of bits reserved in a fixed-width sort record for the keys that do not fit in it. These keys are replaced by the row's
+/// rank when ordered by them.
 const RANK_BITS: u32 = 32;
 
 /// Builds the sort records of a sequence of batches.
@@ -37,7 +38,7 @@ struct Field {
 enum Code {
     /// One bit that orders NULL before or after all values.
     Null { is_first: bool },
-    /// The distance of a value's word from `first`, which is the word of the value that sorts first.
+    /// The value, mapped to an order-preserving `u64` and stored as its distance from `first`, the value that sorts first.
     Value { first: u64 },
 }
 
@@ -73,7 +74,7 @@ impl Records {
         (self.position_bits + self.fields.iter().map(|field| field.bits).sum::<u32>()).div_ceil(64)
     }
 
-    /// Builds the records of the next batch, without their positions.
+    /// Encodes the sort keys of the next batch as fixed-width records. The bits for the row positions are left unset.
     pub(super) fn next_keys<const N: usize>(&mut self, rows: usize) -> Result<Vec<[u64; N]>> {
         let mut records = vec![[0; N]; rows];
         let mut used_bits = 0;

@@ -57,7 +57,7 @@ pub(super) fn sorted<const N: usize>(
         let mut collected = Vec::new();
         while left > 0 {
             let timer = compute_time.timer();
-            // Each step visits all runs, so a step takes enough rows to amortize that cost.
+            // Each iteration visits all input batches, so take enough rows at a time to amortize that cost.
             let mut count = 0;
             while end < sizes.len() && count < batch_rows.max(32 * rests.len()) {
                 count += sizes[end];

@@ -20,9 +20,10 @@ use crate::gather::interleave;
 use crate::task::{KeptRows, Task, evaluate, slices};
 
 const SAMPLE_ROWS: usize = 4 << 10;
-/// Distance of a pivot from the range, in rows of the sample. It is at least four standard deviations of a rank in the sample.
+/// Safety margin between a pivot and the wanted range, in rows of the sorted sample. It is at least four standard deviations of a
+/// rank in the sample.
 const MARGIN: usize = 128;
-/// Minimum number of rows that are narrowed down. Fewer rows are sorted just as quickly.
+/// Minimum number of rows for which unwanted rows are dropped before sorting. With fewer rows, sorting them all is just as fast.
 pub(super) const MIN_ROWS: usize = 8 * SAMPLE_ROWS;
 
 /// The sort keys of one row, each as an array of length 1.

@@ -19,7 +19,7 @@ pub(crate) fn has_words(data_type: &DataType) -> bool {
     }
 }
 
-/// Returns whether different values of `array` are guaranteed to have different words.
+/// Returns whether different values of `array` are guaranteed to map to different `u64` sort keys (words).
 pub(crate) fn has_distinct_words(array: &ArrayRef) -> bool {
     match array.data_type() {
         DataType::Decimal128(..) => array.to_data().buffer::<i128>(0).iter().all(|&value| i64::try_from(value).is_ok()),
@@ -27,13 +27,13 @@ pub(crate) fn has_distinct_words(array: &ArrayRef) -> bool {
     }
 }
 
-/// Returns an order-preserving word for each row: if `a < b`, then `word(a) <= word(b)`. The word of a NULL is arbitrary. The
-/// type must [have words](has_words).
+/// Returns an order-preserving `u64` (a word) for each row: if `a < b`, then `word(a) <= word(b)`. The word of a NULL is
+/// arbitrary. The type must [have words](has_words).
 pub(crate) fn words(array: &ArrayRef) -> Result<Vec<u64>> {
     map_words(array, |word| word)
 }
 
-/// Applies `f` to the [word](words) of each row, in the loop that computes the words.
+/// Maps each row to its order-preserving [`u64`](words) and applies `f` to it, in a single loop.
 pub(crate) fn map_words<R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R) -> Result<Vec<R>> {
     fn map<T: ArrowNativeType, R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R, word: impl Fn(T) -> u64) -> Vec<R> {
         array.to_data().buffer::<T>(0)[..array.len()].iter().map(move |&value| f(word(value))).collect()
@@ -62,7 +62,7 @@ pub(crate) fn map_words<R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R) -> Res
     })
 }
 
-/// Returns a word for each row, such that a row with a smaller word sorts earlier under `options`.
+/// Returns a `u64` for each row, such that a row with a smaller value sorts earlier under `options`.
 pub(crate) fn ordered_words(array: &ArrayRef, options: SortOptions) -> Result<Vec<u64>> {
     let inversion = if options.descending { u64::MAX } else { 0 };
     let mut words = map_words(array, move |word| word ^ inversion)?;
@@ -80,8 +80,8 @@ pub(crate) fn bounds(words: &[u64], nulls: Option<&NullBuffer>) -> Option<(u64, 
     (least <= greatest).then_some((least, greatest))
 }
 
-/// Lowers the least word of each row's group to the row's word, and returns a mask of the rows that then have their group's least
-/// word. `index` converts the group of a row to a position in `least`.
+/// Updates each group's minimum in `least` with the rows' `words`, and returns a mask of the rows that equal their group's new
+/// minimum. `index` converts a row's group to a position in `least`.
 pub(crate) fn lower_least<G: Copy + Eq>(
     least: &mut [u64],
     groups: &[G],
@@ -90,7 +90,8 @@ pub(crate) fn lower_least<G: Copy + Eq>(
 ) -> BooleanBuffer {
     let blocks = || groups.chunks(BLOCK_ROWS).zip(words.chunks(BLOCK_ROWS));
     let mut lower = |group: G, word: u64| least[index(group)] = least[index(group)].min(word);
-    // A block of one group is represented by its least word. Any other block is represented by 0, which no group's word is below.
+    // Record the minimum of each block whose rows are all in one group, so that the second pass can skip the block if its group
+    // has a smaller value. Other blocks keep 0, and are never skipped.
     let mut of_blocks = vec![0; blocks().len()];
     for ((groups, words), of_block) in blocks().zip(&mut of_blocks) {
         if let Some(group) = only_value(groups) {

@@ -1,4 +1,4 @@
-//! Computes an upper bound for the groups in each hash bucket, and finds the buckets that may hold the first groups.
+//! Computes an upper bound for the groups in each hash bucket, and finds the buckets that may hold the top-k groups.
 
 use std::cmp::Reverse;
 
@@ -18,9 +18,10 @@ use crate::task::evaluate;
 const BUCKETS: usize = 1 << u16::BITS;
 /// The bound of a bucket without rows.
 const EMPTY: i64 = i64::MIN;
-/// Minimum number of buckets with rows. A table of fewer groups fits the CPU caches.
+/// Minimum number of non-empty hash buckets for pruning to be worthwhile. With fewer groups, the aggregate's table fits in the
+/// CPU caches anyway.
 const MIN_USED_BUCKETS: usize = BUCKETS / 4;
-/// Bounds are used only if they keep at most one in this number of the buckets with rows.
+/// Minimum factor by which pruning must reduce the number of non-empty hash buckets. Otherwise all rows are kept.
 const MIN_REDUCTION: usize = 4;
 /// Factor that turns the floats of a sum into fixed-point scores. The score of a float below `MAX_FLOAT` fits 64 bits.
 const FLOAT_SCALE: f64 = 65_536.0;
@@ -36,7 +37,7 @@ pub(super) enum Measure {
     Extreme,
 }
 
-/// The order of an aggregate's groups, in terms of its input.
+/// Describes how a top-k query ranks an aggregate's groups, using expressions over the aggregate's input.
 #[derive(Clone, Debug)]
 pub(super) struct Ranking {
     pub(super) keys: Vec<Expr>,
@@ -48,7 +49,7 @@ pub(super) struct Ranking {
     pub(super) places: usize,
 }
 
-/// Rows with their buckets, and the bounds of these buckets.
+/// Buffered rows with the hash bucket of each row, and an upper bound on the aggregate value of the groups in each bucket.
 #[derive(Default)]
 pub(super) struct BucketedRows {
     pub(super) batches: Vec<(RecordBatch, Vec<u16>)>,
@@ -56,9 +57,9 @@ pub(super) struct BucketedRows {
 }
 
 impl Ranking {
-    /// Returns a score for each row, and the rows that have none. A group with a greater sum or maximum of scores comes earlier.
-    /// Returns `None` if a term of a sum does not fit 64 bits. The terms of a sum of floats are rounded up if `rounding` is 1, and
-    /// down if it is -1.
+    /// Converts each row's aggregate argument to an integer score, and returns the scores with their null buffer. A group ranks
+    /// higher if the sum or maximum of its scores is greater. Returns `None` if a term of a sum does not fit in 64 bits. Float
+    /// terms are rounded up if `rounding` is 1, and down if it is -1.
     fn scores(&self, batch: &RecordBatch, rounding: f64) -> Result<Option<(Vec<i64>, Option<NullBuffer>)>> {
         let values = evaluate([&self.value], batch)?.remove(0);
         let scores = match self.measure {
@@ -71,16 +72,18 @@ impl Ranking {
                 scaled.map(|value| (value + rounding * (value.abs() * FLOAT_ERROR + 1.0)) as i64).collect()
             }
             Measure::Sum if !has_distinct_words(&values) => return Ok(None),
-            // In descending order, this mapping turns a signed number's word back into the number.
+            // Convert the unsigned sort keys to scores, where greater is better. In descending order, a signed integer's score is
+            // the integer itself.
             _ => ordered_words(&values, self.options)?.into_iter().map(|word| word as i64 ^ i64::MAX).collect(),
         };
         Ok(Some((scores, values.logical_nulls())))
     }
 
-    /// Adds a batch to `rows`. Returns false, and adds nothing, if its values have no bounds.
+    /// Adds a batch to `rows`. Returns false, and adds nothing, if no upper bound can be computed for its values.
     pub(super) fn add(&self, rows: &mut BucketedRows, batch: &RecordBatch) -> Result<bool> {
         let Some((mut scores, nulls)) = self.scores(batch, 1.0)? else { return Ok(false) };
-        // A group that has only NULLs comes first if NULLs do. Its bucket is then always kept.
+        // With `NULLS FIRST`, a group that has only NULLs ranks first. So NULL gets the highest score, and its bucket is always
+        // kept.
         let of_null = if self.options.nulls_first && self.measure != Measure::Count { i64::MAX } else { i64::MIN };
         fill_nulls(&mut scores, nulls.as_ref(), of_null);
         let mut hashes = vec![0; batch.num_rows()];
@@ -100,8 +103,8 @@ impl Ranking {
         if self.measure == Measure::Extreme { bound.max(score) } else { bound.max(0).saturating_add(score.max(0)) }
     }
 
-    /// Returns, for each bucket, whether it may hold one of the first groups of all `parts`. Returns `None` if too few buckets
-    /// can be ruled out.
+    /// Returns, for each hash bucket, whether it may hold one of the top-k groups across all `parts`. Returns `None` if too few
+    /// buckets can be ruled out.
     pub(super) async fn winners(&self, parts: &[&BucketedRows]) -> Result<Option<Vec<bool>>> {
         let mut bounds = vec![EMPTY; BUCKETS];
         for part in parts {
@@ -122,7 +125,7 @@ impl Ranking {
         Ok((winners.iter().filter(|&&wins| wins).count() * MIN_REDUCTION <= used.len()).then_some(winners))
     }
 
-    /// Aggregates the groups of the chosen buckets, and returns the score of the group in the last wanted place.
+    /// Aggregates the groups in the chosen hash buckets, and returns the k-th best score, where k is the query's limit.
     async fn threshold(&self, parts: &[&BucketedRows], is_chosen: &[bool]) -> Result<Option<i128>> {
         let mut groups = KeyTable::new(&self.key_types);
         let mut totals: Vec<Option<i128>> = Vec::new();
@@ -165,7 +168,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the keys that are kept for the first two groups. Two partitions have the `special` rows and 15,000 groups of 1.
+    /// Returns the keys that survive pruning for the top two groups. Each of two input partitions has the `special` rows, and
+    /// 15,000 groups with the value 1.
     fn kept(measure: Measure, options: SortOptions, special: &[(i64, Option<i64>)]) -> Option<Vec<i64>> {
         let column = |at| Arc::new(Column::new("", at)) as Expr;
         let ranking =

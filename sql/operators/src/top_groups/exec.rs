@@ -1,7 +1,9 @@
-//! The operator that buffers the input of an aggregate until all partitions have ended, and then drops the rows that cannot win.
+//! The operator that buffers the input of an aggregate until all partitions have ended, and then drops the rows that cannot
+//! belong to the top-k groups.
 //!
-//! The last partition to end chooses the buckets, while the others wait. A partition that gives up releases them all. After an
-//! error or a panic in one partition, the exchange above fails the statement, which drops the waiting partitions.
+//! The last partition to finish chooses which hash buckets to keep, while the others wait. If any partition abandons pruning, all
+//! stop waiting. After an error or a panic in one partition, the exchange above fails the statement, which drops the waiting
+//! partitions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,8 +22,8 @@ use crate::compact_batches::{coalesced, own};
 use crate::task::{Budget, KeptRows, Task, cancellable};
 use crate::{Batches, Expr, Plan};
 
-/// Number of rows of all partitions from which bounds are computed. A partition checks whether its bounds rule anything out when
-/// it has this many rows itself, and again whenever its rows have grown by `CHECK_FACTOR`.
+/// Minimum total number of rows, over all partitions, for pruning groups by their upper bounds. A partition checks whether
+/// pruning is effective when it has this many rows itself, and again whenever its rows have grown by `CHECK_FACTOR`.
 const MIN_ROWS: usize = 128 << 10;
 const CHECK_FACTOR: usize = 8;
 /// Maximum size of the rows that all partitions buffer together, in bytes.
@@ -33,10 +35,10 @@ struct Progress {
     rows: usize,
     /// Number of partitions that have read all their input.
     ended: usize,
-    /// The rows of the partitions that have also computed their bounds.
+    /// The buffered rows of each partition that has finished reading and has computed the upper bounds of its hash buckets.
     parts: Vec<Arc<BucketedRows>>,
     is_decided: bool,
-    /// Whether each bucket is kept, or `None` if all rows are.
+    /// For each hash bucket, whether its rows are kept. `None` if no rows are dropped.
     winners: Option<Arc<[bool]>>,
 }
 
@@ -73,7 +75,8 @@ impl TopGroupsExec {
         Ok(kept.followed_by(input))
     }
 
-    /// Reads this partition into `kept`, and computes its bounds. Returns `None` as soon as all rows have to be passed on.
+    /// Reads this partition into `kept`, and computes an upper bound for each hash bucket. Returns `None` as soon as pruning is
+    /// abandoned, in which case all rows must be passed on.
     async fn bucketed(
         &self,
         input: &mut Batches,
@@ -118,7 +121,7 @@ impl TopGroupsExec {
         Ok(Some(rows))
     }
 
-    /// Adds this partition's rows to those of the others, and waits until the buckets are chosen.
+    /// Shares this partition's rows with the other partitions, and waits for the decision on which hash buckets to keep.
     async fn winners(&self, rows: &Arc<BucketedRows>) -> Result<Option<Arc<[bool]>>> {
         let mut parts = Vec::new();
         self.progress.send_modify(|progress| {
@@ -137,7 +140,7 @@ impl TopGroupsExec {
         self.progress.send_replace(Progress { is_decided: true, winners, ..Progress::default() });
     }
 
-    /// Waits until `condition` holds, or the decision is made.
+    /// Waits until `condition` holds, or until it has been decided which rows to keep.
     async fn until(&self, condition: impl Fn(&Progress) -> bool) {
         // This cannot fail, because `self` keeps the sender alive.
         _ = self.progress.subscribe().wait_for(|progress| progress.is_decided || condition(progress)).await;

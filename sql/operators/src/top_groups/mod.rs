@@ -37,11 +37,11 @@ use crate::keys::KeyTable;
 use crate::sort::words::has_words;
 use crate::{Expr, Plan, TopRows, TopRowsExec};
 
-/// Maximum limit for which groups are dropped.
+/// Largest `LIMIT` for which groups outside the top k are pruned before aggregation.
 const MAX_PLACES: usize = 1 << 10;
 
-/// Inserts the operator below each aggregate of which only the first groups are wanted. The operator compares the rows of all
-/// partitions, so the plan must run on one node.
+/// Inserts a pruning operator below each aggregate whose output is sorted and limited to the top k groups. The operator compares
+/// the rows of all partitions, so the plan must run on one node.
 pub(crate) fn keep_top_groups(plan: Plan) -> Result<Plan> {
     plan.transform_down(|plan| {
         if plan.is::<RecursiveQueryExec>() {
@@ -62,7 +62,8 @@ fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
     replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
 }
 
-/// Returns `plan` with the operator inserted, if `key` is the result of an aggregate at the top of the plan.
+/// Returns `plan` with the top-k pruning operator inserted, if the sort `key` is the result of an aggregate at the top of the
+/// plan.
 fn below(plan: &Plan, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
         let key = PhysicalSortExpr::new(projection.projection_expr().unproject_expr(&key.expr).ok()?, key.options);
@@ -99,7 +100,8 @@ fn key_over(key: &Expr, value: Expr) -> Option<Expr> {
     if key.is::<Column>() { Some(value) } else { Arc::clone(key).with_new_children(vec![value]).ok() }
 }
 
-/// Drops most of the finished `groups` that are not among the first by the column `at`, so that few keys are decoded.
+/// Drops most of the aggregated `groups` that are not in the top `places` by the column `at`, so that fewer dictionary-encoded
+/// keys have to be decoded.
 fn first_rows(groups: &Plan, at: usize, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
     let columns: Vec<_> = (0..groups.schema().fields().len()).map(|at| column(groups, at)).collect();
     let sort_key = (key_over(&key.expr, Arc::clone(&columns[at].0))?, "__sort_key".to_owned());
@@ -108,7 +110,8 @@ fn first_rows(groups: &Plan, at: usize, key: &PhysicalSortExpr, places: usize) -
     Some(Arc::new(ProjectionExec::try_new(columns, Arc::new(TopRowsExec::try_new(Arc::new(with_key), rows).ok()?)).ok()?))
 }
 
-/// Describes how the input of `aggregate` ranks its groups, if the function at index `at` has bounds in the order of `key`.
+/// Describes how to rank the groups of `aggregate` by its function at index `at`. Returns `None` if the function's result cannot
+/// be bounded in the sort direction of `key`.
 fn ranking(aggregate: &AggregateExec, at: usize, key: &PhysicalSortExpr, places: usize) -> Option<Ranking> {
     let schema = aggregate.input().schema();
     let is_partial = *aggregate.mode() == AggregateMode::Partial;

@@ -1,4 +1,5 @@
-//! Tracks the smallest sort key words of each window partition, which determine the rows that can still be among the top rows.
+//! Tracks the smallest sort keys (mapped to `u64`) of each window partition, which determine the rows that can still be among the
+//! top rows.
 
 use std::sync::Arc;
 
@@ -14,16 +15,16 @@ use crate::gather::mask_of;
 use crate::keys::KeyTable;
 use crate::sort::words::{lower_least, ordered_words};
 
-/// Maximum number of places that the table may have in excess of the rows it has seen. Beyond this limit, most partitions are too
-/// small for any row to be dropped.
+/// Maximum number by which the table's entries (partitions times the rank limit) may exceed the rows seen. Beyond this limit,
+/// most window partitions are too small for any row to be dropped.
 const SPARE_PLACES: usize = 1 << 20;
 
-/// The smallest sort key words seen so far in each window partition.
+/// The smallest sort keys, mapped to `u64`, seen so far in each window partition.
 pub(super) struct Leaders {
     rows: TopRows,
     /// The table that numbers the partitions, or `None` if all rows are in one partition.
     partitions: Option<KeyTable>,
-    /// The smallest words of each partition in ascending order, with `rows.places` entries per partition.
+    /// The smallest sort keys of each partition in ascending order, with `rows.places` entries per partition.
     words: Vec<u64>,
     seen_rows: usize,
 }
@@ -48,7 +49,7 @@ impl Leaders {
         self.words.len() <= (self.seen_rows + SPARE_PLACES).min(MAX_ROWS)
     }
 
-    /// Returns a word for each row, such that a row with a smaller word sorts earlier.
+    /// Maps each row's sort key to a `u64`, such that a row with a smaller value sorts earlier.
     pub(super) fn words(&self, batch: &RecordBatch) -> Result<Vec<u64>> {
         ordered_words(batch.column(self.rows.key), self.rows.options)
     }
@@ -74,10 +75,11 @@ impl Leaders {
         Ok(Candidates { batch: own(&filter_record_batch(batch, &leading)?)?, partitions })
     }
 
-    /// Inserts each word among the smallest words of its partition.
+    /// Updates each window partition's list of smallest sort keys with the keys in `words`.
     fn insert(&mut self, partitions: &[u32], words: &[u64]) {
         let TopRows { places, is_dense, .. } = self.rows;
-        // This also brings the partitions' words into the processor's caches.
+        // Visit only the rows that can still rank high enough. Finding them also loads their partitions' entries into the CPU
+        // caches.
         for row in self.leading(partitions, words).values().set_indices() {
             let least = &mut self.words[partitions[row] as usize * places..][..places];
             let word = words[row];
@@ -92,8 +94,8 @@ impl Leaders {
         }
     }
 
-    /// Returns a mask of the rows that can still be among the top rows: those whose word is at most the word in their partition's
-    /// last place.
+    /// Returns a mask of the rows that can still be among the top k of their partition, because their sort key is at most the
+    /// k-th smallest seen so far.
     pub(super) fn leading(&self, partitions: &[u32], words: &[u64]) -> BooleanArray {
         let places = self.rows.places;
         let last_places = self.words.get(places - 1..).unwrap_or_default();

@@ -28,7 +28,7 @@ pub use self::rule::KeepTopRows;
 use crate::keys::KeyTable;
 use crate::sort::words::has_words;
 
-/// Maximum supported rank. The limit is small because inserting a word shifts all greater words of its partition.
+/// Maximum supported rank. The limit is small because inserting a sort key shifts all greater keys kept for its partition.
 const MAX_PLACES: usize = 128;
 
 /// Describes which rows of each window partition are wanted. Columns are given by index.
@@ -40,7 +40,7 @@ pub struct TopRows {
     pub options: SortOptions,
     /// Maximum rank of a wanted row.
     pub places: usize,
-    /// Whether rows with equal keys share one place, as for `dense_rank`.
+    /// Whether rows with equal keys share one rank, as for `dense_rank`.
     pub is_dense: bool,
 }
 

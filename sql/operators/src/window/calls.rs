@@ -35,7 +35,7 @@ enum Function {
     PercentRank,
     CumulativeDistribution,
     Tile(u64),
-    /// `lead`, and `lag` with a negative offset.
+    /// `lead` or `lag`. `lag` is represented by negating the offset.
     Shift {
         value: Expr,
         offset: i64,
@@ -87,7 +87,8 @@ impl Call {
         };
         let constant = |argument: &Expr| argument.downcast_ref::<Literal>().map(|literal| literal.value().clone());
         let positive = |argument: &Expr| offset(&constant(argument)?).filter(|&number| number > 0);
-        // `DataFusion` shows this option only in the `Debug` output, where it follows all texts of the user.
+        // `DataFusion` exposes `IGNORE NULLS` only in its `Debug` output. Take the last match, because user-supplied strings come
+        // earlier and could contain the same text.
         let ignores_nulls = format!("{function:?}").rsplit_once("ignore_nulls: ")?.1.starts_with("true");
         let function = match (function.fun().name(), function.args()) {
             ("row_number", []) => Function::RowNumber,
@@ -137,7 +138,7 @@ impl Call {
             Function::Tile(tiles) => {
                 let mut numbers = Vec::with_capacity(batch.num_rows());
                 for rows in partitions.iter().map(|partition| partition.len() as u64) {
-                    // The first tiles take the rows that are left over.
+                    // If the rows do not divide evenly, the first `ntile` buckets get one extra row each.
                     for tile in 1..=rows.min(*tiles) {
                         numbers.extend(std::iter::repeat_n(tile, (rows / tiles + u64::from(tile <= rows % tiles)) as usize));
                     }
@@ -174,10 +175,10 @@ impl Call {
     }
 }
 
-/// The rows that the offset of a function counts.
+/// The rows that count towards a window function's offset: all rows, or only the non-NULL rows with `IGNORE NULLS`.
 enum CountedRows {
     All,
-    /// The rows that are not NULL, and the number of such rows before each row and before the end.
+    /// The indices of the non-NULL rows, and for each position (including the end) the number of non-NULL rows before it.
     Valid {
         rows: Vec<u32>,
         before: Vec<u32>,
@@ -196,7 +197,8 @@ impl CountedRows {
         Self::Valid { rows: nulls.inner().set_indices_u32().collect(), before }
     }
 
-    /// Returns the counted row at `place`. The first one from `start` on has the place 0 or 1, and the last one before it has -1.
+    /// Returns the index of the row at offset `place` from `start`, skipping ignored NULLs. Both 0 and 1 mean the first row at or
+    /// after `start`, and -1 means the last row before it.
     #[inline]
     fn nth(&self, start: usize, place: i64) -> Option<u32> {
         let distance = place - i64::from(place > 0);

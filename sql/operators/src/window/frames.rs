@@ -124,8 +124,9 @@ fn in_units(distance: &ScalarValue, key: &DataType) -> Option<i64> {
     }
 }
 
-/// Returns, for each row, the first row of its partition whose key is at least `offset` further along the order. For the end of a
-/// frame, the key must be more than `offset` further. The bounds of a NULL enclose the NULLs.
+/// Computes one bound of each row's `RANGE` frame. A start is the partition's first row whose key is at least `offset` past the
+/// current key in sort order. An end (`is_end`) is the first row that is more than `offset` past it. The frame of a NULL key
+/// covers the rows with NULL keys.
 fn range_bounds(partitions: &Runs, key: &SortColumn, offset: i64, is_end: bool) -> Result<Vec<u32>> {
     let options = key.options.unwrap_or_default();
     let in_order = |key: i128| if options.descending { !key } else { key };
@@ -133,7 +134,7 @@ fn range_bounds(partitions: &Runs, key: &SortColumn, offset: i64, is_end: bool) 
         Some(decimals) => decimals.values().iter().copied().map(in_order).collect(),
         None => words(&key.values)?.into_iter().map(|word| in_order(word.into())).collect(),
     };
-    // No decimal of 38 digits comes near these values.
+    // Represent NULL by an extreme `i128`, which is far outside the range of any 38-digit decimal.
     let of_null = if options.nulls_first { i128::MIN } else { i128::MAX - 1 };
     fill_nulls(&mut keys, key.values.nulls(), of_null);
     let mut bound = 0;

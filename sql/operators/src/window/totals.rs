@@ -1,7 +1,7 @@
 //! Aggregates over whole partitions, such as `sum(x) OVER (PARTITION BY k)`, without a sort.
 //!
-//! The operator reads the input of the sort below it. It buffers and groups these rows, and then appends the results of each row's
-//! group. The rows stay unsorted, so no operator above may rely on their order. If they do not fit in memory, the sort runs
+//! The operator reads the input of the sort below it. It buffers and groups these rows, and then appends the results of each
+//! row's group. The rows stay unsorted, so no operator above may rely on their order. If they do not fit in memory, the sort runs
 //! after all.
 
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::substitute::{Algorithm, SubstituteExec};
 use crate::task::{KeptRows, Task, batch_of, cancellable, evaluate, source_of};
 use crate::{Batches, Expr, Plan, groups_accumulator};
 
-/// The functions whose accumulators for many groups need no correction.
+/// The supported aggregates. Their grouped accumulators give correct results as they are.
 const FUNCTIONS: [&str; 10] = ["count", "sum", "avg", "min", "max", "median", "var", "var_pop", "stddev", "stddev_pop"];
 
 #[derive(Debug)]
@@ -73,7 +73,8 @@ impl PartitionTotals {
             let states: usize = accumulators.iter().map(|accumulator| accumulator.size()).sum();
             if !kept.fit(&budget) || !budget.resize(kept.bytes + table.bytes() + states) {
                 let sorted = sort.hand_over(kept.followed_by(input))?;
-                // `DataFusion`'s operator would hold all rows, whereas `Window` holds only a few partitions at a time.
+                // Prefer this crate's `Window` as the fallback. It holds only a few partitions at a time, whereas `DataFusion`'s
+                // operator would hold all rows.
                 return match Window::of(&task.original) {
                     Some(window) => Ok(Arc::new(window).output(task, sorted)),
                     None => task.hand_over(sorted),

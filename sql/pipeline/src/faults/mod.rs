@@ -1,7 +1,8 @@
 //! Reproduces the library bugs that this project works around. Each test fails once its bug is fixed upstream, and names the code
 //! to delete.
 //!
-//! Sessions here are plain `DataFusion`, without any of our rules. Each workaround names its upstream issues in its module's documentation.
+//! Sessions here are plain `DataFusion`, without any of our rules. Each workaround names its upstream issues in its module's
+//! documentation.
 
 mod expressions;
 mod operators;

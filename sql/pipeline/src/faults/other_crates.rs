@@ -1,4 +1,5 @@
-//! Faults whose workarounds are part of the scan, of arithmetic or of the server's planning, and so live in those crates.
+//! Reproduces the library bugs whose workarounds are in other crates: in the scan, in checked arithmetic, or in the server's
+//! planning.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -94,7 +95,8 @@ async fn constants_change_their_meaning() {
     .await;
 }
 
-/// The workarounds are in `sql/functions/src/corrections.rs`.
+/// Checks that some `DataFusion` functions still differ from those of other databases. The workarounds are in
+/// `sql/functions/src/corrections.rs`.
 #[tokio::test]
 async fn functions_differ_from_other_databases() {
     assert_still_wrong(&[
@@ -226,12 +228,13 @@ async fn a_nested_loop_join_that_spills_needs_one_right_partition() {
     assert_eq!(count_rows("SELECT * FROM range(2)").await.unwrap(), 100);
     match count_rows("SELECT * FROM range(2) UNION ALL SELECT * FROM range(3)").await {
         Ok(rows) => assert_ne!(rows, 100, "Delete `CoalesceNestedLoopInput` of rules/joins.rs."),
-        // A version that refuses to spill such a join needs the rule too.
+        // If `DataFusion` refuses to spill this join and runs out of memory instead, the workaround is still needed.
         Err(error) => assert!(matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)), "{error}"),
     }
 }
 
-/// These faults need a cluster or a race, so a new version of the library has to be tried by hand.
+/// Fails when `datafusion-distributed` is upgraded. Reproducing its known bugs takes a cluster or a race, so a new version must
+/// be checked by hand.
 #[test]
 fn datafusion_distributed_is_the_version_with_known_faults() {
     assert!(

@@ -1,8 +1,8 @@
 //! Chooses each join's build side, whether its inputs are partitioned by key, and whether it spills.
 //!
-//! `DataFusion` would choose both from the statistics of physical operators, which lose track after a few joins. So the query planner puts a
-//! [`JoinChoice`] above each logical join, and applies it to the operator that `DataFusion` makes of that join. `EXPLAIN` shows the choices with
-//! their estimates.
+//! `DataFusion` would choose the build side and the partitioning from the statistics of physical operators, which become
+//! unreliable after a few joins. So the query planner puts a [`JoinChoice`] above each logical join, and applies it to the
+//! operator that `DataFusion` makes of that join. `EXPLAIN` shows the choices with their estimates.
 
 use std::fmt;
 use std::sync::Arc;

@@ -3,7 +3,8 @@
 //! Each rule works around a library. A test in `faults/other_crates.rs` says when to delete it. Upstream:
 //!
 //! - [`YieldInJoins`]: <https://github.com/apache/datafusion/issues/19358>.
-//! - [`CoalesceNestedLoopInput`]: <https://github.com/apache/datafusion/issues/22641>, <https://github.com/apache/datafusion/issues/24764>.
+//! - [`CoalesceNestedLoopInput`]: <https://github.com/apache/datafusion/issues/22641>,
+//!   <https://github.com/apache/datafusion/issues/24764>.
 //! - [`HideLimitsFromStages`]: <https://github.com/datafusion-contrib/datafusion-distributed/issues/708>.
 
 use std::sync::Arc;

@@ -66,7 +66,7 @@ pub async fn optimize_joins(
     state: &SessionState,
     mut note: impl FnMut(&LogicalPlan, &str),
 ) -> Result<LogicalPlan> {
-    // This comes first, since ordering joins reads the footers of all scans.
+    // Answer `count(*)` from table metadata first, because ordering the joins reads the Parquet footers of all remaining scans.
     let plan = stated_counts::replace(plan, state).await?;
     let has_join = has_join(&plan)?;
     lazy_tables::load_columns(&plan, has_join).await?;

@@ -1,4 +1,5 @@
-//! Embeds a client's scan predicate in a SQL statement. This is needed because a scan of a granted view runs as a statement.
+//! Embeds a client's scan predicate in a SQL statement. This is needed because a scan of a view that restricts the caller's
+//! access runs as a statement.
 //!
 //! The predicate is already planned, so it stays hidden in a placeholder call until the analyzer has corrected the function calls
 //! that came from SQL text.
@@ -18,7 +19,8 @@ use flightcache_proto::predicate::Predicate;
 
 use super::StepBound;
 
-/// Adds the exact part of a predicate to the `WHERE` of a plain `SELECT`, whose plan is not yet analysed.
+/// Adds a scan predicate, without its optional dynamic filters, to the `WHERE` clause of a plain `SELECT`. The plan must not be
+/// analysed yet.
 pub fn with_predicate(plan: LogicalPlan, predicate: &Predicate) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Limit(_) | LogicalPlan::Projection(_) => {

@@ -67,7 +67,7 @@ fn counts_all_rows(expr: &Expr) -> bool {
 }
 
 /// Returns the scan that produces a plan's rows, and the filter directly above the scan. Returns `None` for a filter above a
-/// granted view's barrier, because that filter must not be evaluated on hidden partitions.
+/// view's security barrier, because that filter must not be evaluated on hidden partitions.
 fn filtered_scan(mut plan: &LogicalPlan) -> Option<(&TableScan, Option<&Expr>)> {
     while matches!(plan, LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_)) || is_barrier(plan) {
         plan = plan.inputs().first()?;

@@ -1,6 +1,6 @@
-//! Limits the CPU time of `levenshtein`, which the allocation guard cannot interrupt.
+//! Limits the CPU time of `levenshtein`, which cannot be interrupted by the check that runs on each memory allocation.
 //!
-//! The guard can stop a call only when it allocates. `levenshtein` compares each character of one value with each character of
+//! That check can stop a call only when it allocates. `levenshtein` compares each character of one value with each character of
 //! another without allocating, which takes most of an hour for two values of 1 MB. The function therefore processes its rows in
 //! slices, and rejects any row that needs too many steps.
 
@@ -22,7 +22,7 @@ use flightcache_frontend::error::{Because as _, Cause};
 const MAX_ROW_STEPS: i64 = 1 << 29;
 const SLICE_STEPS: i64 = 1 << 24;
 
-/// Rewrites calls of `levenshtein` to the sliced function, which has the same name.
+/// Rewrites calls of `levenshtein` to a version of the same name that limits its CPU time.
 #[derive(Debug)]
 pub struct StepBound;
 

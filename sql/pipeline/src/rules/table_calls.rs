@@ -17,7 +17,7 @@ use flightcache_dialect::walk::PlanWalks as _;
 pub fn with_distinct_calls(plan: LogicalPlan, is_named: fn(&dyn TableProvider) -> bool) -> Result<LogicalPlan> {
     let mut calls: Vec<Arc<dyn TableSource>> = Vec::new();
     let renamed = plan.transform_up_with_subqueries_dyn(|node| match node {
-        // The files of a cached table are found by the name of its scan.
+        // Do not rename the scan of a cached table, because its files are looked up by that name.
         LogicalPlan::TableScan(scan)
             if scan.table_name.table().ends_with("()")
                 && source_as_provider(&scan.source).is_ok_and(|table| !table.is::<CachedTable>() && !is_named(&*table)) =>

@@ -63,7 +63,8 @@ impl Pipeline {
         let statement = time_travel::parse_statements(tokens, dialect)?.pop_front().unwrap();
         let plan = identifiers::plan_statement(&state, statement, sql).await?;
         let (plan, new_table) = match plan {
-            // `DataFusion` would analyse the query twice, and refuse batches that are more nullable than its first plan.
+            // Run the query of `CREATE TABLE AS` here. `DataFusion` would analyse it twice, and reject batches with nullable
+            // columns that its first plan declared non-nullable.
             LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) => (Arc::unwrap_or_clone(table.input), Some(table.name)),
             LogicalPlan::Ddl(_) => return SessionContext::from(state).execute_logical_plan(plan).await?.collect().await,
             plan => (plan, None),

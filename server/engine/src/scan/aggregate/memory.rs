@@ -43,7 +43,7 @@ impl Share {
         self.memory.all.fetch_add(change, Ordering::Relaxed);
     }
 
-    /// Returns whether the table exceeds a memory limit, so that its states must be sent now.
+    /// Returns whether this table of groups exceeds a memory limit, so that its states must be sent now.
     pub(super) fn is_too_large(&self) -> bool {
         let ResponseMemory { all, own } = &self.memory;
         self.bytes > MIN_BYTES && (own.load(Ordering::Relaxed) > MAX_BYTES || all.load(Ordering::Relaxed) > ALL_BYTES)

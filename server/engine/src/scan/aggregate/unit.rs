@@ -4,7 +4,8 @@
 //! holds the groups of earlier row groups, and returns it afterwards. An error, a panic or an abort drops the aggregator, but
 //! then the response has failed or was dropped too.
 //!
-//! The task never waits for the reader. When it has states to send, it ends and leaves its chunks in a lease.
+//! The task never waits for the consumer of the response. When it has states to send, it ends and leaves its column chunks in a
+//! lease, which lets the cache reclaim their memory if the consumer pauses.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicIsize, Ordering};
@@ -37,15 +38,17 @@ use crate::store::{PinnedChunk, RowGroupRef};
 const ASYNC_SLICE: Duration = Duration::from_millis(1);
 /// Time after which a blocking thread that decodes and aggregates Parquet pages yields its core to other work.
 const BLOCKING_SLICE: Duration = Duration::from_millis(5);
-/// Number of complete groups, which no later row is likely to join, at which the states are sent at the end of a row group.
+/// Number of complete groups that triggers sending the partial states at the end of a row group. A group counts as complete if
+/// later rows are unlikely to belong to it.
 const COMPLETE_GROUPS: usize = 4 << 10;
-/// Number of complete groups at which the states are sent in the middle of a row group.
+/// Number of complete groups (those unlikely to get more rows) that triggers sending the partial states in the middle of a row
+/// group.
 const MAX_COMPLETE_GROUPS: usize = 128 << 10;
-/// A scan stops trying to cache states once the row groups with too many states outnumber the cacheable row groups by this
-/// number.
+/// Threshold at which a scan stops trying to cache partial aggregate states. It is compared with the number of row groups whose
+/// states were too many to cache, minus the number whose states fitted.
 pub(in crate::scan) const MAX_EXCESS_BYPASSES: isize = 3;
-/// A row group with more than this multiple of the cacheable number of states counts as `MAX_EXCESS_BYPASSES` bypasses, because
-/// each further attempt would fill a large table for nothing.
+/// If a row group's states exceed the cacheable number by more than this factor, it counts as `MAX_EXCESS_BYPASSES` failed
+/// attempts to cache. The scan then gives up sooner, because each further attempt would fill a large table for nothing.
 const HOPELESS_STATES: usize = 2;
 
 /// The state that the tasks of one response share.
@@ -55,8 +58,8 @@ pub(super) struct Run {
     pub(super) memory: ResponseMemory,
     /// The aggregators that no task is using. The lock is held only to push or pop.
     idle: Mutex<Vec<Table>>,
-    /// Limits the number of computing tasks, and so of aggregators. A permit's holder waits only for a core.
-    /// A permit is held across awaits, and is acquired only after the row group's chunks are loaded.
+    /// Limits the number of tasks that compute at once, and thus the number of aggregators. A permit is held across awaits. It is
+    /// acquired only after the row group's chunks are loaded, so its holder waits for nothing but a CPU core.
     computing: Arc<CoreShare>,
     excess_bypasses: Arc<AtomicIsize>,
 }
@@ -71,13 +74,15 @@ pub(super) struct Table {
 
 /// The result of an aggregation task.
 pub(super) enum Progress {
-    /// The row group is finished. These are its states, unless they stayed in an idle aggregator.
+    /// The row group is finished. Holds its partial states, or nothing if they remain in an aggregator that later row groups
+    /// reuse.
     Mergeable(Vec<RecordBatch>),
     /// States to send without merging, and the rows of the row group that remain.
     Emitted { states: RecordBatch, memory: Share, rest: Option<Box<Rest>> },
 }
 
-/// The rows of a row group that were not aggregated yet. If the reader pauses and others need the memory, their chunks are loaded again.
+/// The rows of a row group that have not been aggregated yet. If the consumer pauses, their column chunks may be released to free
+/// memory, and are loaded again later.
 pub(super) struct Rest {
     object: usize,
     group: RowGroupRef,
@@ -95,7 +100,7 @@ struct OpenChunks {
 struct Work {
     table: Table,
     chunks: OpenChunks,
-    /// Whether a publisher wants the states, in which case they are not emitted early unless memory requires it.
+    /// Whether the partial states are to be cached. If so, they are emitted before the row group ends only if memory runs short.
     is_wanted: bool,
 }
 
@@ -108,7 +113,8 @@ impl Run {
         Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses: Arc::default() }
     }
 
-    /// Creates a run of another plan for the same response. Both runs share their memory limit and their cores.
+    /// Creates the shared task state for computing a different aggregate within the same response. It shares the memory limit and
+    /// the CPU cores of `self`.
     pub(super) fn over(&self, reader: UnitReader, aggregate: Arc<Aggregate>, excess_bypasses: Arc<AtomicIsize>) -> Self {
         let (memory, computing) = (self.memory.clone(), Arc::clone(&self.computing));
         Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses }
@@ -146,8 +152,8 @@ impl Run {
             };
             let ignores_hints = publisher.ignores_hints() && plan.predicate.as_ref().is_some_and(|filter| filter.has_hints());
             match self.select_and_compute(unit, group.clone(), Some(publisher)).await {
-                // An expression may fail only on rows that the hints remove. The statement succeeds without reuse, so it must
-                // succeed with reuse too.
+                // To make the states cacheable, this attempt ignored the optional dynamic filters, so it may have failed on a row
+                // that they remove. Caching must not make a statement fail, so retry with the filters.
                 Err(error) if ignores_hints && error.kind == ErrorKind::InvalidRequest => {}
                 progress => return progress,
             }
@@ -194,7 +200,7 @@ impl Run {
         self.compute(object, group, selection, chunks, None).await
     }
 
-    /// Opens the next rows that are left, if there are any.
+    /// Opens the column chunks for the next rows of `selection`, or returns `None` if no rows are left.
     async fn open_next(&self, object: usize, group: &RowGroupRef, selection: &mut Selected) -> Result<Option<OpenChunks>> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         if selection.rows.is_empty() {
@@ -206,7 +212,7 @@ impl Run {
         if selection.rows.is_empty() { Ok(None) } else { self.open(object, group, &selection.rows).await.map(Some) }
     }
 
-    /// Opens the selected rows, or their first window if the columns do not fit memory.
+    /// Opens the column chunks for the selected rows. If the columns do not fit in memory, opens only the first range of rows.
     async fn open(&self, object: usize, group: &RowGroupRef, selection: &Selection) -> Result<OpenChunks> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let unit = PlannedUnit::find(plan, object, group)?;
@@ -226,7 +232,8 @@ impl Run {
                 let conversion = Arc::clone(conversion);
                 of_file(*at, Some(Box::new(move |array: &ArrayRef| conversion.apply(array))))
             }
-            // A constant, or the error of a column that cannot be read.
+            // The column is not read from the file. Either it has a constant value, or it is unreadable and this returns its
+            // error.
             source => group.values(source, 1, |_| Err(Error::internal("it is not in the file"))).map(Column::Constant),
         };
         let columns = columns.iter().map(column).collect::<Result<Vec<_>, Error>>()?;
@@ -247,7 +254,8 @@ impl Run {
         publisher: Option<StatesPublisher>,
     ) -> Result<Progress> {
         let mut computing = self.computing.acquire().await?;
-        // Tasks start ahead, before the first row groups have shown how many states there are.
+        // Check again that the states are likely to fit in the cache. This task may have started before earlier row groups showed
+        // how many states to expect.
         let publisher = publisher.filter(|_| self.states_may_fit());
         let is_wanted = publisher.is_some();
         let new = || Table {
@@ -264,7 +272,7 @@ impl Run {
             if chunks.cursor.rows_left() > 0 || selection.is_finished() || table.is_full(is_wanted) {
                 break Some((chunks, computing));
             }
-            // The next window may wait for memory.
+            // Release the chunks and the CPU permit first, because opening the next range of rows may wait for memory.
             drop((chunks, computing));
             let Some(next) = self.open_next(object, &group, &mut selection).await? else { break None };
             chunks = next;
@@ -291,7 +299,7 @@ impl Run {
         let states = self.emit(&mut table)?;
         let mut memory = self.memory.share();
         memory.resize(held_bytes(states.columns()));
-        // The table is empty now, but it remembers whether grouping is worthwhile.
+        // Keep the emptied table for reuse, because it has learned whether grouping is worthwhile.
         self.give_back(table);
         let rest = (!is_finished).then(|| {
             let lease = self.reader.scanner.store.memory().lease();

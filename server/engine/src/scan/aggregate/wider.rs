@@ -1,10 +1,11 @@
 //! Aggregates a row group by more keys than were requested, so that its states also serve other filters (`scan/families/`).
 //!
-//! Wider states cost two or three times as much as the states of a selective filter. So the first statement that wants them
-//! defers most of the work to idle time. A later statement computes the wider states that are still missing.
+//! Grouping by the extra keys costs two or three times as much as aggregating only the rows that pass a selective filter. So the
+//! first statement that needs these wider states defers most of the work until the server is idle. A later statement computes
+//! those that are still missing.
 //!
-//! The wider aggregate sees rows that the filter drops. If it fails, the row group is aggregated as requested, and that outcome
-//! counts.
+//! The aggregate with extra keys also processes rows that the filter would drop. If it fails, its error is ignored, and the row
+//! group is aggregated as originally requested.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,13 +21,13 @@ use crate::scan::families::{Family, Rollup};
 use crate::scan::unit_reader::UnitReader;
 use crate::store::RowGroupRef;
 
-/// Number of rows of a statement that are widened immediately instead of in idle time. Small tables thus never depend on idle
-/// time.
+/// Number of rows per statement that are aggregated by extra keys (for reuse with other filters) immediately, rather than when
+/// the server is idle. Small tables thus never have to wait for idle time.
 const ROWS_AT_ONCE: u64 = 1 << 18;
 
 impl Run {
-    /// Computes and publishes wider states for a unit, and derives the unit's own states from them. Returns `None` if widening is
-    /// not worthwhile, is deferred, or fails.
+    /// Aggregates a row group by extra keys, caches these states for reuse with other filters, and derives the requested states
+    /// from them. Returns `None` if this is not worthwhile, is deferred, or fails.
     pub(super) async fn widened(&self, unit: Unit, group: &RowGroupRef) -> Result<Option<Vec<RecordBatch>>> {
         let planned = self.reader.planned(unit);
         let results = &self.reader.scanner.results;
@@ -34,7 +35,8 @@ impl Run {
         let widen = || {
             (family.is_hopeful(results) && group.populate == Populate::Auto).then_some(())?;
             let (aggregate, columns) = family.widen(planned, &group.footer, &self.reader.scanner)?;
-            // The filter may be that of a granted view, whose hidden rows the caller's expressions must not see.
+            // The filter may belong to a view that hides rows from the caller. The caller's expressions must not be evaluated on
+            // those rows.
             let (layout, _) = aggregate.layout().filter(|(layout, _)| layout.is_plain || !group.meter.is_concealed())?;
             let rollup = Rollup::new(planned.plan, layout)?;
             let applied = Some(rollup.applied(planned)).filter(|applied| *applied != 0)?;
@@ -57,8 +59,8 @@ impl Run {
         Ok(derived)
     }
 
-    /// Returns whether the filter is new, an index leaves the unit few rows, and no earlier unit was worth widening. Caching the
-    /// unit's states would then cost more than computing them.
+    /// Returns whether this row group's partial states are cheaper to compute than to cache. That is assumed if the filter is
+    /// new, an index narrows the row group to a few rows, and no earlier row group was worth aggregating by extra keys for reuse.
     pub(super) fn is_new_lookup(&self, unit: Unit) -> bool {
         let planned = self.reader.planned(unit);
         planned.has_few_candidates()
@@ -66,8 +68,8 @@ impl Run {
                 .is_some_and(|family| family.has_new_conjunct() && family.rows.load(Ordering::Relaxed) == 0)
     }
 
-    /// Schedules the states of this run's only unit to be computed from cached chunks when the server is idle. Returns `None`,
-    /// and schedules nothing, if these states were wanted before.
+    /// Schedules the aggregation of `group` from cached column chunks for when the server is idle. Returns `None`, and schedules
+    /// nothing, if the same states have been requested before.
     fn defer(&self, group: &RowGroupRef, family: &Arc<Family>) -> Option<()> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let unit = plan.units().next()?;
@@ -92,7 +94,8 @@ impl Run {
         Some(())
     }
 
-    /// Returns the states of the plan's only unit, or `None` if they are known to be too many or do not fit in memory at once.
+    /// Returns all partial states of `group`, the plan's only row group. Returns `None` if they are known to be too many, or do
+    /// not fit in memory at once.
     async fn all_states(self: Arc<Self>, group: &RowGroupRef, family: &Family) -> Result<Option<Vec<RecordBatch>>> {
         let plan: &ScanPlan = &self.reader.plan;
         let Some(unit) = plan.units().next() else { return Ok(None) };
@@ -106,7 +109,7 @@ impl Run {
             Progress::Emitted { states, rest: None, .. } => vec![states],
             Progress::Emitted { .. } => return Ok(None),
         };
-        // States that were not published have stayed in their aggregator.
+        // States that were not written to the result cache are still in the aggregator, so collect them from there.
         if let Some(mut table) = self.take_idle().filter(|table| table.has_rows) {
             states.push(self.emit(&mut table)?);
         }

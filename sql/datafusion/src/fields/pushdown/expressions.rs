@@ -1,4 +1,4 @@
-//! Replaces the field accesses in expressions by columns that hold the accessed parts.
+//! Replaces the field accesses in expressions by columns that hold the accessed nested fields, which are called *parts*.
 //!
 //! A path is pushed through any expression that only selects among values: `l[1].x` is the first of the fields `x`, and
 //! `first_value(s).x` is `first_value(s.x)`. Any other expression gets its whole operands, so that a test of a struct can still
@@ -21,7 +21,7 @@ use crate::barrier::cast_never_fails;
 use crate::fields::columns::is_access;
 use crate::markers::Marker;
 
-/// For each column of a plan, the paths of the parts that are used. A column without paths is unused.
+/// For each column of a plan, the paths of the nested fields that are used. A column without paths is unused.
 pub(super) type Needs = Vec<Vec<Path>>;
 
 /// Adds a path unless it is already present, and returns its position.
@@ -40,7 +40,7 @@ pub(super) struct Rewriter<'a> {
     pub(super) variables: Vec<Variable>,
     /// Whether the current expression is evaluated only for some of the rows.
     pub(super) is_conditional: bool,
-    /// Whether parts remain expressions over the whole columns, instead of becoming columns of their own.
+    /// Whether nested field accesses remain expressions over the top-level columns, instead of becoming columns of their own.
     pub(super) is_in_place: bool,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Rewriter<'a> {
         self.part(expr, &[])
     }
 
-    /// Returns a rewritten expression for the part of `expr` at `path`.
+    /// Returns a rewritten expression for the nested field of `expr` at `path`.
     pub(super) fn part(&mut self, expr: Expr, path: &[FieldAccess]) -> Result<Expr> {
         with_stack(|| match expr {
             Expr::Column(column) => self.column(&column, path),
@@ -84,14 +84,15 @@ impl<'a> Rewriter<'a> {
             part_column(&self.schema.qualified_field(at).into(), passed).into()
         };
         if passed.len() < path.len() {
-            // Without the marker, a scan that this expression moved into would turn the cast into a column, computed for all
-            // rows.
+            // Mark the operand as opaque so that the cast stays conditional. Otherwise, if the expression is pushed into a scan,
+            // the scan would compute the cast for all rows.
             Marker::Opaque.put(&mut part);
         }
         Ok(take(part, field, path, passed.len()))
     }
 
-    /// Returns the leading steps of `path` that can be applied to an expression's first operand instead of its `result`.
+    /// Returns the prefix of the field `path` that can be pushed through `expr`, that is, accessed on its first operand instead
+    /// of on its `result`.
     pub(super) fn passed<'p>(&self, expr: &Expr, result: &Field, path: &'p [FieldAccess]) -> Result<&'p [FieldAccess]> {
         let path = to_plain_field(result, path);
         let passes = match expr {
@@ -120,7 +121,7 @@ impl<'a> Rewriter<'a> {
         Ok(shape(&operand).eq(shape(result)) && (from.equals_datatype(&to) || cast_never_fails(&from, &to)))
     }
 
-    /// Rewrites an expression's operands, and applies the [`passed`](Self::passed) steps to the first operand.
+    /// Rewrites an expression's operands, and applies the field accesses in [`passed`](Self::passed) to the first operand.
     fn operands(&mut self, expr: Expr, passed: &[FieldAccess]) -> Result<Expr> {
         let was_conditional = self.is_conditional;
         let variables = self.variables.len();
@@ -156,7 +157,8 @@ impl<'a> Rewriter<'a> {
         Ok(rewritten?.data)
     }
 
-    /// Returns the path to a part from which the lengths of a list of structs can be read. The path is empty for any other type.
+    /// For a list of structs, returns the path of one field that is enough to determine the list lengths. The path is empty for
+    /// any other type.
     pub(super) fn lengths_of(&self, list: &Expr) -> Result<Path> {
         let (_, field) = list.to_field(self.schema)?;
         if !matches!(field.data_type(), DataType::List(_) | DataType::LargeList(_)) {
@@ -167,7 +169,7 @@ impl<'a> Rewriter<'a> {
     }
 }
 
-/// Returns whether an expression may use only a part of an operand.
+/// Returns whether an expression may use only some nested fields of an operand.
 pub(super) fn may_take_part(expr: &Expr) -> bool {
     match expr {
         Expr::ScalarFunction(call) => is_access(&call.func) || counts_items(call),
@@ -175,7 +177,8 @@ pub(super) fn may_take_part(expr: &Expr) -> bool {
     }
 }
 
-/// Returns whether an expression only selects from a column or a variable, so that it can be repeated for each needed part.
+/// Returns whether an expression merely picks values out of a column or a lambda variable, so that it can be duplicated for each
+/// nested field that is needed.
 pub(super) fn is_selection(whole: &Expr) -> bool {
     let mut expr = whole;
     loop {

@@ -18,14 +18,15 @@ use super::expressions::{Rewriter, add, is_selection};
 use super::steps::{FieldAccess, Path, get_field, part_type, take, to_plain_field};
 use crate::fields::{field_of_items, fields_within};
 
-/// Maximum number of lambdas within the expression of a list that is zipped. That expression is repeated for each member, so its
-/// size grows exponentially with the number of lambdas.
+/// Maximum number of lambdas in a list expression that is split into one list per field and then zipped. The expression is
+/// duplicated for each field, so its size grows exponentially with the number of lambdas.
 const MAX_LAMBDAS_IN_LIST: usize = 1;
 
 /// A parameter of a lambda.
 pub(super) struct Variable {
     name: String,
-    /// Paths of the zip members that the lambda has used so far. `None` if the parameter's list is not zipped.
+    /// Paths of the parameter's fields that the lambda has used so far, each of which becomes an argument of `list_zip`. `None`
+    /// if the list is passed to the lambda unchanged.
     members: Option<Vec<Path>>,
 }
 
@@ -60,8 +61,8 @@ impl Rewriter<'_> {
             && matches!(list.get_type(self.schema)?, DataType::List(item) if fields_within(&item).is_some()))
     }
 
-    /// Returns an expression for a part of a lambda parameter. A zipped parameter has no type until [`zipped`](Self::zipped)
-    /// knows all its members.
+    /// Returns an expression for the nested field `path` of a lambda parameter. If the parameter's list is being narrowed, its
+    /// type is set later, once [`zipped`](Self::zipped) knows all the fields used.
     pub(super) fn variable(&mut self, variable: LambdaVariable, path: &[FieldAccess]) -> Result<Expr> {
         let Some(field) = variable.field.clone() else { return internal_err!("the parameter {} has no type", variable.name) };
         let known = self.variables.iter_mut().rfind(|known| known.name == variable.name);
@@ -73,8 +74,8 @@ impl Rewriter<'_> {
         Ok(take(get_field(zipped, &member_name(add(members, passed))), &field, path, passed.len()))
     }
 
-    /// Rewrites a call to run over its zipped list. If the call [`selects_items`], the result is the `passed` part of the
-    /// selected items.
+    /// Rewrites a higher-order call to run over a `list_zip` of only the fields that its lambda uses. If the call
+    /// [`selects_items`], the result is the nested field `passed` of the selected items.
     pub(super) fn zipped(&mut self, call: HigherOrderFunction, passed: &[FieldAccess]) -> Result<Expr> {
         let (_, result) = Expr::HigherOrderFunction(call.clone()).to_field(self.schema)?;
         let Ok([list, Expr::Lambda(Lambda { params, body })]) = <[Expr; 2]>::try_from(call.args) else {

@@ -14,8 +14,8 @@
 //!        TableScan: t
 //! ```
 //!
-//! The name of a part follows from its column and its path. So parts are ambiguous only if their columns are, and equal plans
-//! stay equal.
+//! The column for a nested field is named after its parent column and its path. So such names are ambiguous only if the parent
+//! columns are, and equal plans stay equal after the rewrite.
 //!
 //! Accessing a field cannot fail, and the field of a NULL is NULL. So an access moves through filters, limits, barriers and both
 //! sides of any join. The cast of a variant may fail. The cast stays above any operator that removes rows, and only its path is
@@ -70,8 +70,8 @@ impl QueryPlanner for FieldsPlanner {
     }
 }
 
-/// Returns whether a plan may use only a part of a cached column. For a plan without nested columns, only the scans are
-/// inspected.
+/// Returns whether a plan may use only some nested fields of a cached table's column. For a plan without nested columns, only the
+/// scans are inspected.
 fn may_narrow(plan: &LogicalPlan) -> Result<bool> {
     let scans_nested_column = |node: &LogicalPlan| {
         let LogicalPlan::TableScan(scan) = node else { return false };

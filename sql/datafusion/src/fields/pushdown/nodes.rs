@@ -1,4 +1,4 @@
-//! Passes the needed parts of columns from each node of a plan to its inputs.
+//! Propagates which nested fields are needed from each node of a plan to its inputs.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use super::expressions::{Needs, Rewriter, add, is_selection};
 use super::steps::{FieldAccess, Path, infallible, is_part, part_column, take};
 use super::{scans, unnest};
 
-/// Rewrites a plan so that it keeps all its output columns, while its inputs return only the parts that it uses.
+/// Rewrites a plan so that it keeps all its output columns, while its inputs return only the nested fields that it uses.
 pub(super) fn with_all_columns(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let needs = vec![vec![Path::new()]; plan.schema().fields().len()];
     narrow(plan, &needs).map(Transformed::yes)
 }
 
-/// Rewrites a plan to have a column for each needed part. The result may lack the other columns.
+/// Rewrites a plan to have a column for each nested field in `needs`. The result may lack the other columns.
 fn narrow(plan: LogicalPlan, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     with_stack(|| {
         let schema = Arc::clone(plan.schema());
@@ -33,8 +33,8 @@ pub(super) fn narrow_input(input: Arc<LogicalPlan>, needs: &[Vec<Path>]) -> Resu
     narrow(Arc::unwrap_or_clone(input), needs).map(Arc::new)
 }
 
-/// Passes `needs` to a node's inputs. For each needed part, the result has a column that holds the part or a value that contains
-/// it.
+/// Pushes the required nested fields, `needs`, down to a node's inputs. The resulting plan returns each of these fields, either
+/// as its own column or inside an enclosing value.
 fn pass_on(plan: LogicalPlan, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     match plan {
         LogicalPlan::Projection(node) => projection(node, needs),
@@ -52,8 +52,8 @@ fn pass_on(plan: LogicalPlan, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     }
 }
 
-/// Adds a projection if the plan lacks a needed part, or has a part that is no longer needed. `needs` has one entry for each
-/// column of `schema`.
+/// Adds a projection if the plan lacks a column for a needed nested field, or has such a column that is no longer needed. `needs`
+/// has one entry for each column of `schema`.
 fn take_missing(plan: LogicalPlan, schema: &DFSchema, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     let present: HashSet<Column> = plan.schema().columns().into_iter().collect();
     let mut unused: HashSet<&Column> = present.iter().filter(|column| is_part(&column.name)).collect();
@@ -100,7 +100,7 @@ fn passes_any_columns(Extension { node }: &Extension) -> bool {
         && node.necessary_children_exprs(&[]).is_some_and(|needed| needed.iter().all(Vec::is_empty))
 }
 
-/// Narrows a node whose columns are those of its one input.
+/// Pushes the needed nested fields through a node that has the same columns as its only input.
 fn same_columns(plan: LogicalPlan, needs: Needs) -> Result<LogicalPlan> {
     let input = Arc::clone(plan.inputs()[0].schema());
     let mut rewriter = Rewriter::new(&input, needs);
@@ -204,7 +204,8 @@ fn join(mut node: Join, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     LogicalPlan::Join(node).recompute_schema()
 }
 
-/// Narrows a union. Its columns are matched by position, so each input gets a projection of exactly the needed parts.
+/// Pushes the needed nested fields through a union. Union columns are matched by position, so each input gets a projection of
+/// exactly these fields.
 fn union(node: Union, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     let parts = |from: &DFSchema| {
         let wholes = from.columns().into_iter().zip(node.schema.iter()).zip(needs);

@@ -1,8 +1,8 @@
 //! Pushes field accesses through filters, and finally into scans.
 //!
-//! A filter that the scan can evaluate stays directly above the scan, and the parts are extracted above the filter. For any other
-//! filter that would make the scan return whole columns, so the parts are extracted below the filter. The conjuncts that the scan
-//! can evaluate are still pushed into it, through the projection.
+//! A filter that the scan can evaluate stays directly above the scan, and nested fields are extracted above the filter. With any
+//! other filter, that order would make the scan return whole columns, so the fields are extracted below the filter. The conjuncts
+//! that the scan can evaluate are still pushed into it, through the projection.
 
 use std::sync::Arc;
 

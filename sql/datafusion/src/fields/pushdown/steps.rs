@@ -1,6 +1,7 @@
-//! The steps from a value to one of its parts, and the expressions that take them.
+//! Paths from a value to its nested fields, and the expressions that access these fields.
 //!
-//! A step names a field, whether the value is a struct or a list of structs. So the same steps hold for a list and for its items.
+//! Each step of a path names a field of a struct, or of the structs in a list. So the same path is valid for a list and for its
+//! items.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, LazyLock};
@@ -15,20 +16,20 @@ use crate::amended;
 use crate::fields::columns::is_access;
 use crate::fields::{FIELD_OF_ITEMS, field_of_items, fields_within};
 
-/// Prefix of the names of columns that hold parts.
+/// Name prefix of the generated columns that hold extracted nested fields.
 const PART: &str = "__field.";
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum FieldAccess {
     Field(String),
-    /// A part of a variant, and the function that extracts it.
+    /// A value inside a `VARIANT`, and the function that extracts it.
     Variant(Arc<ScalarUDF>, Extraction),
 }
 
-/// The steps from a value to one of its parts. An empty path means the whole value.
+/// The sequence of accesses that leads from a value to a nested field. An empty path means the whole value.
 pub(super) type Path = Vec<FieldAccess>;
 
-/// Returns the column that holds the part of `whole` at `path`.
+/// Returns the column that holds the nested field of `whole` at `path`.
 pub(super) fn part_column(whole: &Column, path: &[FieldAccess]) -> Column {
     let spelled = |name: &str| {
         if name.chars().all(|c| c.is_alphanumeric() || c == '_') { name.to_owned() } else { format!("{name:?}") }
@@ -90,7 +91,7 @@ pub(super) struct Place<'a> {
     pub(super) is_in_list: bool,
 }
 
-/// Iterates over the fields that a path leads through, for as long as its steps name fields of `whole`.
+/// Iterates over the nested fields of `whole` along `path`. Stops at the first element of the path that does not name a field.
 pub(super) fn places<'a>(whole: &'a Field, path: &'a [FieldAccess]) -> impl Iterator<Item = Place<'a>> {
     let mut parent = whole;
     let mut is_in_list = false;
@@ -103,7 +104,7 @@ pub(super) fn places<'a>(whole: &'a Field, path: &'a [FieldAccess]) -> impl Iter
     })
 }
 
-/// Returns the type of the part of `whole` that the field steps of `path` lead to.
+/// Returns the type of the nested field of `whole` at `path`. Only struct field accesses in the path are followed.
 pub(super) fn part_type(whole: &Field, path: &[FieldAccess]) -> DataType {
     flightcache_piece::field_type(whole.data_type(), &places(whole, path).map(|place| place.position).collect::<Vec<_>>())
 }
@@ -114,14 +115,15 @@ fn is_plain(field: &Field) -> bool {
     field.extension_type_name().is_none() && !field.data_type().is_null() && !field.name().is_empty()
 }
 
-/// Returns the longest prefix of `path` that leads to a plain field of `whole`.
+/// Returns the longest prefix of `path` that leads to a field of `whole` whose meaning does not depend on metadata, such as an
+/// extension type.
 pub(super) fn to_plain_field<'a>(whole: &Field, path: &'a [FieldAccess]) -> &'a [FieldAccess] {
     let last = places(whole, path).enumerate().filter(|(_, place)| is_plain(place.field)).last();
     &path[..last.map_or(0, |(at, _)| at + 1)]
 }
 
-/// Returns the path to a cheap part of a list that has the list's lengths and NULLs. It prefers a part that is `needed` anyway,
-/// and otherwise takes the narrowest leaf.
+/// Chooses a field of a list of structs that is cheap to read when only the list's lengths and NULLs matter, and returns its
+/// path. Prefers a field that is `needed` anyway, and otherwise takes the narrowest leaf.
 pub(super) fn to_lengths(list: &Field, needed: &[Path]) -> Path {
     // The path must not lead through nested lists, because `cardinality` would count their items too.
     let fits = |path: &&Path| {

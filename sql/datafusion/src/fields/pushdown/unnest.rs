@@ -15,7 +15,8 @@ use crate::fields::fields_within;
 
 /// Returns whether field accesses can replace the unnesting of each struct column.
 ///
-/// They cannot for a required field of a nullable struct, whose column could not hold the NULL of a NULL struct.
+/// That is impossible if a nullable struct has a non-nullable field, because the field's column would have to be NULL where the
+/// struct is.
 pub(super) fn can_narrow(node: &Unnest) -> bool {
     node.struct_type_columns.iter().map(|&at| node.input.schema().field(at)).all(|whole| {
         let is_accessible = |field: &FieldRef| !field.name().is_empty() && (field.is_nullable() || !whole.is_nullable());
@@ -35,7 +36,7 @@ pub(super) fn narrow(node: Unnest, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
         let mut paths = distinct(needs[at].iter().map(|path| infallible(path)));
         if let Some((_, list)) = lists.next_if(|(list, _)| *list == from) {
             paths = distinct(paths.iter().map(|path| to_plain_field(field, path)));
-            // Even a list with no used part determines the number of rows.
+            // Keep the list even if none of its fields is used, because its length determines the number of unnested rows.
             if paths.is_empty() {
                 paths.push(to_lengths(field, &[]));
             }

@@ -1,4 +1,4 @@
-//! A cache in memory that applies hints to only some row groups, as a server may.
+//! An in-memory cache that applies optional filters (hints) to only some row groups, as a real server may.
 
 use std::sync::{Arc, Mutex};
 
@@ -24,7 +24,8 @@ const ROW_GROUPS: usize = 3;
 /// The name of each table, and the number of rows in each of its row groups.
 pub(super) const TABLES: [(&str, usize); 3] = [("few", 2), ("some", 9), ("many", 40)];
 
-/// The key `k` has another integer type in each table, with NULLs and negative values. `wide` fits no bitmap, and `s` is text.
+/// Generates a row group of a test table. The key `k` has a different integer type in each table, with NULLs and negative values.
+/// The range of `wide` is too large for a bitmap, and `s` is text.
 pub(super) fn row_group(table: &str, number: usize) -> RecordBatch {
     let rows = TABLES.iter().find(|(name, _)| *name == table).unwrap().1;
     let ids = number * rows..(number + 1) * rows;
@@ -53,7 +54,7 @@ pub(super) fn row_groups(table: &str) -> Vec<RecordBatch> {
 pub(super) struct TestCache {
     pub(super) version: u32,
     pub(super) is_in_process: bool,
-    /// Hints are applied to the row groups whose number is a multiple of this.
+    /// Optional filters (hints) are applied to the row groups whose number is a multiple of this.
     pub(super) hinted_every: usize,
     /// Reads of this table fail.
     pub(super) broken: Option<&'static str>,

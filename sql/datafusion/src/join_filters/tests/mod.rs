@@ -120,7 +120,8 @@ async fn keys_stop_where_other_rows_matter() {
         let context = session(&Arc::default(), 2).await;
         let plan = context.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let shown = displayable(&*plan).indent(false).to_string();
-        // Whether NULL is among the keys shows only when they are collected.
+        // A join in which NULLs match still gets a filter in the plan, because whether its keys include NULL is known only at run
+        // time.
         assert_eq!(shown.contains("join_keys="), sql.contains("DISTINCT"), "{sql}\n{shown}");
         check(&Arc::default(), 2, sql).await;
     }
@@ -128,7 +129,7 @@ async fn keys_stop_where_other_rows_matter() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partial_groups_reach_no_expression() {
-    // Each row is there twice, but the keys reach only one of the two scans.
+    // The union returns each row twice, but the join filter can be pushed into only one of its two scans.
     let twice = "SELECT k FROM many UNION ALL SELECT (k + v - v)::INT FROM many";
     let groups = format!("SELECT k, 100 / (count(*) - 1) n FROM ({twice}) GROUP BY k");
     let cache = Arc::new(TestCache::default());

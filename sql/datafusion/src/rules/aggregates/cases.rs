@@ -15,17 +15,17 @@ use super::grouping::{FinerKeys, Grouping, Measure};
 use super::{Expr, Plan};
 use crate::checked::may_fail;
 
-/// Describes how to derive the states of one aggregate from the states of the finer grouping.
+/// Describes how to derive the states of a conditional aggregate from a grouping that has the conditions as extra keys.
 struct Choice {
-    /// The key that holds whether rows pass the aggregate's filter.
+    /// The group key whose value says whether a group's rows pass the aggregate's `FILTER`.
     filter: Option<Expr>,
     /// The key that holds the number of the `CASE` branch that is taken.
     selector: Option<Expr>,
-    /// For each branch, the position of its aggregate in the finer grouping, or `None` if the branch is NULL.
+    /// For each `CASE` branch, the index of the aggregate over that branch's value, or `None` if the branch is NULL.
     branches: Vec<Option<usize>>,
 }
 
-/// Plans the output of `grouping` from a finer grouping in which its conditions are keys.
+/// Builds a plan that computes `grouping` from a finer grouping, which has the `CASE` and `FILTER` conditions as extra keys.
 ///
 /// `states_of` plans the finer grouping. Both groupings are over `schema`. Returns `None` if there are no conditions to extract.
 pub(super) fn by_cases(grouping: &Grouping, schema: &SchemaRef, states_of: &dyn Fn(&Grouping) -> Option<Plan>) -> Option<Plan> {
@@ -45,7 +45,8 @@ pub(super) fn by_cases(grouping: &Grouping, schema: &SchemaRef, states_of: &dyn 
         }
         let argument = measure.arguments.first()?;
         let parts = branches(argument);
-        // As a key, a condition may be evaluated below a later join, where no statistics prove that its arithmetic cannot fail.
+        // Reject conditions that may fail. Once a condition is a group key, it may be pushed below another join, where no
+        // statistics prove that its arithmetic is safe.
         if parts.iter().map(|(selector, _)| selector).chain(&measure.filter).any(may_fail) {
             return None;
         }

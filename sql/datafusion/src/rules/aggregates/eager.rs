@@ -7,8 +7,9 @@
 //! 3. The join pairs each row of states with the rows of `d` that each of the group's rows would have met.
 //! 4. The final aggregate merges the states. Those that met two rows are merged twice, as the rows would have counted twice.
 //!
-//! If the scan's rows make too many groups, they may still be aggregated between two joins: above the one with a table of days,
-//! say, and below those with a few small tables. The later joins and the keys of their tables then cost once for each group.
+//! If aggregating at the scan would produce too many groups, the aggregate may still be placed between two joins: for example,
+//! above the join with a calendar table, and below the joins with a few small tables. The later joins, and the group keys from
+//! their tables, are then computed once per group instead of once per row.
 //!
 //! The states are `DataFusion`'s own, so no aggregate is rewritten and no result changes its type.
 
@@ -35,12 +36,13 @@ use super::grouping::{FinerKeys, Grouping, Measure, replace_parts};
 use super::scan_rows::ScanRows;
 use super::{Expr, Plan};
 
-/// Minimum estimated number of rows per state for aggregating at the scan. A join's filter reaches the scan either way, and
-/// removes rows and groups alike.
+/// Minimum estimated number of input rows per group at which the aggregate is moved down to the scan. The join's selectivity does
+/// not matter: its filter reaches the scan either way, and reduces rows and groups alike.
 const MIN_REDUCTION: f64 = 4.0;
-/// Minimum estimated number of rows per state for aggregating above a join, which may have removed most of the rows.
+/// Minimum estimated number of input rows per group for aggregating above a join, which may have removed most of the rows.
 const MIN_JOINED_REDUCTION: f64 = 32.0;
-/// Minimum number of rows per request. Joining fewer rows costs less than an additional operator.
+/// Minimum number of rows per scan request for aggregating before a join. Joining fewer rows costs less than an additional
+/// operator.
 const MIN_ROWS: f64 = 1_000.0;
 
 /// Moves a partial aggregate below joins, towards the cache scan that its aggregates read, if statistics show that this reduces
@@ -89,7 +91,7 @@ impl Eager {
         if !is_pair || ScanRows::of(partial.input()).is_some() {
             return None;
         }
-        // Inlining refuses volatile expressions.
+        // `inlined(&[])` substitutes nothing here. It is called to reject volatile expressions.
         self.states(&Grouping::of(partial).filter(Grouping::may_refine)?.inlined(&[])?, partial.input())
     }
 
@@ -138,7 +140,7 @@ impl Eager {
         let grouping = grouping.inlined(&kept.unwrap_or_else(|| columns(&schema)))?;
         grouping.operands().all(|operand| cannot_fail(operand, &schema)).then_some(())?;
         let mut finer = FinerKeys::default();
-        // The filter itself is evaluated for all rows anyway.
+        // The predicate can safely become a group key, because the filter would evaluate it for all rows anyway.
         let predicate = Arc::new(finer.add(&inlined(filter.predicate(), &[])?));
         let is_key = |part: &Expr| is_finer_key(part, &schema);
         let keys = grouping.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<_>>()?;
@@ -164,7 +166,8 @@ impl Eager {
         let mut on = join.on().to_vec();
         for (left, right) in &mut on {
             let own = if is_left { left } else { right };
-            // A join's filter reaches the scan through a column, not through its cast.
+            // Group by the column rather than by its cast, because a join's dynamic filter can reach the scan only through a
+            // plain column key.
             *own = finer.split(&inlined(own, &[])?, &|part| !part.is::<CastExpr>() && is_key(part))?;
         }
         let filter = match join.filter() {
@@ -185,7 +188,8 @@ impl Eager {
                 Some(Arc::new(Column::new(added.name(), input_at + added.index())))
             })
         };
-        // The first pass collects the finer keys, whose number the second one needs.
+        // Rewrite the keys twice. This first pass only collects the keys of the pushed-down aggregate, because the second pass
+        // needs their count.
         grouping.keys.iter().try_for_each(|(key, _)| key_over(&mut finer, key, 0, 0).map(drop))?;
         let state_columns = measures.measures.iter().map(|measure| Some(measure.planned.state_fields().ok()?.len()));
         let state_columns = state_columns.collect::<Option<Vec<_>>>()?;
@@ -200,7 +204,8 @@ impl Eager {
         let children = if is_left { vec![states, Arc::clone(other)] } else { vec![Arc::clone(other), states] };
         let builder = join.builder().reset_state().with_on(on).with_filter(filter).with_projection(None);
         let joined = builder.with_new_children(children).ok()?.build_exec().ok()?;
-        // Only a scan's statistics show that such casts cannot fail for the rows that a later join removes.
+        // Reject keys that cast a timestamp to a finer unit. Such a cast may overflow on rows that a later join removes, and only
+        // a scan's statistics could rule that out.
         keys.iter().all(|key| refined_times(key, &joined.schema()).is_empty()).then_some(())?;
         let mut joined_states = columns(&joined.schema()).into_iter().skip(input_at + key_columns);
         let mut states = Vec::new();
@@ -258,7 +263,8 @@ fn role(join: JoinType, is_left: bool) -> Option<(bool, bool)> {
     }
 }
 
-/// Rewrites a join's condition to read its columns on `side` from the finer keys, to which it adds them.
+/// Rewrites a join's condition for an input on `side` that is aggregated before the join. The columns that the condition reads
+/// from that input are added to the aggregate's keys.
 fn filter_of_keys(
     filter: &JoinFilter,
     side: JoinSide,
@@ -273,8 +279,8 @@ fn filter_of_keys(
     Some(JoinFilter::new(inlined(filter.expression(), &[])?, origins, Arc::clone(filter.schema())))
 }
 
-/// Returns an aggregate's states above an outer join. Where the join has padded the states with NULLs, they become the states of
-/// one row of NULLs.
+/// Corrects an aggregate's partial states after an outer join. Where the join has padded the states with NULLs, they are replaced
+/// by the states that aggregating one all-NULL row would give.
 fn padded(measure: &Measure, states: Vec<Expr>) -> Option<Vec<Expr>> {
     let [argument] = &measure.arguments[..] else { return None };
     let is_constant = argument.downcast_ref::<Literal>().is_some_and(|literal| !literal.value().is_null());

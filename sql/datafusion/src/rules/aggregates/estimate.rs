@@ -28,7 +28,7 @@ const MANY_VALUES: f64 = 20_000.0;
 /// Number of groups from which their states no longer fit the CPU caches.
 const MANY_COMBINATIONS: f64 = 100_000.0;
 const SPARSE_SPAN_PER_ROW: f64 = 1_000.0;
-/// Cost of a sketch's state, relative to the state of a sum.
+/// Cost of the state of an approximate aggregate (a sketch), relative to the state of a sum.
 const SKETCH_WEIGHT: f64 = 16.0;
 
 /// Makes estimates for one request of a scan, which reads the scan's largest file or one partition's part of that file.
@@ -80,16 +80,16 @@ impl<'a> Estimator<'a> {
         Some(Self { schema: &scan.source.table.schema, table, file, rows: rows as f64 })
     }
 
-    /// Returns a lower estimate of the rows per state in a request, or 1 if nothing is known. `grouping` is over the table's
-    /// columns.
+    /// Returns a lower estimate of the input rows per group in one scan request, or 1 if nothing is known. `grouping` is over the
+    /// table's columns.
     pub(super) fn least_reduction(&self, grouping: &Grouping) -> f64 {
         let groups: f64 = self.of_request().of_keys(grouping).map(|distinct| distinct.most).product();
         let has_sketch = grouping.measures.iter().any(|measure| measure.planned.fun().name().starts_with("approx_"));
         self.reduction(if has_sketch { groups * SKETCH_WEIGHT } else { groups })
     }
 
-    /// Returns an upper estimate of the rows per state in a request. Keys may be correlated, so every distinct count but the
-    /// largest contributes only its square root.
+    /// Returns an upper estimate of the input rows per group in one scan request. Keys may be correlated, so every distinct count
+    /// but the largest contributes only its square root.
     pub(super) fn most_reduction(&self, grouping: &Grouping) -> f64 {
         let counts: Vec<f64> = self.of_request().of_keys(grouping).map(|distinct| distinct.least).collect();
         let largest = counts.iter().copied().fold(1.0, f64::max);
@@ -170,7 +170,8 @@ impl Columns<'_> {
         distinct.at_most(self.steps(expr).map_or(f64::INFINITY, |steps| steps.floor() + 1.0))
     }
 
-    /// Returns the number of steps between the minimum and maximum of an expression with discrete values.
+    /// Estimates how many increments separate the minimum and maximum of a discrete expression, such as the number of days for
+    /// `date_trunc('day', t)`.
     fn steps(&self, expr: &Expr) -> Option<f64> {
         if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             match (call.name(), call.args()) {

@@ -62,20 +62,21 @@ pub(super) fn inlined(expr: &Expr, inputs: &[Expr]) -> Option<Expr> {
     let mut nodes = 0;
     let is_refused = inlined.exists(|expr| {
         nodes += 1;
-        // The variables of a lambda are numbered after the columns of its input.
+        // Reject lambdas. Their variables are indexed after the input's columns, so the indices would be wrong over a different
+        // input.
         Ok(nodes > MAX_NODES || expr.is::<LambdaExpr>())
     });
     (!is_refused.ok()? && !is_volatile(&inlined)).then_some(inlined)
 }
 
-/// Returns whether an expression may be a key of a finer grouping. Checked arithmetic may not: it stays above the grouping, so
-/// that it is evaluated for the same rows as before.
+/// Returns whether an expression may become a group key of a pushed-down aggregate. Checked arithmetic may not: it stays above
+/// that aggregate, so that it is evaluated for the same rows as before.
 pub(super) fn is_finer_key(expr: &Expr, schema: &Schema) -> bool {
     !may_fail(expr) && cannot_fail(expr, schema) && is_exact_key(expr, schema)
 }
 
-/// Returns whether values of an expression that are equal as group keys are indistinguishable to every other expression. The
-/// zeros and NaNs of floats are not.
+/// Returns whether grouping by an expression merges only identical values. That is not true of floats in general, because
+/// grouping merges `0.0` with `-0.0`, and different NaNs with each other.
 fn is_exact_key(expr: &Expr, schema: &Schema) -> bool {
     let is_exact = |data_type: &DataType| !data_type.is_floating() && !data_type.is_nested();
     expr.data_type(schema).is_ok_and(|data_type| match &data_type {
@@ -98,7 +99,8 @@ fn is_bucket_number(expr: &Expr) -> bool {
 /// Returns whether an expression succeeds for every row, so that it may be evaluated for rows that a join, a filter or a `CASE`
 /// would skip.
 ///
-/// Its [`refined_times`] and its checked arithmetic are assumed to be in range, which the caller must check.
+/// The caller must check separately that checked arithmetic and casts of timestamps to a finer unit ([`refined_times`]) do not
+/// overflow.
 pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
     let is_total = if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
         expr.data_type(schema).is_ok_and(|result| is_total_operation(binary, &result))
@@ -107,7 +109,8 @@ pub(super) fn cannot_fail(expr: &Expr, schema: &Schema) -> bool {
     {
         true
     } else if let Some(cast) = expr.downcast_ref::<CastExpr>() {
-        // Only columns have bounds to check.
+        // A timestamp that is cast to a finer unit must be a plain column, because only columns have statistics that can rule out
+        // an overflow.
         let is_checkable = refined_times(expr, schema).into_iter().all(|time| time.is::<Column>());
         is_checkable && cast.expr().data_type(schema).is_ok_and(|from| is_total_cast(&from, cast.cast_type()))
     } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {

@@ -47,8 +47,8 @@ impl Grouping {
         Some(Self { keys: aggregate.group_expr().expr().to_vec(), measures })
     }
 
-    /// Returns whether the states of a finer grouping can replace this grouping's states. `DataFusion` uses different states for
-    /// `approx_distinct` and `corr` when there is no group key.
+    /// Returns whether this aggregate can be computed by merging partial states that are grouped by additional keys. `DataFusion`
+    /// uses different states for `approx_distinct` and `corr` when there is no group key.
     pub(super) fn may_refine(&self) -> bool {
         let has_other_states = |measure: &Measure| matches!(measure.planned.fun().name(), "approx_distinct" | "corr");
         !self.keys.is_empty() || !self.measures.iter().any(has_other_states)
@@ -114,8 +114,8 @@ impl Grouping {
     }
 }
 
-/// The keys of a finer grouping. They are subexpressions from which the original expressions can be computed later, once for each
-/// row of states.
+/// The keys of a pushed-down aggregate, which may group more finely than the statement does. They are subexpressions from which
+/// the original expressions can be computed later, once per group.
 ///
 /// For `GROUP BY a || to_char(date_trunc('day', at), '%a')` they may be `a` and `date_trunc('day', at)`.
 #[derive(Default)]
@@ -128,7 +128,7 @@ impl FinerKeys {
         self.keys.len()
     }
 
-    /// Adds a key unless it is there, and returns its column in the finer grouping's output.
+    /// Adds a group key unless it is already present, and returns the aggregate's output column for that key.
     pub(super) fn add(&mut self, key: &Expr) -> Column {
         let at = self.keys.iter().position(|(known, _)| known == key).unwrap_or_else(|| {
             // `DataFusion` pushes a filter through an aggregate by column name, so only a plain column key may keep a column's
@@ -142,7 +142,7 @@ impl FinerKeys {
         Column::new(&self.keys[at].1, at)
     }
 
-    /// Rewrites an expression over the finer grouping's output.
+    /// Rewrites an expression so that it reads the key columns of the pushed-down aggregate.
     ///
     /// Its largest subexpressions for which `is_key` holds are added as keys. Returns `None` if it reads a column outside these
     /// subexpressions.
@@ -150,7 +150,7 @@ impl FinerKeys {
         replace_parts(expr, &mut |part| is_key(part).then(|| Arc::new(self.add(part)) as Expr))
     }
 
-    /// Returns the state columns of the finer grouping's output.
+    /// Returns the columns of the aggregate's `output` that hold partial states, which follow the keys.
     pub(super) fn states(&self, output: &Schema) -> Vec<Expr> {
         columns(output).split_off(self.len())
     }

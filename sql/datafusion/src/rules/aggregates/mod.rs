@@ -8,8 +8,8 @@
 //!     scan of rows                   scan of rows
 //! ```
 //!
-//! A final aggregate merges any number of states for each group. So a partial aggregate may group by more than its keys, as long as the
-//! keys can be computed from what it groups by, and its states may pass through filters and joins.
+//! A final aggregate merges any number of states for each group. So a partial aggregate may group more finely than the final one,
+//! as long as the final keys can be computed from its keys. Its states may also pass through filters and joins.
 //!
 //! Tests: `server/tests/it/aggregates.rs`, `server/tests/it/dashboards.rs`, `ci/tests/test_plans.py`.
 

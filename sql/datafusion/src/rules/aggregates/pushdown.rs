@@ -28,21 +28,23 @@ use crate::aggregate::{PushedAggregate, can_say};
 use crate::fields::{has_costly_call, name_of_call};
 use crate::markers::unhidden;
 
-/// Minimum number of rows per state. A request that is known to reduce less returns rows, because grouping twice would gain
-/// little.
+/// Minimum number of input rows per group for pushing an aggregate into a scan. If there are known to be fewer, the scan returns
+/// plain rows, because grouping twice would gain little.
 const MIN_REDUCTION: f64 = 2.0;
 /// Number of rows per request below which `MIN_REDUCTION` does not apply, because the extra work does not matter.
 const SMALL_REQUEST_ROWS: f64 = 65_536.0;
-/// Minimum estimated number of rows per state, if the scan groups by finer keys than the statement does.
+/// Minimum estimated number of input rows per group for pushing an aggregate into a scan, if the scan groups by finer keys than
+/// the statement does.
 const MIN_FINER_REDUCTION: f64 = 8.0;
-/// Minimum estimated number of rows per state, if the states must be sorted whereas the rows would have arrived in order.
+/// Minimum estimated number of input rows per group for pushing an aggregate into a scan, if the states must be sorted whereas
+/// the rows would have arrived in order.
 const MIN_SORTED_REDUCTION: f64 = 32.0;
 
 /// Replaces a partial aggregate over a scan by a scan that returns the aggregate's states, which the cache computes.
 ///
 /// This rule must run after all other rules, which do not understand such scans.
-/// [`SessionStateBuilder::with_physical_optimizer_rule`](datafusion::execution::session_state::SessionStateBuilder::with_physical_optimizer_rule)
-/// puts it there.
+/// [`with_physical_optimizer_rule`](datafusion::execution::session_state::SessionStateBuilder::with_physical_optimizer_rule) puts
+/// it there.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AggregatePushdown;
 
@@ -113,7 +115,7 @@ fn merged(single: &AggregateExec, states: Plan, mode: AggregateMode) -> Option<P
 
 /// The context for pushing down one aggregate.
 struct Pushdown<'a> {
-    /// Ids of the dynamic filters of sorts and aggregates, which are removed from a scan of states.
+    /// Ids of the dynamic filters of sorts and aggregates, which are removed from a scan that computes a partial aggregate.
     ///
     /// These filters get no values until all states have arrived, and would prevent the states from being reused.
     dropped_filters: &'a [u64],
@@ -147,8 +149,8 @@ impl Pushdown<'_> {
         self.states(grouping, passed_on(rows)?)
     }
 
-    /// Plans the output of `grouping` as a scan of states, if that is worthwhile. `grouping` is over the columns of `scan`, which
-    /// have the schema `rows`.
+    /// Builds a scan that computes the partial aggregate `grouping` in the cache, if that is worthwhile. `grouping` refers to the
+    /// columns of `scan`, which have the schema `rows`.
     fn of_scan(&self, grouping: &Grouping, rows: &Schema, scan: &ScanRows<'_>) -> Option<Plan> {
         let over_table = grouping.inlined(&scan.columns)?;
         let estimator = Estimator::new(scan, scan.config.file_groups.len());
@@ -168,7 +170,7 @@ impl Pushdown<'_> {
         }
         let direct = || scan.filters.is_empty().then(|| self.scan_of_states(grouping, rows, &scan.columns, scan))?;
         let finer = || self.by_finer_keys(grouping, &over_table, scan, estimator.as_ref()?);
-        // An expensive key over a column with few values is cheaper to compute once per state than once per row.
+        // An expensive key over a column with few values is cheaper to compute once per group than once per row.
         if over_table.keys.iter().any(|(key, _)| has_costly_call(key)) {
             finer().or_else(direct)
         } else {
@@ -210,7 +212,7 @@ impl Pushdown<'_> {
     fn scan_of_states(&self, grouping: &Grouping, rows: &Schema, inputs: &[Expr], scan: &ScanRows<'_>) -> Option<Plan> {
         let estimator = Estimator::new(scan, scan.config.file_groups.len());
         let most_states = estimator.zip(grouping.inlined(inputs)).map(|(known, over_table)| known.most_groups(&over_table));
-        // The scan reads a costly call as a column, so each becomes an input.
+        // The scan exposes each expensive function call as a column, so add each such call to the aggregate's inputs.
         let mut inputs = inputs.to_vec();
         let mut fields = rows.fields().to_vec();
         let mut as_input = |part: &Expr| {

@@ -23,7 +23,7 @@ pub(super) struct ScanRows<'a> {
     pub(super) columns: Vec<Expr>,
     /// The filters above the scan, over the table's columns, lowest first.
     pub(super) filters: Vec<Expr>,
-    /// Whether some of `filters` lie below a barrier, in which case the scan returns rows that a view hides.
+    /// Whether some of `filters` lie below a view's security barrier, in which case the scan returns rows that a view hides.
     pub(super) has_hidden_rows: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Skips the files and row groups whose rows all sort before an `OFFSET`, or after its `LIMIT`.
 //!
-//! Only the exact bounds of the first sort key are used, so the rows within a file may be in any order. A late row widens its
-//! file's bounds, and more files are then read.
+//! Only the exact bounds of the first sort key are used, so the rows within a file may be in any order. An out-of-order row
+//! widens its file's bounds, and more files are then read.
 //!
 //! The planner knows only the bounds of files. The bounds of row groups are fetched just before the plan runs, for the few files
 //! that are left.
@@ -75,8 +75,8 @@ pub(super) fn narrowed(plan: &Plan, group_bounds: &mut GroupBounds<'_>) -> Optio
     Some(Arc::new(GlobalLimitExec::new(input, wanted.start - skipped, limit.fetch())))
 }
 
-/// Returns `plan` without the files that have none of the `wanted` ranks, and the number of rows that were skipped before these
-/// ranks. `key` is the first key of the sort above `plan`, if one has been passed.
+/// Removes the files that hold no row at the `wanted` positions of the sort order. Returns the new plan, and the number of
+/// removed rows that sort before `wanted`. `key` is the first sort key, or `None` until the recursion has reached the sort.
 fn without_files(
     plan: &Plan,
     mut key: Option<PhysicalSortExpr>,
@@ -115,7 +115,8 @@ fn narrowed_scan(
         Some(source.table.schema.fields().get(column)?.data_type()).filter(|of| Top::supports_key(of) && !of.is_floating())?;
     let mut bounds = Vec::new();
     let mut rows = Vec::new();
-    // Each file is listed with its partition, and with the row groups of each part that has bounds of its own.
+    // List each file with its partition and its row groups. The row groups are listed separately if each has known bounds, and
+    // otherwise as one set.
     let mut parts = Vec::new();
     for (partition, file) in
         config.file_groups.iter().enumerate().flat_map(|(at, files)| files.iter().map(move |file| (at, file)))
@@ -129,7 +130,8 @@ fn narrowed_scan(
         };
         let object = file.extension::<Arc<TableObject>>()?;
         let groups = if passes_whole(source, statistics)? { row_groups_of(file, object) } else { Vec::new() };
-        // In Iceberg and Delta tables, and for a partition column, a file's column of the same name may be another column.
+        // Row group bounds are looked up by column name. That is unsafe for Iceberg and Delta tables and for partition columns,
+        // where the name may refer to a different column in the file.
         let is_stored = source.table.pinned.is_none() && least != greatest && groups.len() > 1;
         let finer = is_stored.then(|| group_bounds(source, object, source.table.schema.field(column).name())).flatten();
         let finer = finer.filter(|ends| {
@@ -168,7 +170,8 @@ fn narrowed_scan(
 /// Returns, for each file, whether all its rows rank before `wanted` (`Less`) or after it (`Greater`). A file is given by its
 /// first and last key, and its number of rows.
 fn places<K: Ord + Copy>(files: &[([K; 2], usize)], wanted: &Range<usize>) -> Vec<Ordering> {
-    // Returns the least first or last key such that the files up to that key have more than `rows` rows.
+    // Sorts the files by their first (`end` = 0) or last (`end` = 1) key, and returns the key at which the cumulative row count
+    // exceeds `rows`.
     let key_beyond = |end: usize, rows: usize| {
         let mut sorted = files.to_vec();
         sorted.sort_unstable_by_key(|(keys, _)| keys[end]);
@@ -204,9 +207,9 @@ mod tests {
         assert_eq!(places(&apart, &(10..20)), [Greater, Less, Equal]);
         assert_eq!(places(&apart, &(9..21)), [Equal; 3]);
         assert_eq!(places(&apart, &(30..31)), [Less; 3]);
-        // Later sort keys decide between equal values.
+        // Files that share a boundary value must all be read, because later sort keys decide the order of the tied rows.
         assert_eq!(places(&[([0, 10], 10), ([10, 19], 10), ([19, 29], 10)], &(10..20)), [Equal; 3]);
-        // The last file has a late row.
+        // The last file has an out-of-order row, which widens its bounds.
         assert_eq!(
             places(&[([0, 9], 10), ([10, 19], 10), ([20, 29], 10), ([5, 39], 10)], &(20..25)),
             [Less, Equal, Equal, Equal]

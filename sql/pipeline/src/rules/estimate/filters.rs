@@ -1,7 +1,7 @@
 //! The selectivity of predicates.
 //!
-//! Conjuncts apply one after the other, and each narrows its column. So `d >= 10 AND d < 20` is one range, and a conjunct that is repeated or
-//! implied counts once.
+//! Conjuncts apply one after the other, and each narrows its column. So `d >= 10 AND d < 20` is one range, and a conjunct that is
+//! repeated or implied counts once.
 
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::utils::{iter_conjunction, split_binary};
@@ -57,7 +57,7 @@ impl Estimate {
             Expr::InList(list) => self.one_of(&list.expr, list.list.len(), None),
             Expr::Like(like) | Expr::SimilarTo(like) if like.negated => 1.0 - PATTERN,
             Expr::Like(_) | Expr::SimilarTo(_) => PATTERN,
-            // Outer joins and functions make NULLs that no statistics count.
+            // Apply a minimum selectivity, because outer joins and functions produce NULLs that the statistics do not count.
             Expr::IsNull(inner) => self.values(inner).nulls.max(UNCOUNTED_EQUALITY),
             Expr::IsNotNull(inner) => {
                 let values = self.values(inner);

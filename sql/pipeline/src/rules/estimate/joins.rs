@@ -10,8 +10,8 @@ use super::{Estimate, MAX_ROWS, Values};
 
 /// Minimum fraction of rows that an anti join is assumed to keep, since statements seldom look for rows that cannot exist.
 const MIN_UNMATCHED: f64 = 0.1;
-/// Factor by which a key's distinct count may exceed the number of values that a join's keys are drawn from, while its values
-/// are still assumed to be among them.
+/// Tolerance for the assumption that a key's values all lie in the domain that the join's keys share. The key's distinct count
+/// may exceed the size of that domain by this factor.
 const CONTAINMENT_SLACK: f64 = 1.5;
 /// Minimum ratio of distinct values to table rows at which a column is treated as a unique key.
 pub(in crate::rules) const UNIQUE: f64 = 0.95;
@@ -35,8 +35,9 @@ impl<'a> JoinClause<'a> {
 /// 1. Only values in all keys' ranges can match. The key with the most values there gives the shared domain.
 /// 2. A filtered key is taken to lie within the shared domain, if it fits. Otherwise it keeps its own.
 ///
-/// Example: a calendar has 200 years and sales have 5 of them, so the shared domain is 1,826 days. A filter on one year leaves 365 days. They fit,
-/// and match a fifth of the sales. A filter on one month of any year leaves 6,000 days of 73,000, and matches a twelfth.
+/// Example: a calendar table covers 200 years and a sales table covers 5 of them, so the shared domain is 1,826 days. Filtering
+/// the calendar to one year leaves 365 days, which fit in that domain and match a fifth of the sales. Filtering it to one month
+/// of every year leaves 6,000 of 73,000 days, which do not fit, and match a twelfth.
 pub(in crate::rules) fn key_domains(keys: &[Values]) -> Vec<f64> {
     let shared = shared_range(keys);
     let fraction = |key: &Values| shared.map_or(1.0, |(low, high)| key.fraction_within(low, high));
@@ -61,8 +62,9 @@ fn shared_range(keys: &[Values]) -> Option<(f64, f64)> {
 
 /// Estimates the number of possible values of a multi-column join key, given each column's domain and both tables' row counts.
 ///
-/// The columns are seldom independent: together they are the key of one table, so the domain is that table's rows. Statistics do not tell which
-/// table that is. The geometric mean errs by the same factor either way.
+/// The columns are seldom independent. Together they usually form the unique key of one table, so the number of values is that
+/// table's row count. Statistics do not show which table that is, so this uses the geometric mean of both row counts, which is
+/// off by the same factor either way.
 pub(in crate::rules) fn composite_domain(columns: &[f64], table_rows: [f64; 2]) -> f64 {
     let independent = columns.iter().product::<f64>();
     columns.iter().copied().fold(independent.min((table_rows[0] * table_rows[1]).sqrt()), f64::max)
@@ -90,7 +92,8 @@ impl Estimate {
         let passing = clause.filter.map_or(1.0, |filter| both.selectivity(filter));
         let not_null = |side: &Self, keys: &[Expr]| keys.iter().map(|key| 1.0 - side.values(key).nulls).product::<f64>();
         let inner = left.rows * not_null(left, &left_keys) * right.rows * not_null(right, &right_keys) * passing / domain;
-        // The fraction of a side's rows with a match: the other side has their key, and one of its rows of that key passes the filter.
+        // Estimates the fraction of one side's rows that have a match, which is a row on the other side that has the same key and
+        // passes the join filter.
         let matched = |side: &Self, other: &Self, other_keys: &[Expr]| {
             let keys = other.groups(other_keys);
             let has_key = (keys / domain).min(1.0);

@@ -1,7 +1,7 @@
 //! Cardinality estimates for logical plans: how many rows an operator returns, and which values its columns have.
 //!
-//! Estimates start from the tables' statistics, and assume uniform values and independent columns. They choose between plans, and never
-//! change a result.
+//! Estimates start from the tables' statistics, and assume uniform values and independent columns. They choose between plans, and
+//! never change a result.
 
 mod filters;
 mod joins;

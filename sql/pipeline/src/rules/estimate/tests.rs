@@ -36,7 +36,8 @@ async fn joins() {
         ("SELECT * FROM sales LEFT JOIN items ON s_item = i_id AND i_brand = 1", 8e6),
         ("SELECT * FROM orders WHERE o_customer IN (SELECT c_id FROM customers WHERE c_country = 1)", 1e5),
         ("SELECT * FROM orders WHERE NOT EXISTS (SELECT 1 FROM customers WHERE c_id = o_customer AND c_country = 1)", 1.9e6),
-        // Between the rows of either table, and far from the 40,000 of independent columns.
+        // The estimate lies between the row counts of the two tables. Treating the key columns as independent would give only
+        // 40,000.
         ("SELECT * FROM sales JOIN stock ON s_item = k_item AND s_shop = k_shop", 2e6),
     ])
     .await;

@@ -27,7 +27,7 @@ pub(in crate::rules) struct Values {
     pub(super) range: Option<(f64, f64)>,
     /// The fraction of rows that are NULL.
     pub(in crate::rules) nulls: f64,
-    /// The size of one value, as Arrow.
+    /// Size of one value in Arrow format, in bytes.
     pub(in crate::rules) bytes: f64,
     /// Identifies the table or aggregate that the column comes from, within one [`Estimate`].
     pub(super) source: usize,

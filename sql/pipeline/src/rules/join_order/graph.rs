@@ -1,8 +1,8 @@
 //! The join graph, which describes the relations and conditions of a join tree independently of the join order.
 //!
-//! Inner joins and filters commute with each other, and with a semi, anti or left join on its preserved side. So such a tree equals: the product
-//! of its inner relations, then the other joins, each after the relations that it refers to, then all conditions. Any other operator ends the tree,
-//! and is one of its relations.
+//! Inner joins and filters commute with each other, and with a semi, anti or left join on its preserved side. So such a tree can
+//! be evaluated in three stages: the cross product of its inner-joined relations, then the other joins in dependency order, then
+//! all conditions. Any other operator is a leaf of the tree, and counts as one relation.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use super::sizes::Sizes;
 
 /// Maximum number of trees to order by dynamic programming, which examines 3ⁿ / 2 splits for n trees.
 const MAX_EXACT_TREES: usize = 10;
-/// The cost of a row that a key filter drops at its scan, as a fraction of a row that it lets through.
+/// Cost of a row that a join's dynamic filter drops at the scan, relative to the cost of a row that passes the filter.
 const FILTERED_ROW: f64 = 0.05;
 /// The cost of comparing two rows in a join without keys.
 const NESTED_LOOP_PAIR: f64 = 0.25;
@@ -105,8 +105,8 @@ impl<'a> Search<'a> {
         Tree { relations: 1 << at, inputs: None, neighbors: size.neighbors, rows, payload_bytes: size.payload_bytes, cost }
     }
 
-    /// Replaces the pair of trees with the lowest `rank` by their join. A joinable pair always exists: either two inner-joined
-    /// trees, or the only such tree and the first attached relation.
+    /// Replaces the pair of trees with the lowest `rank` by their join. A joinable pair always exists: either two trees can be
+    /// inner-joined, or the first remaining semi, anti or left join can be applied.
     fn join_best_pair(&self, trees: &mut Vec<Rc<Tree>>, rank: Rank) -> Option<()> {
         let pairs = (0..trees.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
         let linked = pairs.filter_map(|(first, second)| Some((first, second, self.link(&trees[first], &trees[second])?)));
@@ -126,7 +126,8 @@ impl<'a> Search<'a> {
         Some(())
     }
 
-    /// Returns the cheapest tree for each of the largest sets that need no cross product.
+    /// Splits `trees` into the largest sets that can be joined without a cross product, and returns the cheapest join tree for
+    /// each set.
     fn join_connected(&self, trees: &[Rc<Tree>]) -> Vec<Rc<Tree>> {
         // Indexed by sets of `trees`, not of relations.
         let mut best: Vec<Option<Rc<Tree>>> = vec![None; 1 << trees.len()];
@@ -214,7 +215,8 @@ impl<'a> Search<'a> {
         }
         let domain = self.sizes.relations[attached.relations.trailing_zeros() as usize].key_domain;
         let preserved_builds = hash_join_cost(preserved, attached, preserved.rows / domain, output);
-        // Anti and left joins return the rows that a key filter would drop.
+        // Only a semi join can filter its preserved side by the other side's keys. Anti and left joins must return the unmatched
+        // rows.
         let passing = if join.join_type == JoinType::LeftSemi { attached.rows / domain } else { 1.0 };
         let attached_builds = hash_join_cost(attached, preserved, passing, output);
         // The operator for `NOT IN` can only build its hash table from the preserved side.

@@ -10,8 +10,8 @@ use crate::rules::estimate::{Estimate, JoinClause, MAX_ROWS, UNIQUE, composite_d
 
 /// Minimum selectivity, which keeps logarithms finite.
 const MIN_FRACTION: f64 = 1e-30;
-/// If other tables refer to less than this fraction of a relation's rows, as is typical of a calendar table, the relation's other
-/// keys are estimated from only those rows.
+/// Threshold for the fraction of a relation's rows that other tables refer to. Below it, as is typical of a calendar table, the
+/// relation's other join keys are estimated from only the referenced rows.
 const MAX_REFERRED: f64 = 0.25;
 
 /// The size estimates of a join graph. Factors are stored as natural logarithms, so that products over many tables stay finite.
@@ -86,7 +86,8 @@ impl Sizes {
         let mut rows: f64 = members(set).map(|at| self.relations[at].factor).sum();
         rows += self.classes.iter().map(|class| class.selectivity(set)).sum::<f64>();
         rows += self.conditions.iter().filter(|(relations, _)| is_subset(*relations, set)).map(|(_, factor)| factor).sum::<f64>();
-        // Three tables with one composite key make three pairs, of which one follows from the others.
+        // Avoid applying a correction twice. Three tables joined on one composite key form three pairs, but the third pair is
+        // implied by the other two.
         let mut corrected = 0;
         for (pair, correction) in &self.composite_keys {
             if is_subset(*pair, set) && !is_subset(*pair, corrected) {
@@ -111,8 +112,8 @@ impl Class {
         Self { relations: keys.iter().fold(0, |all, key| all | (1 << key.relation)), keys: sizes.collect() }
     }
 
-    /// Returns the logarithm of the probability that all keys of this class in `set` equal the key with the fewest possible
-    /// values.
+    /// Returns the logarithm of the selectivity of equating this equivalence class's keys, for the relations in `set`. Each key
+    /// is compared with the key that has the fewest possible values.
     fn selectivity(&self, set: Set) -> f64 {
         if (self.relations & set).count_ones() < 2 {
             return 0.0;

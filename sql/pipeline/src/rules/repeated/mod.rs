@@ -40,7 +40,7 @@ impl RepeatedPlans {
                     if let Some(fused) = fuse(other, node).filter(|fused| !is_volatile(&fused.plan)) {
                         *other = fused.plan;
                         *copies += 1;
-                        // Its inputs were counted with the first copy.
+                        // Skip the inputs of a repeated subplan, because they were counted at its first occurrence.
                         return Ok(TreeNodeRecursion::Jump);
                     }
                 }
@@ -97,8 +97,8 @@ fn is_worth_sharing(shared: &LogicalPlan, statement: &LogicalPlan) -> bool {
     output.is_known && output.work.max(output.rows) >= MIN_WORK_ROWS && is_computed_in_full(shared, statement)
 }
 
-/// Returns whether `plan` has a copy of `shared` whose work is unlikely to be reduced by a join's key filter or a filter on a
-/// rank.
+/// Returns whether `plan` is likely to compute some occurrence of `shared` in full, because neither a join's dynamic filter nor a
+/// filter on a window rank reduces its work.
 fn is_computed_in_full(shared: &LogicalPlan, plan: &LogicalPlan) -> bool {
     let is_in = |plan: &LogicalPlan| is_computed_in_full(shared, plan);
     let in_inputs = match plan {
