@@ -106,6 +106,22 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[tokio::test]
+async fn a_chunk_with_many_concurrent_readers_is_encoded_for_them_once() {
+    let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
+    let store = &tiers.engine.store;
+    let is_encoded = |chunks: &[PinnedChunk]| matches!(*chunks[0], flightcache_piece::Chunk::Pieces(_));
+    let mut first = tiers.read(1).await;
+    store.encode_if_shared(&tiers.group, &[0], &mut first).await;
+    assert!(!is_encoded(&first));
+    tiers.read(2).await;
+    let mut readers = vec![first; 8];
+    let [one, other, ..] = &mut readers[..] else { unreachable!() };
+    tokio::join!(store.encode_if_shared(&tiers.group, &[0], one), store.encode_if_shared(&tiers.group, &[0], other));
+    assert!(is_encoded(one) && is_encoded(other));
+    assert_eq!(store.metrics().encoded_chunks.get(), 1);
+}
+
+#[tokio::test]
 async fn a_request_that_joins_a_load_has_the_chunk_encoded() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
     // Both requests look the chunk up before its load runs.

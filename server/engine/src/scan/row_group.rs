@@ -191,9 +191,13 @@ impl Scanner {
         if let Some(files) =
             files.filter(|files| max_set_bytes > 0 && is_whole && !self.store.needs_windows(&rows.group, files, 0))
         {
-            let chunks = Arc::new(self.store.chunks(&rows.group, &files).await?);
+            let mut chunks = self.store.chunks(&rows.group, &files).await?;
             rows.group.keep_only(&[]);
-            if is_faster_as_chunks(&chunks)
+            if chunk_set_benefit(&chunks) == Some(ChunkSetBenefit::ClientDecodes) {
+                self.store.encode_if_shared(&rows.group, &files, &mut chunks).await;
+            }
+            let chunks = Arc::new(chunks);
+            if chunk_set_benefit(&chunks).is_some()
                 && chunks.iter().map(|chunk| chunk.row_bytes()).fold(1, u64::saturating_add) <= MAX_MEAN_ROW_BYTES
                 && let Some(sets) = rows.group.chunk_sets(&chunks, max_set_bytes)
             {
@@ -374,15 +378,23 @@ impl RowGroupRows {
     }
 }
 
-/// Returns whether sending chunks is faster than sending batches. Chunks must be checksummed and assembled, which pays off only
-/// if they are smaller or spare this server decoding Parquet.
-fn is_faster_as_chunks(chunks: &[PinnedChunk]) -> bool {
+/// The reason to send column chunks instead of record batches, although chunks must be checksummed and assembled.
+#[derive(Clone, Copy, PartialEq)]
+enum ChunkSetBenefit {
+    FewerBytes,
+    /// The chunks are hardly smaller than the batches, but this server need not decode their Parquet pages.
+    ClientDecodes,
+}
+
+/// Returns why `chunks` should be sent as they are, or `None` if record batches are faster.
+fn chunk_set_benefit(chunks: &[PinnedChunk]) -> Option<ChunkSetBenefit> {
     let plain_bytes =
         chunks.iter().map(|chunk| chunk.row_bytes().saturating_mul(chunk.rows() as u64)).fold(0, u64::saturating_add);
     let bytes: u64 = chunks.iter().map(|chunk| chunk.weight_bytes() as u64).sum();
     let is_smaller = bytes <= plain_bytes - plain_bytes / MIN_SAVED_SHARE;
     let has_parquet = chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_)));
-    plain_bytes >= MIN_SET_BYTES && (is_smaller || (has_parquet && bytes <= MAX_UNSHRUNK_BYTES))
+    let benefit = if is_smaller { ChunkSetBenefit::FewerBytes } else { ChunkSetBenefit::ClientDecodes };
+    (plain_bytes >= MIN_SET_BYTES && (is_smaller || (has_parquet && bytes <= MAX_UNSHRUNK_BYTES))).then_some(benefit)
 }
 
 fn read_all(readers: &mut [(usize, ColumnReader)], next: &Selection, group: &RowGroupRef) -> Result<Vec<ArrayRef>> {

@@ -9,16 +9,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, Field};
+use flightcache_base::telemetry::meter::background;
+use flightcache_guard::Payer;
 use flightcache_piece::{Chunk, Encoding, ParquetChunk, PieceList};
 use flightcache_proto::Result;
 use flightcache_tiers::disk::WriteReason;
 use flightcache_tiers::memory::{Pinned, Reservation};
+use futures::future::join_all;
 use lru::LruCache;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{ChunkKey, ResidentChunk, RowGroupRef, Store};
+use super::{ChunkKey, PinnedChunk, ResidentChunk, RowGroupRef, Store};
 use crate::plan::{FileSchema, FooterSummary, panicked};
 
 /// Maximum ratio of a chunk's re-encoded size to its Parquet size. Re-encoded chunks are faster to read, but that gain is lost
@@ -35,6 +38,8 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 const DELAY_STEP: Duration = Duration::from_millis(5);
 /// Number of cores that a scan keeps busy: one decodes, and one sends.
 const CORES_PER_SCAN: usize = 2;
+/// Minimum number of concurrent readers of a chunk for which encoding it once costs less than decoding it for each reader.
+const MIN_CONCURRENT_READERS: usize = 4;
 
 /// Maximum number of chunks on disk that wait to be encoded. A chunk that finds the queue full is queued by a later read.
 const MAX_QUEUED: usize = 1_024;
@@ -105,6 +110,7 @@ impl Store {
         // Read the invalidation counter before checking that the chunk is in memory. An invalidation removes the chunk first
         // and increments the counter afterwards, so this order cannot miss one.
         let forget_count = Some(self.disk.forget_count()).filter(|_| self.is_in_memory(key, entry));
+        entry.awaits_encoding.store(true, Ordering::Relaxed);
         let (store, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
         let field = file.field(key.file_column())?.clone();
         let due = Instant::now() + MAX_DELAY;
@@ -114,9 +120,50 @@ impl Store {
             let Ok(_turn) = store.encoders.acquire().await else { return };
             store.until_a_core_is_idle(due).await;
             if let Some(entry) = entry.upgrade() {
-                store.encode_entry(&key, &entry, &field, forget_count).await;
+                store.encode_once(&key, &entry, &field, forget_count, background()).await;
             }
         }))
+    }
+
+    /// Encodes `chunks` immediately if many requests are reading them, and replaces each chunk by its encoded form if that is
+    /// cached. `columns` holds the file column of each chunk. The encoding continues if the caller is cancelled.
+    pub(crate) async fn encode_if_shared(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize], chunks: &mut [PinnedChunk]) {
+        // The cache itself holds one reference.
+        let is_shared = chunks.iter().any(|PinnedChunk(entry)| Arc::strong_count(entry) > MIN_CONCURRENT_READERS);
+        let Some(object) = group.footer.id.as_ref().filter(|_| is_shared) else { return };
+        let mut tasks = Vec::new();
+        for (&column, PinnedChunk(entry)) in columns.iter().zip(&*chunks) {
+            let key = group.key(object, column);
+            let forget_count = self.disk.forget_count();
+            if matches!(entry.chunk, Chunk::Parquet(_)) && self.is_in_memory(&key, entry) {
+                let store = Arc::clone(self);
+                let entry = Arc::clone(entry);
+                let field = group.footer.field(column).clone();
+                let payer = group.meter.payer();
+                tasks.push(tokio::spawn(async move { store.encode_once(&key, &entry, &field, Some(forget_count), payer).await }));
+            }
+        }
+        join_all(tasks).await;
+        for (&column, chunk) in columns.iter().zip(chunks) {
+            if let Some(cached) = self.whole_in_memory(&group.footer, group.row_group, column) {
+                *chunk = cached;
+            }
+        }
+    }
+
+    /// Runs the scheduled encoding of a chunk, or waits for the task that is already running it.
+    async fn encode_once(
+        &self,
+        key: &ChunkKey,
+        entry: &Pinned<ResidentChunk>,
+        field: &Field,
+        forget_count: Option<u64>,
+        payer: Payer,
+    ) {
+        let _encoding = entry.encoding.lock().await;
+        if entry.awaits_encoding.swap(false, Ordering::Relaxed) {
+            self.encode_entry(key, entry, field, forget_count, payer).await;
+        }
     }
 
     /// Queues a Parquet chunk that was read from disk to be encoded on disk, whether or not it stays in memory. Returns whether
@@ -144,7 +191,7 @@ impl Store {
                 }),
             };
             if let Some(entry) = entry {
-                store.encode_entry(&key, &entry, &field, None).await;
+                store.encode_entry(&key, &entry, &field, None, background()).await;
                 if entry.stays_parquet.load(Ordering::Relaxed) {
                     return;
                 }
@@ -155,9 +202,16 @@ impl Store {
     }
 
     /// Encodes a Parquet chunk. The result replaces the chunk on disk, and in memory if the chunk is resident and may grow.
-    async fn encode_entry(&self, key: &ChunkKey, entry: &Pinned<ResidentChunk>, field: &Field, forget_count: Option<u64>) {
+    async fn encode_entry(
+        &self,
+        key: &ChunkKey,
+        entry: &Pinned<ResidentChunk>,
+        field: &Field,
+        forget_count: Option<u64>,
+        payer: Payer,
+    ) {
         let Chunk::Parquet(chunk) = &entry.chunk else { return };
-        let (pieces, reservation) = match self.encode(key, chunk.clone(), field.data_type()).await {
+        let (pieces, reservation) = match self.encode(key, chunk.clone(), field.data_type(), payer).await {
             Ok(EncodeOutcome::Pieces(pieces, reservation)) => (pieces, reservation),
             Ok(EncodeOutcome::TooLarge) => return self.leave_as_parquet(key, entry, forget_count),
             // A later use may encode the chunk, unless the chunk is evicted first.
@@ -223,7 +277,7 @@ impl Store {
 
     /// Converts a Parquet chunk to the cache's own encoding, one block of rows at a time. The CPU permit is released between
     /// blocks, so that waiting tasks can run.
-    async fn encode(&self, key: &ChunkKey, chunk: ParquetChunk, data_type: &DataType) -> Result<EncodeOutcome> {
+    async fn encode(&self, key: &ChunkKey, chunk: ParquetChunk, data_type: &DataType, payer: Payer) -> Result<EncodeOutcome> {
         let most_bytes = (chunk.weight_bytes() as u64).saturating_mul(MAX_UNFOLDING).max(MIN_UNFOLDED_BYTES);
         // The encoded chunk takes about as much memory as the Parquet chunk. Nothing is evicted to make room for it.
         let Some(mut reservation) = self.memory.try_reserve_free(chunk.weight_bytes() as u64) else {
@@ -238,7 +292,7 @@ impl Store {
                 let is_over = encoding.step()?;
                 Ok((encoding, is_over))
             };
-            let stepped = self.compute(flightcache_base::telemetry::meter::background(), step).await;
+            let stepped = self.compute(Arc::clone(&payer), step).await;
             let is_over;
             (encoding, is_over) = stepped.unwrap_or_else(|panic| Err(panicked(&key.object.url, "encoding", panic)))?;
             if encoding.plain_bytes() as u64 > most_bytes {

@@ -39,6 +39,8 @@ impl ResidentChunk {
             uses: AtomicU32::new(1),
             is_reused: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
+            awaits_encoding: AtomicBool::new(false),
+            encoding: tokio::sync::Mutex::new(()),
             stays_parquet: AtomicBool::new(false),
             growth_bytes: 0.into(),
             history: PageHistory::default(),

@@ -126,6 +126,10 @@ pub(crate) struct ResidentChunk {
     is_reused: AtomicBool,
     /// Whether the chunk was already scheduled to be encoded and written to disk.
     is_settled: AtomicBool,
+    /// Whether encoding is scheduled, and no task has begun it yet.
+    awaits_encoding: AtomicBool,
+    /// Locked while the chunk is being encoded. Only spawned tasks take this lock, so a paused or cancelled request never holds it.
+    encoding: tokio::sync::Mutex<()>,
     /// Whether the chunk permanently keeps its Parquet pages, because encoding failed or would make it too large.
     stays_parquet: AtomicBool,
     /// Number of bytes by which encoding would enlarge the chunk. It is set if encoding was abandoned for lack of room, and
