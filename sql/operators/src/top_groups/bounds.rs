@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use arrow::array::{Array as _, AsArray as _, RecordBatch};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::{SortOptions, filter_record_batch};
 use arrow::datatypes::{DataType, Float64Type};
@@ -56,6 +56,20 @@ pub(super) struct BucketedRows {
     bounds: Vec<i64>,
 }
 
+/// The upper bound of each hash bucket over all partitions.
+pub(super) struct MergedBounds {
+    bounds: Vec<i64>,
+    used_buckets: usize,
+    /// For each bucket, whether its bound is among the highest.
+    is_best: Vec<bool>,
+}
+
+/// Some groups, and the aggregated score of each. A group that has only NULLs has no score.
+pub(super) struct GroupTotals {
+    groups: KeyTable,
+    scores: Vec<Option<i128>>,
+}
+
 impl Ranking {
     /// Converts each row's aggregate argument to an integer score, and returns the scores with their null buffer. A group ranks
     /// higher if the sum or maximum of its scores is greater. Returns `None` if a term of a sum does not fit in 64 bits. Float
@@ -103,9 +117,9 @@ impl Ranking {
         if self.measure == Measure::Extreme { bound.max(score) } else { bound.max(0).saturating_add(score.max(0)) }
     }
 
-    /// Returns, for each hash bucket, whether it may hold one of the top-k groups across all `parts`. Returns `None` if too few
-    /// buckets can be ruled out.
-    pub(super) async fn winners(&self, parts: &[&BucketedRows]) -> Result<Option<Vec<bool>>> {
+    /// Merges the upper bounds of all `parts`, and picks the buckets with the highest bounds. Returns `None` if there are too few
+    /// groups for pruning to pay.
+    pub(super) fn merged_bounds(&self, parts: &[&BucketedRows]) -> Option<MergedBounds> {
         let mut bounds = vec![EMPTY; BUCKETS];
         for part in parts {
             for (bound, &of_part) in bounds.iter_mut().zip(&part.bounds).filter(|(_, of_part)| **of_part != EMPTY) {
@@ -114,37 +128,64 @@ impl Ranking {
         }
         let mut used: Vec<usize> = (0..BUCKETS).filter(|&bucket| (EMPTY + 1..i64::MAX).contains(&bounds[bucket])).collect();
         if used.len() < MIN_USED_BUCKETS {
-            return Ok(None);
+            return None;
         }
         let mut is_best = vec![false; BUCKETS];
         for &bucket in &*used.select_nth_unstable_by_key(2 * self.places, |&bucket| Reverse(bounds[bucket])).0 {
             is_best[bucket] = true;
         }
-        let Some(threshold) = self.threshold(parts, &is_best).await? else { return Ok(None) };
-        let winners: Vec<bool> = bounds.iter().map(|&bound| i128::from(bound) >= threshold).collect();
-        Ok((winners.iter().filter(|&&wins| wins).count() * MIN_REDUCTION <= used.len()).then_some(winners))
+        Some(MergedBounds { bounds, used_buckets: used.len(), is_best })
     }
 
-    /// Aggregates the groups in the chosen hash buckets, and returns the k-th best score, where k is the query's limit.
-    async fn threshold(&self, parts: &[&BucketedRows], is_chosen: &[bool]) -> Result<Option<i128>> {
-        let mut groups = KeyTable::new(&self.key_types);
-        let mut totals: Vec<Option<i128>> = Vec::new();
-        let combine = if self.measure == Measure::Extreme { i128::max } else { i128::wrapping_add };
-        for part in parts {
-            for (batch, buckets) in &part.batches {
-                let batch = rows_in(batch, buckets, is_chosen)?;
-                let Some((scores, nulls)) = self.scores(&batch, -1.0)? else { return Ok(None) };
-                let numbers = groups.add(&evaluate(&self.keys, &batch)?)?;
-                totals.resize(groups.len(), None);
-                for row in (0..numbers.len()).filter(|&row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row))) {
-                    let total = &mut totals[numbers[row] as usize];
-                    *total = Some(total.map_or(scores[row].into(), |total| combine(total, scores[row].into())));
-                }
-                tokio::task::coop::consume_budget().await;
-            }
+    /// Aggregates the rows of one partition that lie in the buckets with the highest bounds. Returns `None` if a value is too
+    /// large for a score.
+    pub(super) async fn totals(&self, part: &BucketedRows, bounds: &MergedBounds) -> Result<Option<GroupTotals>> {
+        let mut totals = GroupTotals { groups: KeyTable::new(&self.key_types), scores: Vec::new() };
+        for (batch, buckets) in &part.batches {
+            let batch = rows_in(batch, buckets, &bounds.is_best)?;
+            let Some((scores, nulls)) = self.scores(&batch, -1.0)? else { return Ok(None) };
+            let score = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then_some(scores[row].into());
+            self.accumulate(&mut totals, &evaluate(&self.keys, &batch)?, (0..scores.len()).map(score))?;
+            tokio::task::coop::consume_budget().await;
         }
-        totals.sort_unstable_by_key(|&total| Reverse(total));
-        Ok(totals.get(self.places - 1).copied().flatten())
+        Ok(Some(totals))
+    }
+
+    fn accumulate(&self, totals: &mut GroupTotals, keys: &[ArrayRef], scores: impl Iterator<Item = Option<i128>>) -> Result<()> {
+        let numbers = totals.groups.add(keys)?;
+        totals.scores.resize(totals.groups.len(), None);
+        for (number, score) in numbers.into_iter().zip(scores) {
+            let total = &mut totals.scores[number as usize];
+            *total = match (*total, score) {
+                (Some(total), Some(score)) if self.measure != Measure::Extreme => Some(total.wrapping_add(score)),
+                (total, score) => total.max(score),
+            };
+        }
+        Ok(())
+    }
+
+    /// Returns, for each bucket, whether it may hold one of the top-k groups. `parts` must have the totals of every partition.
+    /// Returns `None` if too few buckets can be ruled out.
+    pub(super) fn winners_of(&self, bounds: &MergedBounds, mut parts: Vec<GroupTotals>) -> Result<Option<Vec<bool>>> {
+        let Some(mut all) = parts.pop() else { return Ok(None) };
+        for GroupTotals { groups, scores } in parts.into_iter().filter(|part| !part.scores.is_empty()) {
+            self.accumulate(&mut all, &groups.columns(0..groups.len())?, scores.into_iter())?;
+        }
+        all.scores.sort_unstable_by_key(|&total| Reverse(total));
+        let Some(&Some(threshold)) = all.scores.get(self.places - 1) else { return Ok(None) };
+        let winners: Vec<bool> = bounds.bounds.iter().map(|&bound| i128::from(bound) >= threshold).collect();
+        Ok((winners.iter().filter(|&&wins| wins).count() * MIN_REDUCTION <= bounds.used_buckets).then_some(winners))
+    }
+
+    /// Like [`Ranking::winners_of`], but computes the bounds and the totals of all `parts` in the calling task.
+    pub(super) async fn winners(&self, parts: &[&BucketedRows]) -> Result<Option<Vec<bool>>> {
+        let Some(bounds) = self.merged_bounds(parts) else { return Ok(None) };
+        let mut totals = Vec::new();
+        for part in parts {
+            let Some(of_part) = self.totals(part, &bounds).await? else { return Ok(None) };
+            totals.push(of_part);
+        }
+        self.winners_of(&bounds, totals)
     }
 }
 
@@ -161,7 +202,7 @@ pub(super) fn rows_in(batch: &RecordBatch, buckets: &[u16], is_chosen: &[bool]) 
 mod tests {
     use std::sync::Arc;
 
-    use arrow::array::{ArrayRef, Int64Array};
+    use arrow::array::Int64Array;
     use arrow::datatypes::Int64Type;
     use datafusion::physical_expr::expressions::Column;
     use futures::FutureExt as _;

@@ -1,9 +1,9 @@
 //! The operator that buffers the input of an aggregate until all partitions have ended, and then drops the rows that cannot
 //! belong to the top-k groups.
 //!
-//! The last partition to finish chooses which hash buckets to keep, while the others wait. If any partition abandons pruning, all
-//! stop waiting. After an error or a panic in one partition, the exchange above fails the statement, which drops the waiting
-//! partitions.
+//! The partitions wait for each other twice: until the upper bounds of all hash buckets are merged, and until each partition has
+//! aggregated the buckets with the highest bounds. If any partition abandons pruning, all stop waiting. After an error or a panic
+//! in one partition, the exchange above fails the statement, which drops the waiting partitions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Exe
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::watch;
 
-use super::bounds::{BucketedRows, Ranking, rows_in};
+use super::bounds::{BucketedRows, GroupTotals, MergedBounds, Ranking, rows_in};
 use crate::compact_batches::{coalesced, own};
 use crate::task::{Budget, KeptRows, Task, cancellable};
 use crate::{Batches, Expr, Plan};
@@ -37,6 +37,9 @@ struct Progress {
     ended: usize,
     /// The buffered rows of each partition that has finished reading and has computed the upper bounds of its hash buckets.
     parts: Vec<Arc<BucketedRows>>,
+    bounds: Option<Arc<MergedBounds>>,
+    /// The totals of each partition that has aggregated its rows in the buckets with the highest bounds.
+    totals: Vec<GroupTotals>,
     is_decided: bool,
     /// For each hash bucket, whether its rows are kept. `None` if no rows are dropped.
     winners: Option<Arc<[bool]>>,
@@ -128,9 +131,22 @@ impl TopGroupsExec {
             progress.parts.push(Arc::clone(rows));
             parts.clone_from(&progress.parts);
         });
-        if parts.len() == self.input.output_partitioning().partition_count() {
+        let partitions = self.input.output_partitioning().partition_count();
+        if parts.len() == partitions {
             let parts: Vec<&BucketedRows> = parts.iter().map(AsRef::as_ref).collect();
-            self.decide(self.ranking.winners(&parts).await?.map(Arc::from));
+            let Some(bounds) = self.ranking.merged_bounds(&parts) else { return Ok(None) };
+            self.progress.send_modify(|progress| progress.bounds = Some(Arc::new(bounds)));
+        }
+        self.until(|progress| progress.bounds.is_some()).await;
+        let Some(bounds) = self.progress.borrow().bounds.clone() else { return Ok(None) };
+        let Some(own_totals) = self.ranking.totals(rows, &bounds).await? else { return Ok(None) };
+        let mut all_totals = None;
+        self.progress.send_modify(|progress| {
+            progress.totals.push(own_totals);
+            all_totals = (progress.totals.len() == partitions).then(|| std::mem::take(&mut progress.totals));
+        });
+        if let Some(totals) = all_totals {
+            self.decide(self.ranking.winners_of(&bounds, totals)?.map(Arc::from));
         }
         self.until(|_| false).await;
         Ok(self.progress.borrow().winners.clone())

@@ -100,9 +100,9 @@ impl Eager {
         if let Some(scan) = ScanRows::of(rows) {
             let estimator = Estimator::new(&scan, self.partitions)?;
             let over_table = grouping.inlined(&scan.columns)?;
-            let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_REDUCTION
-// Unless the rows cross a network, joining them with small tables costs less than filling a large table of groups.
- && !(scan.source.cache.is_in_process() && estimator.has_many_combinations(&over_table));
+            // Unless the rows cross a network, joining them with small tables costs less than filling a large table of groups.
+            let joins_first = scan.source.cache.is_in_process() && estimator.has_many_combinations(&over_table);
+            let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_REDUCTION && !joins_first;
             estimator.is_in_range(&over_table).then_some(())?;
             // An aggregate without keys would emit a state even for an empty input.
             return (pays && !grouping.keys.is_empty()).then(|| Some(Arc::new(grouping.partial(Arc::clone(rows))?) as Plan))?;
