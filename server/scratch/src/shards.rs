@@ -49,8 +49,8 @@ pub(crate) struct StoredShard {
     is_sealed: AtomicBool,
     is_damaged: AtomicBool,
     is_retired: AtomicBool,
-    /// Whether the write that produced this shard was ever listed in a manifest. If so, the shard can be removed once no
-    /// manifest lists that write.
+    /// Whether a manifest has ever listed this shard's data as committed. If this is set and the manifest no longer lists the
+    /// data, the shard is obsolete and can be removed.
     pub(crate) was_committed: AtomicBool,
     /// Unix time in milliseconds at which the writer last sent data or confirmed that it is still uploading.
     pub(crate) heard_ms: AtomicU64,

@@ -274,7 +274,8 @@ impl TableRegistry {
         self.change(Origin::Statement, create).await
     }
 
-    /// Drops a created name. The letter case must match exactly, because a retried request could otherwise drop two tables.
+    /// Drops a table or view that was created at run time. The letter case must match exactly. Otherwise a request could drop
+    /// `orders`, and a retry of the same request could then drop `Orders`.
     pub async fn remove(self: &Arc<Self>, name: &str, kind: NameKind, if_exists: bool, caller: &Caller) -> Result<()> {
         if self.is_configured(name) {
             return Err(not_droppable(name));

@@ -196,8 +196,8 @@ impl Tables {
     ) -> Result<VersionedTable> {
         let name = self.catalogs.parse(definition.url());
         let is_named_so = match &pinned.at {
-            // Compare with the metadata file's URL, because the metadata of a copied Iceberg table still has the original's
-            // location.
+            // Check that the metadata file lies below the table's URL. The location stated inside the metadata cannot be used
+            // for this check, because a copied Iceberg table still states the original's location.
             PinnedAt::Iceberg { metadata_url, .. } => {
                 metadata_url.starts_with(definition.url()) && definition.url().contains("://")
             }

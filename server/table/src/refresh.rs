@@ -64,7 +64,9 @@ impl Tables {
                 Ok(Refresh { url: None, catalog_table }) => dropped = dropped.or(catalog_table),
                 Ok(refresh) if refresh.url.as_ref().is_some_and(|url| may_refresh(url, caller)) => {
                     return match self.sources.resolve(refresh.url.as_deref().unwrap_or_default(), &everybody) {
-                        // Other nodes may have a source that this node lacks, and a catalog's table may not need a source.
+                        // Fail if the URL does not resolve to a configured source, with two exceptions. A source that is
+                        // unavailable on this node may work on other nodes. A table of an external catalog may lie outside all
+                        // sources.
                         Err(error) if error.kind != ErrorKind::Unavailable && refresh.catalog_table.is_none() => Err(error),
                         _ => Ok(refresh),
                     };

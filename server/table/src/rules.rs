@@ -72,7 +72,8 @@ impl MappingRules {
         let table = self.table.as_deref().map(|table| format!(" {table}")).unwrap_or_default();
         let message =
             format!("the table{table} requires a value in column {:?}, and this file has rows without one", field.name());
-        // If the schema was inferred instead of declared, the file must have been overwritten since then, so report `Changed`.
+        // An inferred schema requires a value only if the files had no NULLs at the time. So this file must have been
+        // overwritten, and the error is `Changed`. With a declared schema, the file is corrupt.
         Error::new(if self.is_declared { ErrorKind::Corrupt } else { ErrorKind::Changed }, message)
     }
 

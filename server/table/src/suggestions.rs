@@ -31,7 +31,8 @@ impl Tables {
         let urls = self.sources.iter().filter_map(|source| {
             let root = source.root();
             let (scheme, place) = root.split_once("://").filter(|(scheme, _)| *scheme != "scratch")?;
-            // The path may repeat the end of the root, such as the bucket.
+            // The start of the path may overlap the end of the source's root. For example, the root `s3://lake/` and the path
+            // `lake/orders/` give `s3://lake/orders/`.
             let starts = place.match_indices('/').map(|(at, _)| at + 1);
             let new = std::iter::once(0).chain(starts).find(|&at| path.starts_with(&place[at..]))?;
             Some(format!("{scheme}://{}{path}", &place[..new]))

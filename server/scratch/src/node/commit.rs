@@ -100,8 +100,9 @@ impl Scratch {
             let expires_ms = manifest.expires_ms();
             let result = edit(scratch, manifest)?;
             let added = content.and_then(|content| manifest.part_with(content));
-            // In two cases, the nodes that store the dataset's earlier parts must also store the new manifest. A retried append
-            // adds nothing and acknowledges an earlier part instead, and an extended expiry affects all parts.
+            // Usually only the nodes that hold the new data must store the new manifest. The nodes that hold the existing data
+            // must store it too in two cases. First, the write added nothing, as when a retried append finds its data already
+            // present. Second, the write extended the expiry of the whole dataset.
             let earlier = if added.is_none() || manifest.expires_ms() > expires_ms { &manifest.parts[..] } else { &[] };
             let members = scratch.responsive_members();
             let live = earlier.iter().flat_map(|part| &part.layout.shards).filter(|placement| members.can_serve(placement));

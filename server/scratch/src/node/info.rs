@@ -93,8 +93,8 @@ impl Scratch {
             }
         }
         let nodes = ((fixed_bytes + adaptive_bytes) / (self.config.capacity_bytes.max(1) as f64 * TARGET_FILL)).ceil() as usize;
-        // Data with the default redundancy always has one parity shard, however few nodes there are. One extra node is therefore
-        // enough for all of that parity.
+        // Add one node for parity if any data uses the default redundancy. Such data has exactly one parity shard in a cluster
+        // of any size, so its parity takes at most one node's worth of space.
         fewest.max(nodes.saturating_add(usize::from(adaptive_bytes > 0.0)))
     }
 }

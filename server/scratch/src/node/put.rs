@@ -35,8 +35,8 @@ pub struct PutOptions {
     /// Time to live, counted from the commit. An append can only extend the dataset's lifetime. With `None`, an append
     /// leaves the expiry unchanged, and a new dataset gets the default TTL.
     pub ttl: Option<Duration>,
-    /// The redundancy of the new part. With `None`, an append uses the redundancy that was specified for the dataset's first
-    /// part. If there is none, the redundancy is chosen to survive the loss of one node, provided that there are two nodes.
+    /// The redundancy scheme for the written data. With `None`, an append inherits the scheme that the dataset's first write
+    /// specified, if any. Otherwise the default applies, which survives the loss of one node in a cluster of two or more nodes.
     pub redundancy: Option<Redundancy>,
     /// An idempotency token. An append adds nothing if the dataset already has a part with this token.
     pub token: Option<String>,
@@ -274,8 +274,9 @@ impl Put {
         };
         let needed = self.options.redundancy.map_or(2, Redundancy::shards);
         let (mut candidates, failure) = self.scratch.vetted_candidates(needed).await;
-        // The size of the put is not known yet, and is limited by the chosen node with the least free space. With the default
-        // redundancy, therefore, skip nodes that have less than a quarter of the free space of the second emptiest node.
+        // Shards have equal sizes, so the chosen node with the least free space limits the size of the write. That size is not
+        // known yet, so avoid nearly full nodes unless the user specified a redundancy. A node needs at least a quarter of the
+        // free space of the second emptiest node.
         if let Some(second) = candidates.get(1).filter(|_| self.options.redundancy.is_none()) {
             let least_bytes = second.free_bytes / 4;
             candidates.retain(|candidate| candidate.free_bytes >= least_bytes);

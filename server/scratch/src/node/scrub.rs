@@ -82,7 +82,7 @@ impl Scratch {
         for window in geometry.windows(0..part.size_bytes) {
             let stripes = geometry.stripes_of(&window);
             let read = Request::Read { key: key.clone(), stripe: stripes.start, bytes: geometry.framed_bytes(&stripes) as usize };
-            // The read checks each block.
+            // The handler of the read request verifies each block's checksum, and marks the shard as damaged on a mismatch.
             let frames = self.call_with(&self.config.node, read, Bytes::new()).await?;
             checksum = shard_checksum(checksum, &frames);
             self.pace(frames.len() as u64).await;

@@ -72,8 +72,8 @@ impl Scratch {
         };
         let is_superseded = match placement_of(header, part) {
             Some(placement) if placement.shard == header.id && placement.holder == self.config.node => return Standing::Listed,
-            // The placement's stamp equals the shard's id if the manifest lists this same shard, but under an id that this node
-            // had earlier.
+            // The local shard is superseded if the manifest's entry is at least as new. The two are equally new if this node's
+            // id has changed, and the manifest still lists the shard under the old node id.
             Some(placement) => placement.stamp >= header.id,
             None => part.layout.id > header.layout,
         };
@@ -130,8 +130,8 @@ impl Scratch {
     }
 }
 
-/// Returns where the manifest entry `part` places the shard with the same index as `header`. Returns `None` if the part has been
-/// re-encoded since the shard was written.
+/// Looks up the shard that `header` describes in the manifest entry `part`, by shard index, and returns its recorded location.
+/// Returns `None` if the data was re-encoded after the shard was written.
 fn placement_of<'a>(header: &ShardHeader, part: &'a Part) -> Option<&'a Placement> {
     part.layout.shards.get(header.index).filter(|_| part.layout.id == header.layout)
 }

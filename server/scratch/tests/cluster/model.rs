@@ -20,8 +20,8 @@ use crate::simulation::{REPAIR_DELAY_S, Simulation, data, flip_byte, name, on_di
 const NODES: usize = 5;
 const DATASETS: [&str; 3] = ["a", "b", "a/c"];
 const EPISODES: usize = 12;
-/// Seconds in an hour. Each TTL is half an hour short of a whole number of hours, and the clock skips an hour between
-/// episodes, so nothing expires during a read.
+/// Seconds in an hour. The test advances the clock by whole hours, while TTLs end on the half hour. So no dataset expires
+/// during a read.
 const HOUR_S: u64 = 3_600;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -121,8 +121,9 @@ impl Run {
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 
-    /// Reads a dataset, asserts that the model allows the result, and returns the matching state. Returns `None` if the
-    /// dataset is unavailable, which is only allowed during a partition.
+    /// Reads a dataset through node `at`, and asserts that the result is one of the states that the test's model allows.
+    /// Returns that state, or `None` if the dataset is unavailable. A dataset may be unavailable only during a network
+    /// partition.
     async fn read(&self, at: usize, dataset: &str) -> Option<Dataset> {
         let parts: Vec<usize> = match self.cluster.get(at, dataset).await {
             Ok(parts) => {

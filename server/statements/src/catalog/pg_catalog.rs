@@ -73,8 +73,9 @@ impl StatementCatalog {
         })
     }
 
-    /// Returns whether the statement looks for unqualified names in `public` alone. That holds as long as no other schema of the
-    /// search path exists. The result stays the same for one statement, even if that statement discovers such a schema.
+    /// Returns whether the statement resolves unqualified table names in the schema `public` only. This is true if none of the
+    /// other schemas on the search path exists. The result is computed once per statement, and does not change if a schema is
+    /// discovered later.
     pub(crate) fn has_default_scope(&self) -> bool {
         *self.has_default_scope.get_or_init(|| self.has_default_scope_now())
     }

@@ -22,8 +22,8 @@ impl Definitions {
         let url = DatasetName::new(name).ok().filter(|_| is_table_name(name, caller))?.url();
         let is_visible = !self.tables.spellings(name, caller).is_empty();
         if self.tables.is_defined(name) {
-            // Treat the name as unused if the caller has no right to it, so that the error does not reveal that the table
-            // exists.
+            // If the caller has no rights to this table, return the same dataset URL as for an unknown name. The drop then
+            // fails with the same error, which does not reveal that the table exists.
             return (!is_visible && !caller.may_manage() && !caller.may_write(&url)).then_some(url);
         }
         let found = self.tables.find(name, &caller.unrestricted()).ok().flatten().map(|named| named.text);

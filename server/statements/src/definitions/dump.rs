@@ -121,8 +121,8 @@ impl Definitions {
         let spelled = qualified(&name, caller.split_schema(&name));
         let columns = in_parentheses(&view.columns.iter().map(|column| identifier(column)).collect::<Vec<_>>());
         let dialect = if view.is_postgres() { " WITH (dialect = 'postgres')" } else { "" };
-        // Record the URLs of the tables that the view reads and that have no explicit definition. By the time the dump is
-        // replayed, a user with write access may have made their names refer to other data.
+        // Write the URLs of the view's discovered tables and datasets into the dump. These tables have no fixed definition, so
+        // a writer could point their names at other data before the dump is replayed.
         let mut unfixed = view.names.clone();
         unfixed.retain(|read, _| !read.starts_with(ViewDefinition::OF_CATALOG) && !self.tables.is_defined(read));
         let locations = locations_comment(&unfixed);

@@ -13,8 +13,9 @@ use crate::parse::GrantChange;
 impl Definitions {
     /// Changes the grants or the owner of a view. The caller's right to change definitions must already have been checked.
     pub(super) async fn change_grants(&self, name: &str, change: GrantChange, caller: &Caller) -> Result<()> {
-        // Require the right to read the view's tables. The `manage` right does not include reading datasets, and the caller
-        // could otherwise gain that access by granting the view to its own role.
+        // The caller must be allowed to read the view's tables. The `manage` right is not enough, because it gives no access to
+        // scratch datasets. Without this check, a manager could read a dataset by granting a view of the dataset to their own
+        // role.
         let view = self.tables.find(name, caller)?.filter(|view| self.tables.may_read_tables(&view.text, caller));
         let view = view.ok_or_else(|| Error::new(ErrorKind::NotFound, format!("no view {name:?} whose tables you may read")))?;
         if NameKind::of(&view.text) == NameKind::Table {

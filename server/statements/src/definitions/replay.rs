@@ -80,8 +80,8 @@ impl Dependencies {
     }
 }
 
-/// Returns the dependency on the table that the definition `text` refers to. A table that is given by its URL needs no restoring
-/// by the dump.
+/// Returns a dependency on the table that the serialized definition `text` refers to. The dependency matters only if the table
+/// is referred to by name, because a dump does not have to restore a URL.
 fn table_of(text: &str) -> Option<Part> {
     Some(Part::Definition(TableDefinition::parse(split_name(text).0).ok()?.url().to_owned()))
 }

@@ -33,7 +33,8 @@ impl Visitor for ConstantArguments {
         if self.0 == Grammar::Postgres && !is_of_engine {
             return ControlFlow::Continue(());
         }
-        // The dialect checks the arguments of its own functions, such as `read_parquet`, and rewrites a series to an `UNNEST`.
+        // Require constant arguments, with two exceptions. Our own table functions, such as `read_parquet`, check their
+        // arguments separately. Series functions are rewritten to an `UNNEST`, which accepts computed arguments.
         if is_own_table_function(name) || series_function(name).is_some() || arguments.iter().all(is_constant) {
             return ControlFlow::Continue(());
         }

@@ -226,7 +226,8 @@ impl AnalysedStatement {
         self.tables.is_some()
     }
 
-    /// Returns a copy for another request, whose `plan` differs only in the literals of its filters.
+    /// Returns a copy of this analysed statement with `plan` as its plan, for use by another request. `plan` must differ from
+    /// the original plan only in the literals of its filters.
     pub(super) fn with_plan(&self, plan: LogicalPlan, request: &StatementRequest, text: &Text) -> Self {
         Self {
             key: self.key.as_ref().and_then(|_| StatementKey::new(request, text, &plan)),
@@ -265,8 +266,8 @@ pub(crate) async fn logical_plan(
     let failed = |error: DataFusionError| from_datafusion(&error);
     let plan = folder_time::plan(state, parsed, text, &scope.tables).await;
     let plan = plan.map_err(|error| {
-        // Track whether this query itself names an unknown table. The same kind of error can come from a nested view, and then
-        // already includes its hints.
+        // Add hints about a missing table only if this query names the table directly. If a nested view names the table, the
+        // error already has these hints.
         let mut misses_name = false;
         let failure = failed(hint::for_table(error, |schema, table| {
             misses_name = true;

@@ -126,9 +126,10 @@ fn pruning_subqueries(node: &LogicalPlan) -> Vec<Subquery> {
     found
 }
 
-/// Returns whether a filter above `plan` may be pushed into a scan once its subqueries have become constants.
+/// Returns whether a filter above `plan` could be pushed into a table scan after the filter's subqueries are replaced by their
+/// values.
 ///
-/// While the filter still contains subqueries, it cannot be pushed through a view's security barrier.
+/// The search continues below a view's security barrier, because a filter with only constants may pass that barrier.
 fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
     match plan {
         LogicalPlan::TableScan(_) => scanned(plan).is_some_and(|table| table.is::<CachedTable>()),

@@ -86,7 +86,8 @@ impl StatementKey {
 /// The cache key of a result, which covers everything that determines the result.
 pub(crate) struct AnswerKey {
     pub(crate) bytes: Vec<u8>,
-    /// The URLs of the statement's tables, whose objects are in `objects`. Evicting such a table or object removes the result.
+    /// The URLs of the statement's tables. `objects` holds the URLs of their files. Evicting any of these tables or files from
+    /// the cache also evicts the result.
     pub(crate) urls: Vec<Arc<str>>,
     pub(crate) objects: Vec<Weak<Vec<Arc<str>>>>,
 }
@@ -174,8 +175,8 @@ pub(super) fn may_be_in_constant(expr: &Expr) -> bool {
     }
 }
 
-/// Returns the bytes of a constant's value, without its type, which the statement determines.
-/// Returns `None` for NULL, nested values and errors.
+/// Evaluates a constant expression, and returns its value as bytes for a cache key. The type is not encoded, because it is the
+/// same in every execution of the statement. Returns `None` for NULL, for a nested value, or if evaluation fails.
 fn value_bytes(constant: &Expr, now: DateTime<Utc>, options: &Arc<ConfigOptions>) -> Option<Vec<u8>> {
     let context = SimplifyContext::builder().with_config_options(Arc::clone(options)).with_query_execution_start_time(Some(now));
     let Expr::Literal(value, _) = ExprSimplifier::new(context.build()).simplify(constant.clone()).ok()? else { return None };

@@ -62,7 +62,8 @@ impl CatalogProvider for StatementCatalogs {
         if name != INFORMATION_SCHEMA {
             return Some(Arc::new(Self { schema: name.to_owned(), ..self.clone() }));
         }
-        // The information schema does not get the resolver, because that could form a reference cycle through the plans of views.
+        // Give the information schema the statement's scope, but not the name resolver. The resolver holds the plans of views,
+        // and a view may read the information schema, which would form a reference cycle.
         let tables = Arc::clone(&scope.tables);
         let relations = Arc::clone(scope) as _;
         Some(Arc::new(InformationSchema { tables, relations, resolved: Arc::clone(resolved), scope: self.listed }))

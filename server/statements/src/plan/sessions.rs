@@ -46,7 +46,7 @@ const MAX_SPARE_STATES: usize = 16;
 /// Which operators of a statement are planned so that they can spill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spilling {
-    /// Only the operators that are estimated not to fit into memory.
+    /// An operator is planned to spill to disk only if it is estimated not to fit into memory.
     AsEstimated,
     /// All operators are planned to spill, because an earlier attempt underestimated its memory use.
     All,

@@ -37,7 +37,8 @@ fn current_setting(arguments: &[ColumnarValue], zone: Option<&str>) -> Result<Co
 
 fn value_of<'a>(name: &str, zone: Option<&'a str>) -> Result<&'a str> {
     let setting = settings::find(name).map_err(to_datafusion)?;
-    // Plans and results are shared between connections, so they must not depend on a connection's setting.
+    // Refuse to read this setting in a query, because its value differs between connections. All connections share the cached
+    // plans and results, so one connection's value could be returned to another.
     if setting.name == DEFAULT_READ_ONLY {
         return exec_err!("{DEFAULT_READ_ONLY} belongs to the connection: write SHOW {DEFAULT_READ_ONLY}");
     }

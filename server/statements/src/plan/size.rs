@@ -171,7 +171,8 @@ fn output(plan: &LogicalPlan, inputs: &[Vec<Inlined>], mut expressions: Vec<Inli
     let width = plan.schema().fields().len();
     let mut columns = match plan {
         LogicalPlan::Projection(_) => expressions,
-        // The grouping columns come first. The aggregates follow, and nothing is pushed down through those.
+        // Keep only the sizes of the grouping expressions, which come first. A filter on an aggregate's result cannot be pushed
+        // down, so aggregate expressions are never inlined.
         LogicalPlan::Aggregate(aggregate) => {
             expressions.truncate(aggregate.group_expr.len());
             expressions

@@ -233,7 +233,8 @@ impl Relations for StatementScope {
 /// Returns a view's column names: the `given` names, followed by the names of the query's remaining columns.
 pub(super) fn column_names(query: &Schema, given: &[String], is_new: bool) -> Result<Vec<String>, Error> {
     let count = query.fields().len();
-    // If `*` now expands to other columns, the given names might be applied to the wrong columns.
+    // Reject more names than columns. For an existing view, also reject fewer names: its `SELECT *` has gained columns since
+    // the view was created, so the names could land on the wrong columns.
     if given.len() > count || (!is_new && !given.is_empty() && given.len() < count) {
         return Err(Error::invalid(format!("the view names {} columns, and its query has {count}", given.len())));
     }

@@ -112,8 +112,8 @@ impl Parameters {
             let end = buffer.offset().checked_add(buffer.length());
             buffer.offset() >= 0 && buffer.length() >= 0 && end.is_some_and(|end| end <= self.body.len() as i64)
         };
-        // Limit the number of values to the number of bits in the message body. Values of the type Null take no space, so a tiny
-        // message could otherwise claim any number of them.
+        // Allow at most one value per bit of the message body. Values of the type Null take no space, so without this limit a
+        // tiny message could claim billions of values.
         let most = 8 * self.body.len() as i64 + 1;
         let is_there = |node: &arrow::ipc::FieldNode| (0..=most).contains(&node.length());
         if !batch.nodes().into_iter().flatten().all(is_there) {

@@ -12,8 +12,10 @@ use flightcache_table::{FEW_FILES, column_position};
 
 use crate::lock;
 
-/// The metadata key that marks a placeholder for a column that unopened files may have. It is also the name of a special
-/// placeholder column that only `SELECT *` can select.
+/// The metadata key that marks a placeholder column. A placeholder stands for a column that may exist in files that were not
+/// opened.
+///
+/// This string is also the name of one special placeholder, which is used to detect `SELECT *`.
 pub(crate) const STAND_IN: &str = "flightcache.other_columns";
 
 /// Identifies one state of a directory table, by its serialized definition and the id of its file listing.
@@ -128,8 +130,9 @@ impl OpenFiles {
     /// or serialized definition.
     pub(super) fn need(&self, text: &str, open: &Arc<OpenTable>) -> Need {
         let Some(directory) = open.table().partial_directory() else { return Need::ALL };
-        // Selecting files saves nothing in a very small directory. A query with a limit opens the first few files anyway, and
-        // every query opens the first and the last file for the schema.
+        // Open all files if choosing among them would save nothing. A `LIMIT` helps only with more than `FEW_FILES` files,
+        // because that many are opened anyway. Partition pruning helps only with more than two files, because the first and the
+        // last file are always opened.
         let may_limit = self.choice.syntax.is_none_or(|syntax| syntax.has_limit) && directory.file_count() > FEW_FILES;
         let is_dated = self.expects_folder_time() && open.table().with_hidden_folder_time().is_some();
         if !may_limit && (directory.partitions().is_empty() && !is_dated || directory.file_count() <= 2) {

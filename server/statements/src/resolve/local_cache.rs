@@ -187,8 +187,9 @@ impl LocalCache {
         let unreadable = |error: DataFusionError| Error::internal(error.strip_backtrace());
         let need = self.files.need(url, &open);
         let definition = open.table().definition();
-        // For a table with a definition, the planner requests only the schema, since the definition may declare the columns. If
-        // it declares none, try to load the metadata of all files, as for a table that is given by its URL.
+        // If a table has options, the planner requests only its schema, because the options may declare the columns. A
+        // `full_schema` table without declared columns gets its schema from all its files, though. For such a table, try to
+        // load the metadata of all files now.
         let is_like_url =
             part == TablePart::Schema && definition.full_schema && !definition.is_declared() && !open.table().is_versioned();
         let whole = if is_like_url { catalog.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };

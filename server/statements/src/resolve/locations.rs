@@ -37,8 +37,8 @@ impl RecordedLocations {
         Self(recorded)
     }
 
-    /// Returns whether a user with write access has made this table name resolve to other data than when a view that uses the
-    /// name was created.
+    /// Returns whether a writer has redirected a table name that a view uses. This requires that users with write access can
+    /// control the name, and that the name's URLs have changed since the view was created.
     pub(super) fn is_taken_by(&self, named: &NamedDefinition, tables: &TableRegistry, caller: &Caller) -> bool {
         let NamedDefinition { name, text, is_created } = named;
         let is_writers_view = || caller.split_schema(name).is_some() && ViewDefinition::is_view(text) && !has_owner(text);

@@ -11,11 +11,13 @@ use flightcache_engine::plan::{OpenTable, ScanPlan, TableDescription};
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{ScanRequest, Share};
 
-/// Maximum number of bound scan plans that a statement caches.
+/// Maximum number of scan plans that one statement caches.
 ///
-/// The filter of a top-k query changes with each request, so the number would otherwise be unbounded.
+/// Each distinct filter needs its own plan. A top-k query keeps tightening its filter while it runs, so without a limit the
+/// cache would keep growing.
 const MAX_BOUND: usize = 32;
-/// Maximum bytes of the predicate of a cached scan plan. A request with a larger predicate is bound each time.
+/// Maximum size in bytes of the predicate in a cached scan plan. A scan with a larger predicate is planned again for each
+/// request.
 const MAX_BOUND_PREDICATE_BYTES: usize = 256 << 10;
 
 /// The tables that a statement has opened and their file metadata, keyed by the URL or serialized definition with which each
@@ -89,8 +91,8 @@ impl TableLookups {
         }
         let mut others = self.descriptions.iter().filter(|(_, other)| !Arc::ptr_eq(other, &table));
         let overwritten = others.find_map(|(_, other)| table.disagreement(other)).map(str::to_owned);
-        // Record the metadata even if its file versions conflict, so that its files are invalidated together with the
-        // statement's other files.
+        // Record the table's metadata even if one of its files was overwritten and this call fails. After the failure, only the
+        // files of recorded tables are invalidated in the cache.
         self.descriptions.push((text.to_owned(), Arc::clone(&table)));
         if let Some(url) = overwritten {
             return Err(url);

@@ -119,8 +119,8 @@ impl Names {
         }
         let Some(mut view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
         let is_granted = !self.may_read_tables_of(&view);
-        // Record that the request depends on access to this view. Skip a view that is defined only in the statement's handle,
-        // because this node could not look it up again.
+        // Record that the request needs access to this view, so that the access can be checked again later. Skip a view whose
+        // definition came only from the client, because a later check could not find it on this node.
         if !self.given.contains_key(name) || self.registry.get(name, &self.caller).is_some() {
             let granted_query = is_granted.then(|| ViewDefinition::query_only(&view.text)).transpose()?;
             self.caller.needs(|| Need::View { name: view.name.clone(), granted_query });
@@ -188,8 +188,8 @@ impl Names {
             && !self.registered_name(schema, table).is_some_and(is_known)
         {
             let in_schema = |schema: &str| if schema == SCHEMA { table.to_owned() } else { name_in_schema(schema, table) };
-            // Also search the other schemas of the search path. Until they have been discovered, the planner qualifies every
-            // unqualified name with `public`.
+            // Also search the other schemas on the search path. The planner puts `public` on an unqualified name while those
+            // schemas are undiscovered, so the table may really be in one of them.
             let path = self.caller.postgres().filter(|_| schema == SCHEMA).into_iter().flat_map(|session| &session.search_path);
             let names: Vec<String> = path.map(String::as_str).chain(schema.split(SCHEMA_SEPARATOR)).map(in_schema).collect();
             if !lock(&self.missed).contains(&names) {

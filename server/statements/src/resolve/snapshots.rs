@@ -140,8 +140,8 @@ impl Snapshots {
         Ok(kept.table(key, request))
     }
 
-    /// Drops the table snapshots that no request other than `request` has used. That request has sent no rows yet, so it may
-    /// restart on newer snapshots.
+    /// Drops the transaction's table snapshots that only `request` has used, so that the request can restart on newer
+    /// snapshots. This is safe because the request has not sent any rows yet.
     pub(crate) fn release(&self, request: u64) {
         exempt(|| {
             let mut kept = lock(&self.kept);

@@ -145,12 +145,12 @@ impl Execution<'_> {
         Ok(row)
     }
 
-    /// Finalises the plan and decides which nodes run it. Records those nodes, and whether the plan has a hash join, for the next
-    /// attempt.
+    /// Finalises the plan and decides which nodes run it. In case of a retry, also records those nodes and whether the plan has
+    /// a hash join.
     ///
-    /// Operators run in their own tasks, so the plan's joins are made to end when the job is stopped or the returned guard is
-    /// dropped. If the check for overwritten files was deferred, the last element of the result is the plan to check once the
-    /// output turns out to be large.
+    /// Returns three values. The first is a guard that stops the plan's joins when it is dropped; they run in tasks of their
+    /// own, and also stop with the job. The second is the plan to run. The third is set if the check for overwritten files was
+    /// postponed, and holds the plan to check if the output grows large.
     async fn ready(
         &mut self,
         planned: &PlannedStatement,
@@ -174,8 +174,9 @@ impl Execution<'_> {
             (Some(stages), ..) => stages.ready(plan, &state, &self.excluded_nodes(), planned.scope.tables.cache.meter()).await?,
         };
         let is_here = ready.nodes.is_empty();
-        // Defer the check for overwritten files, which a small result does not need, in two cases. A plan from the plan cache is
-        // expected to return few rows, and in a cluster the check costs an extra request to each node that owns data.
+        // Only a large result needs an advance check for overwritten files, because a small result can be buffered and retried.
+        // Postpone the check in two cases: the plan comes from the plan cache, and so probably returns few rows; or the check
+        // would cost requests to other nodes.
         let may_defer = is_generic || is_here && stages.is_some() && self.runner.engine.slot_map().nodes().len() > 1;
         if let Some(plan) = unconfirmed.take_if(|_| !may_defer) {
             self.confirm(planned, &plan).await?;

@@ -23,7 +23,8 @@ use crate::request::Handle;
 /// Maximum pause between two requests, such as `GetFlightInfo` and `DoGet`, for them to count as steps of the same statement.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 const MAX_AGE_AHEAD: Duration = Duration::from_secs(10);
-/// Maximum number of statements whose arrival is remembered. A statement that is evicted revalidates its tables.
+/// Maximum number of planned statements whose arrival time is remembered until they run. If a statement's entry is evicted, the
+/// statement checks its tables for changes again when it runs.
 const MAX_STATEMENTS: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 
 /// Why a statement is planned without being run.
@@ -53,8 +54,8 @@ pub(super) struct Arrival {
     /// The reference time for freshness checks. Cached table metadata is used only if it was within its source's maximum age at
     /// this time.
     pub(super) checked_since: Instant,
-    /// The arrival time of the statement's first request.
-    /// Versions that the store has reported since then need no revalidation before the first row is sent.
+    /// The arrival time of the statement's first request. If the object store has reported a file's version after this time,
+    /// the file is not checked for overwrites again before rows are sent.
     pub(super) began_at: Instant,
 }
 

@@ -61,8 +61,8 @@ impl ReaderPace {
             self.is_paused.send_replace(true);
             drop(turn);
             self.reads.notified().await;
-            // Leave the queue of paused statements before waiting to run again. A running statement with an idle client may need
-            // this place in order to release its own permit.
+            // Leave the queue of paused statements before waiting for a permit to run. That queue is bounded, and a running
+            // statement can only pause and release its permit if the queue has a free place.
             drop(place);
             // Wait for readmission without the usual queue timeout, because failing now would lose a partly read result. The
             // statement's overall timeout still applies.

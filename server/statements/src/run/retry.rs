@@ -64,7 +64,8 @@ pub(super) enum AttemptPhase {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Suspect {
     Nothing,
-    /// The files that a subquery has chosen have other columns than the statement was planned with.
+    /// A subquery's result selected the files to scan at run time. The columns of these files differ from the schema that was
+    /// used for planning.
     Files,
     /// A remote node may have failed while it was streaming partial aggregates of its data. No other node can resume such a
     /// stream.
@@ -136,8 +137,9 @@ impl Attempt {
             {
                 (Self { fresh_at: None, is_on_older_tables: false, ..same }, Reason::Tables)
             }
-            // If the statement exceeded its allocation limit, retry with spilling only if it has a hash join, which copies its
-            // build side without reserving that memory. Spilling does not help with any other cause.
+            // The statement exceeded its allocation limit. A hash join can cause this, because it copies its build side without
+            // reserving the memory. So if the plan has a hash join, retry once with operators that spill. Without a hash join,
+            // spilling would not help.
             _ if error.cause == Some(Cause::JobMemory) && *has_hash_join && !self.has_exceeded_job_memory => {
                 (Self { has_exceeded_job_memory: true, spills: self.spills.max(1), ..same }, Reason::Memory)
             }

@@ -88,7 +88,7 @@ impl Runner {
         }
         let unknown = vec![Statistics::new_unknown(&columns); objects.len()];
         Ok(TableInfo {
-            // A predicate on a view cannot refer to nested fields.
+            // Advertise a predicate version without nested fields, because scans of views do not support them in predicates.
             predicate_version: CHECKED_VERSION,
             schema: schema::write(&columns),
             objects_total: objects.len() as u64,

@@ -101,7 +101,8 @@ impl ExecutionPlan for DrainExec {
         // happen outside the runtime or during unwinding.
         let task = SpawnedTask::spawn(async move {
             let Ok(mut rows) = unwanted.await else { return };
-            // Errors are discarded too. A failed task fails all of its partitions, so the remaining readers report that.
+            // Discard errors as well as rows. A remote task that fails sends its error to all of its output partitions, so the
+            // partitions that are still being read report the error.
             while rows.next().await.is_some() {}
         });
         lock(&self.drains).tasks.push(task);

@@ -175,7 +175,8 @@ impl Stages {
         lost: &BTreeSet<String>,
         meter: &Arc<ScanMeter>,
     ) -> Result<ReadyPlan, DataFusionError> {
-        // A join can push its keys down to scans only within one process.
+        // Join filters pass a join's keys to its scans. They work only within one process, so add them only to a plan that runs
+        // on this node alone.
         let with_join_filters = |plan| JoinFilters.optimize(plan, state.config_options());
         if let Some(analyze) = plan.downcast_ref::<AnalyzeExec>() {
             let ready = Box::pin(self.ready(Arc::clone(analyze.input()), state, lost, meter)).await?;
@@ -233,7 +234,8 @@ impl Stages {
             } else {
                 "this plan cannot be cut into stages".to_owned()
             };
-            // Keeps the original text, which has the requested format, unless join filters have changed the plan.
+            // Reuse the text from `DataFusion`'s `EXPLAIN`, which is in the format that the user requested. If adding join
+            // filters has changed the plan, that text is outdated, so format the plan again.
             let unchanged =
                 plans.iter().find(|told| told.plan_type == PlanType::FinalPhysicalPlan && Arc::ptr_eq(&ready.plan, &plan));
             let operators = unchanged

@@ -64,7 +64,8 @@ impl Placement {
                 // Run a scan with a row limit as a single task. Several tasks would each apply the limit, and together return
                 // too many rows.
                 size if size.is_limited => DesiredTaskCountEventResponse::maximum(1),
-                // The planner assumes that a scan with one partition already has all rows in one place.
+                // Run a scan with one partition as a single task. The operators above such a scan were planned to see all rows,
+                // so the rows must not be split across nodes.
                 _ if event.plan.output_partitioning().partition_count() == 1 => DesiredTaskCountEventResponse::maximum(1),
                 size if size.bytes < min_bytes => DesiredTaskCountEventResponse::desired(1),
                 _ => DesiredTaskCountEventResponse::desired(count),

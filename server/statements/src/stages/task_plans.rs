@@ -80,8 +80,8 @@ pub(super) async fn sweep(plans: Arc<TaskPlans>, worker: Weak<Worker>, stopped: 
     {
         while plans.count.get() > 0 {
             tokio::time::sleep(PAUSE).await;
-            // A task count of 0 keeps the empty task out of the metrics and of `plans`. A plan that panics when it is dropped
-            // does not end the sweep.
+            // Run an empty task to make the worker's cache free old plans. Pass a task count of 0, so that neither the metrics
+            // nor `plans` count this task. Dropping a plan may panic, so catch panics to keep this loop running.
             if let Ok(Err(error)) = AssertUnwindSafe(run_empty_task(&worker, 0)).catch_unwind().await {
                 flightcache_base::log!(debug, %error, "a cleanup failed, so plans of tasks are freed later");
             }

@@ -45,12 +45,12 @@ impl Writer {
         let fields: Vec<FieldRef> = schema.fields().iter().map(as_stored).collect();
         let zone = caller.time_zone()?;
         Ok(converted(batches, Schema::new_with_metadata(fields, schema.metadata().clone()), move |values, field| {
-            // Also accept floats that convert to the column's type without loss. `INSERT` rejects some of them, but all other
-            // ways of appending accept them.
+            // Fall back to a lossless cast. The conversion rules of `INSERT` reject some floats that fit the column exactly,
+            // but other kinds of append accept these floats.
             let exactly =
                 || may_fit(values.data_type(), field.data_type()).then(|| cast_exactly(values, field.data_type()).ok())?;
-            // Round floats that are appended to a decimal column. The same query may have returned decimals when it created the
-            // table.
+            // Round floats that are appended to a decimal column. A query may have returned decimals when it created the table,
+            // and return floats now. It should still be able to append to that table.
             let is_rounded = values.data_type().is_floating() && field.data_type().is_decimal();
             let rounded = || is_rounded.then(|| decimals(values, field.data_type()).ok())?;
             assign(values, field, zone.as_ref()).or_else(|error| exactly().or_else(rounded).ok_or(error))

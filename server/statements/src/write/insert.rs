@@ -63,8 +63,9 @@ impl Insert {
         Ok(insert)
     }
 
-    /// Returns the schema of all parameters of the `INSERT`, in the order in which drivers bind them. It combines `of_query`
-    /// with the parameters that make up a whole value in the `VALUES` list.
+    /// Returns the schema of all parameters of the `INSERT`, in the order in which drivers bind them. `of_query` holds the
+    /// parameters within the query or within expressions, such as `? + 1`. A bare `?` in the `VALUES` list takes its type from
+    /// its target column.
     pub(super) fn parameters(&self, of_query: &Schema, is_exact: bool) -> Result<SchemaRef> {
         let key = |name: &str| (parameter_position(name).unwrap_or(usize::MAX), name.to_owned());
         let mut fields: BTreeMap<_, _> = of_query.fields().iter().map(|field| (key(field.name()), Field::clone(field))).collect();

@@ -76,7 +76,7 @@ fn has_timestamp(data_type: &DataType) -> bool {
 /// Returns the type in which a column of the type `returned` is stored. `zoned` is the column's type in a plan with a time zone.
 fn stored_type(returned: &DataType, zoned: &DataType, may_have_nanoseconds: bool, has_zone: bool) -> DataType {
     match (returned, zoned) {
-        // With no zone set, a column that has a zone of its own keeps its type.
+        // Store instants in UTC. Exception: if the column has a time zone and the session has none, the column keeps its type.
         (DataType::Timestamp(unit, own), DataType::Timestamp(_, Some(_))) if own.is_none() || has_zone => {
             DataType::Timestamp(if may_have_nanoseconds { *unit } else { TimeUnit::Microsecond.min(*unit) }, Some("UTC".into()))
         }
@@ -121,7 +121,8 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
             LogicalPlan::Projection(projection) => wanted.iter().map(|at| &projection.expr[*at]).collect(),
             LogicalPlan::Aggregate(aggregate) => named(aggregate.group_expr.iter().chain(&aggregate.aggr_expr), &sources),
             LogicalPlan::Window(window) => named(window.window_expr.iter(), &sources),
-            // In other nodes, such as a union, the inputs may have other names, so columns are traced by position.
+            // For any other plan node, match output columns to input columns by position. Their names may differ, as in a
+            // union.
             _ => {
                 for input in node.inputs().into_iter().filter(|input| input.schema().fields().len() == fields.len()) {
                     sources.extend(wanted.iter().map(|at| input.schema().field(*at).name().clone()));
@@ -143,8 +144,7 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
                         sources.extend(inner.subquery.schema().fields().iter().map(|field| field.name().clone()));
                     }
                     Expr::Literal(value, _) => is_found |= has_nanoseconds(value),
-                    // Skip comparisons, because their operands only decide which value is returned and do not affect its
-                    // precision.
+                    // Skip comparisons. A comparison yields a boolean, so nanoseconds in its operands cannot reach the result.
                     Expr::BinaryExpr(binary) if binary.op.negate().is_some() => return Ok(TreeNodeRecursion::Jump),
                     _ => {}
                 }

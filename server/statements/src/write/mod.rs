@@ -78,7 +78,8 @@ impl InnerQuery {
     }
 
     async fn run(&self, parameters: Option<Parameters>) -> Result<RunningStatement> {
-        // The written table keeps its columns and types, so they are derived from all files of the source tables.
+        // Infer the query's schema from all files of its tables, not from a subset, because the write stores that schema
+        // permanently.
         self.runner.run_query(self.with(parameters), true).await
     }
 }
@@ -186,7 +187,8 @@ impl Writer {
             return Ok((0, Vec::new()));
         }
         let request = StatementRequest::new(handle, caller, meter);
-        // The write's inner queries have the same id, so they are listed with the write's text and cancelled with the write.
+        // Register the write as a running statement. The queries that it runs share its id. They therefore show the write's SQL
+        // text in statement lists, and cancelling the write cancels them too.
         let known = self.runner.running.register(&request, Instant::now());
         let bound = || request.handle.parameters.as_ref().map(|bound| stream::iter([bound.row().map_err(Into::into)]).boxed());
         let parameters = parameters.or_else(bound);

@@ -194,7 +194,8 @@ impl Catalogs {
         let loaded = catalog.load(name, arrived_at, meter).await;
         let loaded = loaded.map_err(|error| about_table(Error::new(error.kind, format!("catalog {}: {error}", catalog.name))))?;
         let (Some(found), asked_at) = loaded else { return Err(unknown()) };
-        // A grant by name does not apply to a Parquet directory, because its files are read by their URLs.
+        // A role may be granted a catalog's table by its name. Ignore such a grant for a plain Parquet directory, because
+        // access to its files is checked by URL.
         let is_granted = !matches!(found.table, Ok(CatalogTable::Parquet(_))) && found.name.is_granted_to(caller);
         let reader =
             found.location.as_ref().filter(|_| is_granted).map_or_else(|| caller.clone(), |location| caller.reading(location));

@@ -38,7 +38,8 @@ impl ColumnSource {
             (ConversionKind::Nulls, ..) => null(),
             (ConversionKind::Keep, None, Some((column, _))) => Self::File(column),
             (_, None, Some((column, _))) => Self::Converted(column, Arc::new(conversion)),
-            // Skip the conversion of the variant itself, because a path can be extracted from a variant however it is shredded.
+            // Extract the path directly from the file's variant column, without converting the whole variant first. Extraction
+            // works on any shredding layout.
             (step, Some(extraction), Some((column, from))) if !matches!(step, ConversionKind::Field(..)) => {
                 let step = ConversionKind::Extract(extraction.clone(), None);
                 Self::Converted(column, Arc::new(Conversion { from, to: field.data_type().clone(), step }))
@@ -98,8 +99,9 @@ impl Conversion {
                 let (steps, inner) = inner.of_field(rest);
                 return ([&[*in_file], &steps[..]].concat(), inner);
             }
-            // The file lacks the field, so it reads as NULL. Inside a list, the number of NULLs depends on the list lengths. Any
-            // sibling leaf provides those, so read the smallest one.
+            // The file lacks this struct field, so its values are NULL. If the struct is inside a list, the list lengths are
+            // still needed to produce the right number of NULLs. Every other leaf column of the struct has these lengths, so
+            // read the smallest leaf.
             ConversionKind::Fields(_, sources) if matches!(&sources[at], FieldSource::Constant(value) if value.is_null()) => {
                 (narrowest_leaf(&self.from).1, ConversionKind::Nulls)
             }

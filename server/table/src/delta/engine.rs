@@ -205,8 +205,8 @@ impl LogEngine {
     async fn read(self, url: Url, size: Option<u64>) -> Result<Bytes> {
         let name = self.name(&url)?;
         let object = self.reader.object(&format!("{}{LOG}/{name}", self.reader.location()))?;
-        // Identify the file's content by its object version from the listing. Checkpoint sidecars are not in the listing, but
-        // their names are unique, so their size is enough.
+        // Choose a cache key that identifies the file's content. For a listed file, use its object version. Checkpoint sidecars
+        // are not listed, so use their size. That is enough because sidecar names are unique.
         let content = match self.listing().find(&name) {
             Some(listed) => listed.version.as_ref().map(ToString::to_string),
             None => size.filter(|_| name.starts_with("_sidecars/")).map(|size| size.to_string()),

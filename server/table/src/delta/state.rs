@@ -85,8 +85,8 @@ impl DeltaState {
             return Some(Self { asked_at: engine.asked_at, listing: engine.listing().end(version), ..self.clone() });
         }
         let mut below = &self.layers[..self.layers.partition_point(|layer| layer.version < version)];
-        // Reading the commits may list the log again, so check once more that the log has only been appended to since this
-        // version was read.
+        // An incremental update is valid only if the log's existing files are unchanged. Reading the commits may produce a
+        // newer listing of the log, so check that condition again afterwards.
         let commits_after = |below: &[Arc<Layer>]| {
             self.commits(engine, below.last()?.version, version).ok().filter(|_| engine.listing().continues(&self.listing))
         };
@@ -144,8 +144,8 @@ impl DeltaState {
             return;
         }
         if let Some((version, layers)) = &known.previous {
-            // Do not evict the base version, on which the later versions build, because it cannot be derived incrementally
-            // again.
+            // Evict the old table version, unless it is the base that later versions build on. Restoring the base would take a
+            // full replay of the log.
             if self.layers.first().is_some_and(|lowest| lowest.version != *version) {
                 reader.invalidate(reader.location(), &state_key(*version));
             }

@@ -87,7 +87,8 @@ fn in_array(array: &ArrayRef, path: &[&str], rewrite: Rewrite) -> Result<ArrayRe
     })
 }
 
-/// Replaces the table feature `geospatial`, which only enables types, with a feature that requires nothing of readers.
+/// Replaces the Delta table feature `geospatial` with a harmless feature that `delta_kernel` knows. This is safe because
+/// `geospatial` only allows extra column types. Returns `None` for any other feature.
 fn known_feature(feature: &str) -> Option<String> {
     (feature == "geospatial").then(|| "vacuumProtocolCheck".to_owned())
 }

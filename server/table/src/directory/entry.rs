@@ -57,8 +57,8 @@ impl ListingEntry {
         }
     }
 
-    /// Returns the entry's size in bytes, without its key. Each file and folder takes one bit in every bitmap of selected files
-    /// that the entry may cache.
+    /// Returns the size of this cache entry in bytes, without its key. The size includes room for the bitmaps that the entry
+    /// may cache later, each with one bit per file and folder.
     pub(super) fn bytes(&self) -> u64 {
         let own = size_of::<Self>() + size_of::<ListedFiles>();
         let Listed::Small(files) = &self.listing else { return own as u64 };

@@ -180,7 +180,8 @@ impl TimeLevels {
             has_months |= own.as_ref().is_some_and(|(_, period)| !period.is_year());
             *counts.entry(own.map(|(series, _)| series)).or_default() += 1;
         }
-        // A name such as `2001/` is not a year if no folder has a month and some folders have no time.
+        // A folder name such as `2001/` may be just a number. Treat it as a year only if some path also has a month, or if all
+        // paths have a year.
         if !has_months && counts.contains_key(&None) {
             return None;
         }
@@ -188,8 +189,9 @@ impl TimeLevels {
         Some(Self { usual, source, table, anchor: 0 })
     }
 
-    /// Sets `anchor`, the depth at which date folders can be pruned, from sample URLs of a large table. Uses the greatest depth
-    /// at which a date begins in any URL, so that every sampled file keeps its time.
+    /// Sets `anchor`, the path depth at which scans may skip year and month folders without listing them. `urls` is a sample of
+    /// a large table's files. If their dates begin at different depths, the greatest depth is used, so that no sampled file
+    /// loses its `folder_time`.
     pub(super) fn anchored<'a>(self, urls: impl Iterator<Item = &'a str>) -> Self {
         let starts = urls.filter_map(|url| Some(own_period(url, self.source, self.table)?.0.start));
         Self { anchor: starts.max().unwrap_or_default(), ..self }
@@ -240,7 +242,8 @@ impl TimeLevels {
         let date = own_period(url, self.source, self.table)
             .filter(|(series, period)| series.end() > self.table && period.parts.len() >= DAY);
         let period = match date {
-            // Only the folder directly below the date can name an hour.
+            // An hour folder must come directly after the date. This URL is already deeper than the date, so its subfolders
+            // cannot change the time.
             Some((series, _)) if series.end() < folders(url).count() => return Some(vec![value]),
             Some((_, date)) if value == Some(date.micros()) => date,
             _ => self.bound(url)?,

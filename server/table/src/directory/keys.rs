@@ -129,8 +129,8 @@ impl<'a> KeySorter<'a> {
         } else if self.is_limited && keys.objects.len() == MAX_OBJECTS {
             let message = format!("{}: more than {MAX_OBJECTS} objects; use a narrower prefix", pattern.url());
             let error = Error::new(ErrorKind::ResourceExhausted, message);
-            // If the excess files lie in directories that the glob matches, defer the error. Such directories are ignored if the
-            // glob turns out to match any files directly.
+            // The listing has too many files. Defer the error if the glob matches only the files' directory, and not the files
+            // themselves. A later file may still match the glob directly, and then all such directories are ignored.
             if kind != KeyMatch::InMatchedDirectory || pattern.url().ends_with('/') {
                 return Err(self.other_format.take().unwrap_or(error));
             }
@@ -169,7 +169,8 @@ impl<'a> KeySorter<'a> {
         if let Some(error) = self.other_format {
             return Err(error);
         }
-        // Count only possible data files. If `*` matches a `README.md`, the directories that it also matches must still be read.
+        // Files that a glob matches directly take precedence over the directories that it matches. Count only possible data
+        // files here, so that a `README.md` matched by `*` does not hide those directories.
         let has_files = |keys: &SortedKeys| {
             keys.refusal.is_some()
                 || keys.objects.iter().any(|object| keys.facts.are_named || extension(object.key()) != Extension::Other)

@@ -33,8 +33,9 @@ pub(crate) struct LargeTable {
     corrections: OnceLock<Corrections>,
     /// Whether the request takes the types of the partition keys from the whole listing, and not only their names.
     has_types: AtomicBool,
-    /// Whether to postpone correcting the partition column types that were inferred from a sample. This is set if the request
-    /// opens all files only to learn the schema, and chooses later which files to scan.
+    /// Whether the partition columns keep the types that were inferred from a sample, even when all files are opened. A request
+    /// sets this flag if it opens the files only to learn the schema. It corrects the types later, once it knows which files it
+    /// scans.
     pub(super) defers_types: AtomicBool,
 }
 
@@ -54,7 +55,8 @@ impl LargeTable {
         let listed = try_join_all(folders.iter().map(|(path, _)| levels.listing(path, Walk::default(), meter))).await?;
         let has_changed = listed.iter().zip(folders).any(|(listed, (_, id))| listed.id != *id);
         if has_changed || sample.is_none() {
-            // Use a new tree, so that the folders of the earlier sample do not affect the new sample.
+            // Draw the new sample from an empty set of listings, so that the folders listed for the old sample do not affect
+            // it.
             sample = Box::pin(draw(&levels.with_sizes(Arc::default()), meter)).await?.map(Arc::new);
             lock(&entry.samples).put(patterns, sample.clone());
         }
@@ -81,8 +83,8 @@ impl LargeTable {
     pub(super) async fn list_all_keys(&self, with_types: bool, meter: &Arc<ScanMeter>) -> Result<bool> {
         self.has_types.fetch_or(with_types, Ordering::Relaxed);
         if self.corrections.get().is_none() {
-            // If the table is within the file limit, this check has listed all its files. The partition columns are corrected
-            // from those listings below.
+            // Check the table against the file limit. If the table is within the limit, the check lists all its files as a side
+            // effect. These listings are then used to correct the partition columns.
             match Box::pin(self.is_above_limit(meter)).await {
                 Err(error) if error.kind != ErrorKind::ResourceExhausted => return Err(error),
                 Ok(false) => {}

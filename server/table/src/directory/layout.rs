@@ -53,7 +53,7 @@ pub(super) struct PathShape {
 #[derive(Debug)]
 pub(super) struct Folder {
     pub(super) url: String,
-    /// Length in bytes of the prefix of `url` that the table's URL names or matches.
+    /// Length in bytes of the leading part of `url` that corresponds to the table's own URL or glob.
     pub(super) named: usize,
     /// Whether the folder directly contains data files.
     pub(super) has_files: bool,
@@ -113,7 +113,8 @@ impl PathShape {
         let (levels, urls) = most.unwrap_or_default();
         let source = source.matches('/').count();
         let table = table.matches('/').count();
-        // Folders with complete dates keep their times, even if most folders have no date.
+        // If most folders have no date, infer the time levels from just the folders with a complete date. Files in those
+        // folders then still get a `folder_time`.
         let dated = folders.iter().filter(|folder| folder.has_files && has_date(&folder.url)).map(|folder| folder.url.as_str());
         let usual = TimeLevels::infer(urls.into_iter(), source, table);
         Self { levels, time: usual.or_else(|| TimeLevels::infer(dated, source, table)), has_usual_time: usual.is_some() }

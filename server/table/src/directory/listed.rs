@@ -126,7 +126,8 @@ impl Listable {
     pub(super) async fn read(&self, earlier: Option<&Listing>, mut growing: GrowingListing, meter: &ScanMeter) -> Result<Listed> {
         let asked_at = Instant::now();
         let Self { table, part, extent } = self;
-        // A dataset changes atomically, so it must be read in a single listing.
+        // A prefix may be listed folder by folder, unless it is a scratch dataset. Writes to a dataset are atomic, and separate
+        // listings could see different versions.
         let has_parts = table.is_prefix() && !table.url().starts_with(SCRATCH_ROOT);
         let mut sorter = KeySorter::new(table, !has_parts);
         let unsplit_pages = if has_parts && *extent == Extent::Table { SMALL_TABLE_FILES / PAGE_KEYS + 1 } else { 0 };
@@ -218,8 +219,8 @@ pub(super) fn room_bytes(memory: &Memory) -> u64 {
     memory.capacity_bytes().saturating_add(memory.reserve_bytes()) / IN_FLIGHT_SHARE
 }
 
-/// Returns the maximum number of files in the recursive listing of a folder. If memory allows, this is more than a request may
-/// open, because a filter may still prune some of the files.
+/// Returns the maximum number of files in a recursive listing of one folder. If memory allows, this exceeds the number of files
+/// that a request may open, because a filter may prune listed files before they are opened.
 pub(super) fn max_flat_files(room_bytes: u64) -> usize {
     ((room_bytes / 2 / FILE_BYTES) as usize).clamp(MAX_OBJECTS, 4 * MAX_OBJECTS)
 }

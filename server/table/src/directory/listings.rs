@@ -257,8 +257,8 @@ impl Tables {
         let key = ListingKey::of(&target);
         // A node serving a peer never forwards the request, so requests cannot cycle.
         let own = ListingCache { peers: Arc::default(), ..self.listings.clone() };
-        // An entry that marks a table as too large to list outlives `ttl`. Invalidate it explicitly if the requesting node knows
-        // that the table has changed since.
+        // The cache may hold a marker that says the table is too large to list at once. This marker does not expire after
+        // `ttl`. Remove it if the requesting node reports a change to the table that is newer than the marker.
         let changed_at = change_age.and_then(|age| arrived_at.checked_sub(age));
         if own.resident.peek(&key).is_some_and(|entry| matches!(entry.listing, Listed::Large(_, at) if Some(at) < changed_at)) {
             own.invalidate(&key);

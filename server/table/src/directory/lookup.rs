@@ -58,7 +58,8 @@ impl Directory {
     ) -> Result<Found> {
         let lookup = match target {
             UrlTarget::Object(object) => Lookup::Object(object, None),
-            // Keys that contain `*` are rare, so no request for the exact object is made. The listing finds such a key too.
+            // A URL that ends in `/` or contains `*` rarely names a single object, so skip the object request and list
+            // directly. If an object's key does contain a literal `*`, the listing finds that object too.
             UrlTarget::Many(pattern) if pattern.url().ends_with('/') || pattern.url().contains('*') => Lookup::Listing(pattern),
             UrlTarget::Many(pattern) => Lookup::Object(tables.sources.object(pattern.url(), caller)?, Some(pattern)),
         };
@@ -110,7 +111,8 @@ impl Lookup {
         Box::pin(revalidation.serve(revalidation.store(), subject, revalidate, cached, footers.meter())).await
     }
 
-    /// Returns the cache key of the listing. A listing is cached under an object's URL only after the object was not found.
+    /// Returns the cache key for the listing of this URL. A URL that may name a single object has a cached listing only if no
+    /// such object was found.
     fn key(&self) -> ListingKey {
         ListingKey::table(match self {
             Self::Listing(pattern) => pattern.url().into(),

@@ -64,9 +64,11 @@ fn is_remote(table: &Pattern) -> bool {
     !table.url().starts_with("file://") && !table.url().starts_with(SCRATCH_ROOT)
 }
 
-/// Requests a listing from the node that is responsible for it. The listing must satisfy the freshness `bound`, and be newer
-/// than `changed_at`. A response that only says "too large to list at once" just has to be newer than `table_changed_at`, the
-/// last change to the whole table.
+/// Requests a directory listing from the node that is responsible for caching it. The listing must be within the maximum age in
+/// `bound`, and newer than `changed_at`.
+///
+/// The node may instead respond that the table is too large to list at once. That response only has to be newer than
+/// `table_changed_at`, the time of the last change to the whole table.
 pub(super) async fn of_owner(
     peers: Arc<dyn ListingPeers>,
     target: &Listable,

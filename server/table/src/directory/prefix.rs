@@ -91,8 +91,8 @@ impl ListedDirectory {
         }
     }
 
-    /// Returns the folder listings that are used to find the table's first and last file. Traversing them does not affect how
-    /// scans list their folders.
+    /// Returns the folder listings for finding the table's first and last file. A large table keeps them separate from the
+    /// listings for scans, so that sampling does not change how scans list folders.
     pub(super) fn sampled_tree(&self) -> &Tree {
         if let Self::Large(large) = self { &large.levels } else { self.tree() }
     }
@@ -107,7 +107,8 @@ impl ListedDirectory {
         [self.sampled_tree(), self.tree()].into_iter().flat_map(Tree::chosen).flat_map(|it| it.padded_keys.clone()).collect()
     }
 
-    /// Returns an id like [`Self::id`] that stays the same when the partition columns are corrected.
+    /// Returns an id of the table's listing. Unlike [`Self::id`], it does not change when a full listing corrects the partition
+    /// columns that were inferred from a sample.
     pub(super) fn first_id(&self) -> u64 {
         let id = match self {
             Self::Small { whole, .. } => whole.id,

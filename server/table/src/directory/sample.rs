@@ -44,9 +44,11 @@ pub(super) struct Sample {
 /// The corrections to a large table's sampled partition columns, once the whole table has been listed. The first step adds
 /// missing columns, and the second also fixes their types. A step that changes nothing is `None`.
 pub(super) struct Corrections {
-    /// The sample with its missing partition keys added. The existing keys keep their types.
+    /// The sample of the table's paths, extended by the partition columns that sampling missed. The other partition columns
+    /// keep their sampled types.
     pub(super) with_names: Option<Sample>,
-    /// The sample with all partition keys, and with types that fit all files.
+    /// The sample of the table's paths, extended by the partition columns that sampling missed. Each partition column has a
+    /// type that fits its values in all files.
     pub(super) with_types: Option<Sample>,
 }
 

@@ -29,8 +29,8 @@ pub(crate) enum Ends {
     Skipped,
     /// The schema includes the columns of the table's first and last file, even if the scan reads neither file.
     Read,
-    /// The schema has only the columns of the table's first and last file, because the query was planned with that schema before
-    /// its filters were known.
+    /// The schema comes only from the table's first and last file, whichever files the scan reads. This is used if the query
+    /// has already been planned with that schema.
     Alone,
 }
 
@@ -134,7 +134,8 @@ impl DirectoryScan<'_> {
         let assumed = pruning_columns(self.partitions(), &declaration);
         // These files only contribute columns to the schema. They may come from other listings than the scan's files.
         let mut others = if ends == Ends::Skipped { Vec::new() } else { read_ends(self.listed, self.footers).await? };
-        // The last file has been read already, and counts toward `FEW_FILES`.
+        // If the footer of the table's last file was already read for the schema, subtract it from the budget of `FEW_FILES`
+        // footers.
         let limit = (wanted.rows, FEW_FILES - usize::from(ends != Ends::Skipped));
         let mut scanned = match wanted.rows {
             Some(0) if ends != Ends::Skipped => Vec::new(),

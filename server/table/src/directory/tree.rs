@@ -33,7 +33,8 @@ pub(crate) struct Tree {
     /// The rules that decide which listed files and folders belong to the table.
     pub(super) layout: FileRules,
     bound: Bound,
-    /// The estimated folder size at each depth. If empty, every folder is listed level by level.
+    /// The estimated size of a folder at each depth, used to decide when a recursive listing is cheaper. If there are no
+    /// estimates, no folder is listed recursively.
     sizes: Arc<[FolderSize]>,
     /// The listings used so far, by their folder's path in the source. The lock guards map operations only.
     listed: Mutex<BTreeMap<String, CachedFiles>>,
@@ -304,9 +305,11 @@ impl FolderSize {
         self.folders > 0 && needed > self.files.div_ceil(PAGE_KEYS)
     }
 
-    /// Returns whether the folder is expected to exceed `max_flat_files`, and the cheapest way to confirm that is a recursive
-    /// listing that stops at the limit. The alternative is to list its subfolders one by one, until they have more files than a
-    /// request may open.
+    /// Returns whether one recursive listing is the cheapest way to confirm that a folder has too many files. Always false
+    /// unless the folder is estimated to exceed `max_flat_files`.
+    ///
+    /// A recursive listing stops after `max_flat_files` files. The alternative lists one subfolder after another, and stops
+    /// once there are more files than a request may open.
     fn is_cheaper_to_count_flat(self, max_flat_files: usize) -> bool {
         self.files > max_flat_files && MAX_OBJECTS * self.folders / self.files > max_flat_files / PAGE_KEYS
     }

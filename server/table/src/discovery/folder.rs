@@ -18,8 +18,8 @@ const GENERIC_NAMES: [&str; 8] = ["data", "export", "file", "latest", "output", 
 const ID_DIGITS: usize = 12;
 /// The glob that matches one level of dated folders in a table's URL.
 pub(super) const ANY_DATE: &str = "[0-9]*/";
-/// Maximum number of partition folders that table discovery searches individually, when their parent also has other entries. If
-/// the parent has more non-partition folders than this, the limit rises to their number.
+/// Maximum number of numbered subfolders, such as `2026/`, that table discovery searches one by one in a folder with mixed
+/// contents. If the folder has more than this many other subfolders, their count is the limit instead.
 const FEW_PARTITIONS: usize = 16;
 
 /// The evidence that a folder is one table, ordered from weak to strong.
@@ -194,8 +194,9 @@ impl Folder {
 }
 
 impl Partitions {
-    /// Returns whether listing more keys is unnecessary. That is the case once the keys have revealed a table, unless the dated
-    /// folders hold named entries, which each need a glob of their own.
+    /// Returns whether the listing of the partitions can stop, because the keys so far already show a table. It must continue
+    /// if dated folders hold named entries such as `2026/seats.parquet`. Each such name becomes a table, so all names must be
+    /// found.
     pub(super) fn is_settled(&self) -> bool {
         (self.has_tables || self.evidence > Evidence::Named) && self.globs.is_empty()
     }
@@ -224,7 +225,8 @@ impl Partitions {
             let names: Vec<&str> = path.split('/').collect();
             let Some((file, folders)) = names.split_last() else { continue };
             let kinds: Vec<Subfolder> = folders.iter().map(|name| Subfolder::of(name)).collect();
-            // For `2026/05/shop/orders/`, `dates` is 2, and `named` is 4, the depth at which the plain folders end.
+            // `dates` counts the leading folders whose names are dates or numbers. `named` also counts the ordinary folders
+            // that follow. For `2026/05/shop/orders/`, `dates` is 2 and `named` is 4.
             let dates = kinds.iter().take_while(|kind| kind.is_number()).count();
             let named = dates + kinds[dates..].iter().take_while(|kind| **kind == Subfolder::Plain).count();
             for depth in (1..folders.len()).take_while(|depth| kinds[depth - 1] != Subfolder::Plain) {
@@ -258,8 +260,8 @@ impl Partitions {
     }
 }
 
-/// Returns whether a folder's name is an instant such as `20260502T131500Z`. Such a folder may be one export, and keeps its own
-/// table name.
+/// Returns whether a folder's name is a UTC timestamp such as `20260502T131500Z`. Such a folder may hold a complete export, so
+/// it can be queried as a table of its own.
 fn is_instant(name: &str) -> bool {
     name.ends_with('Z') && FolderKind::of(name) == FolderKind::Time
 }

@@ -17,8 +17,8 @@ use super::{Discovery, LATER_WAIT, PAUSE, Search, naming};
 
 /// Maximum number of unknown names that each source remembers.
 const MAX_MISSED_NAMES: usize = 1_024;
-/// The burst allowance of the rate limit for looking up unknown table names. Each store request uses up one [`PAUSE`] of this
-/// time.
+/// The burst allowance of the rate limiter for lookups of unknown table names. Each request to the object store adds [`PAUSE`]
+/// to a backlog. Lookups are delayed only once the backlog exceeds this duration.
 const BURST: Duration = Duration::from_secs(2);
 
 /// The state of the most recent search for an unknown table name in one source.
@@ -56,8 +56,9 @@ impl Discovery {
         }
         // Wait on the server's runtime, because a statement's threads have no timer.
         let _ = runtime.spawn(async move { timeout(LATER_WAIT, join_all(lookups)).await }).await;
-        // If the lookup found a table in a new schema, discover that schema's other tables too. They might never trigger a
-        // lookup themselves, because the search path may resolve their names to known tables in other schemas.
+        // If the lookup found a table in a new schema, discover the rest of that schema now. Later queries may not trigger a
+        // lookup: `orders` could resolve to a known table further along the search path, although the new schema has an
+        // `orders` too.
         let is_in_new_schema =
             |name: &String| name.find('/').is_some_and(|end| !known.keys().any(|it| it.starts_with(&name[..=end])));
         if names.iter().any(|name| is_new(name) && is_in_new_schema(name)) {

@@ -53,8 +53,9 @@ const FREE_REQUESTS: usize = 100;
 /// The burst size of the rate limit on lookups of unknown table names that find nothing. Together, such lookups may make as many
 /// store requests as this many full searches of the source.
 const FRUITLESS_BURST: u32 = 3;
-/// The refill rate of the budget for table lookups that find nothing. Regaining the budget of one full search takes this long
-/// for each store request that the search makes. The total is clamped between `MIN_FRUITLESS_PAUSE` and `MAX_FRUITLESS_PAUSE`.
+/// Sets the rate limit for table searches that find nothing. The interval between such searches is this duration times the
+/// number of store requests in a full search. For example, 30 requests give one search per minute. The interval is clamped
+/// between `MIN_FRUITLESS_PAUSE` and `MAX_FRUITLESS_PAUSE`.
 const FRUITLESS_PAUSE: Duration = Duration::from_secs(2);
 const MIN_FRUITLESS_PAUSE: Duration = Duration::from_secs(10);
 const MAX_FRUITLESS_PAUSE: Duration = Duration::from_mins(10);
@@ -143,8 +144,8 @@ struct Search {
     /// The last lookup. A lookup's task holds this lock until it ends or panics, and takes it before the lock of
     /// `Discovery::searches`.
     last_lookup: Arc<tokio::sync::Mutex<Option<lookup::LastLookup>>>,
-    /// Limits how often refreshing an unknown table name can force a search. It is reset when a search finds a change. Queries
-    /// use a separate limiter, so they cannot exhaust this one.
+    /// The rate limiter for the table searches that users force by refreshing an unknown table name. The limiter is reset when
+    /// a search finds a change. Searches that queries trigger have a separate limiter.
     demands: FruitlessSearches,
     /// The search in flight: a token that is cancelled when the search ends, and the time until which requests wait for it.
     running: Option<(CancellationToken, Instant)>,

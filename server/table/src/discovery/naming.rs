@@ -76,8 +76,8 @@ fn name_of(root: &str, url: &str) -> (String, bool) {
 pub(super) fn may_lead_to(root: &str, url: &str, name: &str) -> bool {
     let letters = |name: &str| name.replace(['_', '/'], "");
     let leads = |url: &str| letters(name).starts_with(&letters(&name_of(root, url).0));
-    // A name with a hash suffix, such as `orders_1a2b3c`, results from a name collision. Also match the name without the suffix,
-    // because the suffix is assigned only if the lookup sees both tables.
+    // A table gets a name like `orders_1a2b3c` only if it collides with another table named `orders`. To reproduce that
+    // collision, the lookup must find both tables. So also match the name without its hash suffix.
     let is_wanted = |own: &str| own == name || name.rsplit_once('_').is_some_and(|(won, suffix)| won == own && suffix.len() == 6);
     // Also list everything below the table's job output folders, such as `trips/<uuid>/`, because their contents decide how the
     // table is read.

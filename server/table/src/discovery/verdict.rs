@@ -13,7 +13,8 @@ use crate::directory::layout::is_usual_copy;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Standing {
     NoTable,
-    /// Like `Unlisted`, but any other path that maps to the same name takes precedence.
+    /// The path can be queried as a table, but lists of tables omit it. If another path maps to the same table name, the other
+    /// path gets the name.
     Doubtful,
     /// The name can be queried, but lists of tables omit it.
     Unlisted,
@@ -24,8 +25,9 @@ pub(crate) enum Standing {
 pub(crate) struct Verdict {
     pub(crate) standing: Standing,
     pub(crate) reason: &'static str,
-    /// Set if the table's data is in the output folder of one job run, which each statement looks up again (`runs.rs`). Holds
-    /// the run folders that discovery has seen. It is empty if they are read together with the parent folder's own data files.
+    /// The output folders of batch job runs that were found in this path, such as `trips/<uuid>/`. If this is `Some`, each
+    /// statement looks up the current run folder (`runs.rs`). The list is empty if the run folders and the path's own data
+    /// files are read as one table.
     pub(crate) runs: Option<Vec<String>>,
 }
 
@@ -66,13 +68,14 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
     });
     let has_named_files = folder.has_named_files();
     let globs = &folder.partitions.globs;
-    // If all files in the dated folders have the same name, the folder itself is the table. It includes the files that no glob
-    // matches.
+    // If all files in the dated subfolders have the same name, treat the parent folder as the table instead of a glob for that
+    // name. Unlike the glob, the folder also covers any other files.
     let names: BTreeSet<&str> = globs.iter().map(|glob| stem(glob.trim_start_matches(ANY_DATE))).collect();
     let has_one_name = names.len() == 1 && !names.iter().any(|name| name.ends_with('/'));
     let evidence = folder.evidence().max(if has_one_name { Evidence::Numbered } else { Evidence::None });
-    // A folder that holds both its own data and other tables appears in table lists only if there is strong evidence that it is
-    // a table. This does not apply if its partition folders get no table names of their own.
+    // A folder is *mixed* if it holds other tables besides its own data. A mixed folder needs stronger evidence to appear in
+    // lists of tables. Exception: a folder is not mixed if it has numbered partition folders that are not searched
+    // individually.
     let is_mixed = (has_neighbours || has_named_files) && (folder.enters_partitions() || folder.count(Subfolder::is_number) == 0);
     let is_strong = evidence == Evidence::Keyed || !is_root && (has_run || evidence >= Evidence::Parts);
     let is_listed = is_strong || !is_mixed && (has_run || evidence >= Evidence::Numbered);
@@ -99,8 +102,8 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
         } else {
             Verdict::new(Standing::Doubtful, "it is a part of its folder's table")
         };
-        // Files with generated names, such as `part-0.parquet`, get no table names of their own if their folder contains nothing
-        // else.
+        // Give the file a table name of its own, unless its folder holds only files with generated names such as
+        // `part-0.parquet`.
         if verdict.is_listed() || is_root || has_named_files || !folder.folders.is_empty() || !has_digit(name) {
             verdicts.insert(format!("{url}{name}"), verdict);
         }
@@ -117,15 +120,15 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
             _ => (is_listed || !globs.is_empty()).then_some("it lies in a partition of a table"),
         };
         for (path, verdict) in below.iter_mut().filter(|(_, verdict)| verdict.is_listed()) {
-            // A Delta or Iceberg table in a numbered folder still appears in table lists, because it cannot be read through a
-            // glob over the parent folder.
+            // Lists of tables usually omit a table inside a numbered folder, because the parent folder's table covers its
+            // files. Keep listing Delta and Iceberg tables, which cannot be read through the parent folder.
             let is_apart = kind.is_number() && !has_run && folders.get(path).is_some_and(|folder| folder.is_versioned);
             if let Some(reason) = reason.filter(|_| !is_apart) {
                 (verdict.standing, verdict.reason) = (Standing::Unlisted, reason);
             }
         }
-        // Give a table name even to a partition folder that was not searched. It was searched and named while there were few
-        // partitions, and adding files must not remove a name.
+        // Partition folders are searched, and get table names of their own, only while there are few of them. These names must
+        // not disappear when more partitions are added. So also name a partition folder that was not searched.
         if below.is_empty() && kind.is_number() && folder.has_others() && folder.partitions.evidence > Evidence::None {
             below.insert(format!("{url}{name}/"), Verdict::new(Standing::Unlisted, "it is a partition of a table"));
         }

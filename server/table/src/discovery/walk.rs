@@ -118,7 +118,8 @@ pub(super) async fn search(store: &impl Store, root: &str, excluded: &[String], 
                     below.retain(|url| names.is_none_or(|names| names.iter().any(|name| may_lead_to(root, url, name))));
                     let rank = rank.saturating_mul(below.len());
                     queue.extend(below.into_iter().map(|url| (rank, url)));
-                    // Keep one more folder than can be listed, so that the search reports when it runs out of requests.
+                    // Bound the queue, but keep one folder more than the request limit allows. The extra folder makes the
+                    // search hit the limit, and report that it is incomplete.
                     while queue.len() > MAX_REQUESTS + 1 {
                         queue.pop_last();
                     }
@@ -226,8 +227,8 @@ impl<S: Store> Search<'_, S> {
                     return Ok(());
                 }
             }
-            // The listing was cut off, so also sample the middle and the last partition, which may have another format than older
-            // ones.
+            // The listing stopped at the page limit, so it covered only the first partitions. Also list the middle and the last
+            // partition, because newer partitions may use a different file format.
             if !beginning.ends_with('/') {
                 beginnings.extend([names.len() / 2, names.len() - 1].map(|at| format!("{}/", names[at])));
             }

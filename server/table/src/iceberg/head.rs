@@ -39,11 +39,11 @@ const HINT: &str = "version-hint.text";
 const FEW_KEYS: usize = PAGE_KEYS - 1;
 /// Maximum number of keys that are listed at once in a store that cannot list a range of names.
 const MAX_UNORDERED_KEYS: usize = 500_000;
-/// Number of keys to list beyond the last known metadata version, in each file naming scheme, to detect commits after a gap in
-/// the version numbers. They span about 200 versions or more.
+/// Number of keys that are listed after the last known Iceberg metadata file, in each file naming scheme. Looking ahead finds
+/// new commits even if some version numbers are missing. This many keys reach about 200 versions ahead, or more.
 const KEYS_AHEAD: usize = 25;
-/// Maximum number of metadata files with the versions 0 to 9 that are remembered. A new file of that kind may mean that the
-/// table was recreated.
+/// Maximum number of remembered Iceberg metadata files that have a version from 0 to 9. They are remembered because a new file
+/// with such a low version may mean that the table was recreated.
 const MAX_FIRST_FILES: usize = 100;
 /// Number of metadata versions that one listing request covers. Their numbers differ only in the last two digits.
 const WINDOW: u64 = 100;
@@ -55,9 +55,11 @@ const MAX_WINDOW_KEYS: usize = 999;
 const MAX_HELD_FILES: usize = 4_096;
 /// The file name prefix of the metadata versions 0 to 9, as catalogs name them (`00007-….metadata.json`).
 const FIRST_NUMBERS: &str = "0000";
-/// Maximum time without new commits for which the incremental search for the newest metadata file is trusted, if there is no
-/// `version-hint.text`. After that, new commits may be hidden beyond a gap in the version numbers, as in a copy of a table that
-/// is updated only occasionally.
+/// Time without a visible commit after which the whole metadata folder is listed again, for an Iceberg table without
+/// `version-hint.text`.
+///
+/// The usual incremental search can miss commits after a large gap in the version numbers. Such gaps occur in a copy of a table
+/// that is synchronized only occasionally.
 const MAX_QUIET: Duration = Duration::from_mins(10);
 
 pub(super) struct Head {
@@ -72,8 +74,9 @@ enum Seen {
     /// A hash of the complete listing of the metadata files and `version-hint.text`. While this hash is unchanged, so is the
     /// newest file.
     All(u64),
-    /// The folder has too many files to list each time. `hint` is the content of `version-hint.text`, and `first` holds the
-    /// files of the versions 0 to 9 that were already considered. `began_at` is when the last search from scratch began.
+    /// Only a part of the metadata folder is listed, because the folder has too many files. `hint` is the content of
+    /// `version-hint.text`. `first` holds the known metadata files of versions 0 to 9. `began_at` is the start of the last
+    /// search that was not incremental.
     Part { hint: Option<String>, first: Vec<ListedName>, began_at: Instant },
 }
 
@@ -140,8 +143,8 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
         return Ok(None);
     }
     let later = windows(reader, start, !known.is_hinted && reader.source().lists_ranges());
-    // Skip the metadata files of version 0 if there are too many. A job that tries to create its table on every run leaves one
-    // such file for each commit.
+    // Start the listing at version 1 if there are too many metadata files of version 0. Such files pile up when a job tries to
+    // create its table on every run, because each attempt writes one.
     let after = if known_first.len() > MAX_FIRST_FILES { "00001" } else { "" };
     let first =
         async { if known.is_hinted { Ok(Some(Vec::new())) } else { list(reader, FIRST_NUMBERS, after, MAX_WINDOW_KEYS).await } };
@@ -155,8 +158,9 @@ async fn after_known(reader: &MetadataReader, before: &Head) -> Result<Option<Fo
     files.extend_from_slice(&first);
     first.extend_from_slice(known_first);
     let followed = match &hint {
-        // `version-hint.text` is unchanged, but may name an older version than those just listed. If it previously led to the
-        // last known file, continue from that file.
+        // `version-hint.text` is unchanged, and does not name `start`, the last known version. The listing begins at `start`,
+        // so it may lack the hinted file. If the previous search reached `start` by following this hint, use `start` as the
+        // hint.
         Some(text) if hint == *known_hint && number(text) != Some(start) => known.is_hinted.then(|| start.to_string()),
         Some(_) if hint == *known_hint && !known.is_hinted => None,
         hint => hint.clone(),

@@ -16,8 +16,8 @@ use super::FORMAT;
 use super::metadata::{MetadataFile, TableMetadata};
 use crate::versioned::{Cached, MetadataReader};
 
-/// Maximum number of metadata files that are read although the newest file's metadata log does not mention them. They are read
-/// to check whether they belong to another table or to a later commit.
+/// Maximum number of unexplained Iceberg metadata files that are read. A file is unexplained if the metadata log of the newest
+/// file does not mention it. Reading it shows whether it belongs to another table or to a later commit.
 const MAX_DOUBTS: usize = 8;
 /// Number of files that [`shorten`] keeps for each of its sort orders.
 const KEPT_FILES: usize = 256;

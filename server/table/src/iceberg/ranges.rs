@@ -49,8 +49,8 @@ impl CachingPruner<'_> {
         Pruner::kept(self.pruner.filter(|_| origins.len() > 1), &Covered { cache: self, origins })
     }
 
-    /// Returns whether the table has an Iceberg name mapping. If so, a field reads as its default or NULL in a file that has
-    /// none of the field's mapped names, whatever the manifest's statistics say.
+    /// Returns whether the table has an Iceberg name mapping. With a mapping, a manifest's statistics can be misleading: if a
+    /// file stores a field under an unmapped name, the field reads as its default or NULL.
     fn is_mapped(self) -> bool {
         matches!(self.rules.by_name, FieldNames::Mapped(_))
     }

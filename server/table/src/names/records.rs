@@ -40,8 +40,9 @@ pub(super) const MAX_TOMBSTONES: usize = 10_000;
 /// Maximum number of records that hold a view's grants and revocations. Each view has such a record, and so do some dropped
 /// views.
 const MAX_LEDGERS: usize = 2 * MAX_REPLICATED;
-/// Minimum step in milliseconds by which a user's change advances the timestamp of a view's last-writer-wins record. Automatic
-/// updates of the record's grants advance it by only 1 ms, so the user's change wins over this many concurrent updates.
+/// Minimum number of milliseconds by which a user's change advances the timestamp of a view's record. The record with the
+/// latest timestamp wins in replication. An automatic update advances the timestamp by only 1 ms, so a user's change wins over
+/// concurrent automatic updates.
 const VIEW_STEP_MS: u64 = 100;
 /// Exclusive upper bound on the time of a record, which ensures that JSON numbers represent times exactly.
 const MAX_AT: u64 = 1 << 53;
@@ -64,8 +65,11 @@ pub(super) struct Records {
     count: usize,
     /// Number of live records that hold a view's grants and revocations.
     ledgers: usize,
-    /// The time of the latest evicted tombstone. An older record that this node lacks is assumed to have been dropped. The value
-    /// is `None` until the first merge with another node, because until then a missing record may just not have arrived.
+    /// The timestamp of the newest tombstone that was evicted. If a peer sends an unknown table with an older timestamp, the
+    /// table is assumed to have been dropped.
+    ///
+    /// This is `None` until the first merge with another node. Before that merge, a table may be unknown just because it has
+    /// not been replicated yet.
     horizon: Option<u64>,
     /// The latest time of any record.
     latest: u64,
@@ -204,8 +208,9 @@ impl Records {
         Ok(())
     }
 
-    /// Returns the records that changed after `version`. Tombstones come last, because a receiver must have all tables before it
-    /// evicts any tombstone.
+    /// Returns the records that changed after `version`, with tombstones last. The order matters because new tombstones can
+    /// make the receiver evict old ones. After an eviction, the receiver ignores unknown tables that are older than the evicted
+    /// tombstone.
     pub(super) fn since(&self, version: u64) -> Vec<NamedTable> {
         let later = self.by_name.iter().filter(|(_, record)| record.version > version);
         let mut tables: Vec<NamedTable> =

@@ -98,7 +98,8 @@ impl MetadataReader {
         }
     }
 
-    /// Returns this reader, updated for a state that the store confirmed as the newest at the time `at`.
+    /// Records that the table version being read was known to be the newest at the time `at`. The version counts as current
+    /// unless `at` is before the request's arrival.
     pub(crate) fn confirmed_at(self, at: Instant) -> Self {
         Self { is_current: at >= self.context.arrived_at, ..self }
     }
@@ -355,8 +356,9 @@ impl MetadataReader {
         self.context.cache.memory()
     }
 
-    /// Turns `NotFound` into `Changed`, so that the request is retried, unless the state is the newest. The missing file may have
-    /// been removed after a later commit.
+    /// Turns a `NotFound` error into `Changed`, which makes the request retry with the newest table version. The file may be
+    /// missing because a later commit has removed it. If the request already reads the newest version, the error is returned
+    /// unchanged.
     pub(crate) fn outdated(&self, error: Error) -> Error {
         if error.kind != ErrorKind::NotFound || self.is_current {
             return error;

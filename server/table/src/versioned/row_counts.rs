@@ -79,7 +79,8 @@ impl Table {
         };
         let values = fields.iter().enumerate().map(column).collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
-        // If a required column is NULL, return `None`. The scan that runs instead reports the faulty file.
+        // Building the batch fails if a required column is NULL. Return `None` in that case. The caller then falls back to a
+        // normal scan, which reports the faulty file.
         let values = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), values, &options).ok();
         Ok(values.map(|values| (values, rows.into_values().collect())))
     }

@@ -185,8 +185,9 @@ impl FileSearch<'_> {
             Some(needs)
         };
         let Some(mut needs) = needs_in(statement, &self.scope).await else { return Ok(None) };
-        // If the sampled files lack a column, its name may have resolved to an alias instead, and the optimizer may then have
-        // removed the scan. In that case, guess the needed files from the `WHERE` clauses.
+        // The statement was planned with the columns of a few sampled files. If these files lack a column, its name may have
+        // been mistaken for an alias, and the optimizer may have removed the scan as a result. The plan then does not show
+        // which files are needed, so guess them from the text of the `WHERE` clauses.
         if sampled.iter().any(|id| needs.get(id) == Some(&Need::ALL))
             && let Some(guess) = where_clauses(&self.parsed()?).filter(|_| !statement.analysed.aliases.is_empty())
         {
@@ -272,8 +273,8 @@ impl FileSearch<'_> {
             return Ok(None);
         }
         let mut stand_ins = BTreeSet::new();
-        // Placeholder columns detect whether the statement could refer to a column that only unopened files have. This check is
-        // needed only if the statement was just analysed, or a directory listing has changed.
+        // Add placeholder columns to find out whether the statement could use a column that exists only in unopened files. A
+        // cached statement has passed this check already, and repeats it only if a directory listing has changed.
         if is_new || self.files().has_undecided() {
             stand_ins = statement.analysed.outer_names(&self.scope);
             stand_ins.extend(repeated_words(&statement.analysed.aliases, &texts));
@@ -307,8 +308,8 @@ impl FileSearch<'_> {
             Ok(needs) => needs,
         };
         let open = self.files().needs(None);
-        // A directory that is already open with all its files stays that way. An earlier analysis may have found that the
-        // statement could use columns of any file.
+        // If a directory is already open with all its files, do not narrow the selection. An earlier analysis may have found
+        // that the statement depends on the columns of every file.
         needs.extend(open.clone().into_iter().filter(|(_, need)| *need == Need::ALL));
         statement.files.needs = needs;
         statement.needs_key = Some(self.needs_key(statement)?).filter(|_| !is_for_one_request);
@@ -408,8 +409,9 @@ async fn needs_for(
     let has_wildcard = files.choice.syntax.is_none_or(|syntax| syntax.has_wildcard);
     let mut collector = NeedCollector::new(&state, &analysed.type_uses, has_wildcard, &directories);
     collector.add_type_uses(&plan);
-    // A table may be open twice, with and without the column `folder_time`, and only one copy may be scanned. Start both with no
-    // needed files, because a table without any entry would be opened in full.
+    // A table may be open twice, with and without the column `folder_time`, and the plan may scan just one of the copies. By
+    // default, a table that is never scanned is opened with all its files. To avoid that, record that both copies need no files
+    // so far.
     for name in scope.tables.dated_pairs().into_iter().map(Into::into) {
         let named = directories.iter().filter(|directory| directory.names.contains(&name));
         named.for_each(|directory| collector.add(directory, Need::NONE));

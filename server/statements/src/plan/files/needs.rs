@@ -40,14 +40,16 @@ pub(super) struct NeedCollector<'a> {
     /// The directories that should be opened with all their files. The statement reads rows from only some files, but depends on
     /// the columns and types of the others.
     pub(super) wanted_whole: BTreeSet<DirectoryId>,
-    /// Whether the file selection must not be reused by other requests. This is set if it depends on subfolders of a large
-    /// directory, which can change without changing the directory's listing id.
+    /// Whether the chosen files are valid only for the current request. This is set if the choice depends on subfolders of a
+    /// very large directory. The directory's listing id does not cover all subfolders, so a later request could not detect that
+    /// they have changed.
     pub(super) is_for_one_request: bool,
 }
 
-/// Returns the columns of outer queries that a plan's subqueries refer to.
+/// Returns the names of the outer columns that a plan's correlated subqueries refer to.
 ///
-/// An unopened file may have a column of such a name, which would take precedence.
+/// The plan may have been built from only some of a table's files. If another file has a column with one of these names, the
+/// subquery should use that column instead of the outer column.
 pub(crate) fn outer_names(plan: &LogicalPlan) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for_each_node(plan, |node| {
@@ -62,9 +64,10 @@ pub(crate) fn outer_names(plan: &LogicalPlan) -> BTreeSet<String> {
     names
 }
 
-/// Returns a plan's aliases, except where a column is aliased to its own name.
+/// Returns the column aliases in a plan, except for trivial ones such as `a AS a`.
 ///
-/// An unopened file may have a column of such a name, which would take precedence in most clauses.
+/// The plan may have been built from only some of a table's files. If another file has a column with an alias's name, most
+/// clauses should use that column instead of the alias.
 pub(crate) fn aliases(plan: &LogicalPlan) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for_each_expr(plan, |_, expr| {
@@ -116,8 +119,9 @@ impl<'a> NeedCollector<'a> {
         Some(Need::Files(NeededFiles::Matching([FileFilter::Predicate(predicate.to_bytes())].into())))
     }
 
-    /// Marks a directory as needing all its files if unopened files could affect column types that matter. That is the case if a
-    /// wider type could change a computed value, or if the open files give no type for a result column.
+    /// Marks the directories that must be opened with all their files to get the right column types. There are two cases. An
+    /// unopened file could widen a column's type, and so change a computed value. Or a result column has only the type `Null`
+    /// in the open files.
     pub(super) fn add_type_uses(&mut self, analysed: &LogicalPlan) {
         let TypeUses { by_values, by_result, .. } = self.types;
         let matters = |field: &FieldRef| {
@@ -168,8 +172,9 @@ impl<'a> NeedCollector<'a> {
         }
         let has_subquery = |part: Expr| has_part(&part, |expr| matches!(expr, Expr::ScalarSubquery(_)));
         let awaits_subquery = above.iter().filter_map(|part| on_partitions(part, directory)).any(has_subquery);
-        // The result's schema is sent to the client before the subquery runs. The subquery may therefore choose the files only
-        // if that schema does not depend on them.
+        // A filter compares a partition column with a subquery, so the files are best chosen after the subquery has run. By
+        // then the client has already received the result's schema. Postpone the choice only if the chosen files cannot change
+        // that schema.
         if awaits_subquery
             && !self.has_wildcard
             && !has_file_column(scan, directory, &|field| self.types.by_result.contains(field.name()))
@@ -197,8 +202,8 @@ impl<'a> NeedCollector<'a> {
                 LogicalPlan::Limit(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
             );
         });
-        // `SELECT *` without a limit returns the columns of all files. Detect it by counting placeholder columns: the result has
-        // one for each scan that `*` covers.
+        // `SELECT *` without a limit needs the columns of all files. Each scanned table was given a placeholder column that
+        // only `*` selects. If the result has one placeholder per scan, then `*` covers every scan.
         let stand_ins = analysed.schema().fields().iter().filter(|field| field.name().starts_with(STAND_IN));
         let has_all_columns = stand_ins.count() >= scans.len();
         for directory in scans {

@@ -49,8 +49,8 @@ pub(super) fn has_telling_word(text: &Text) -> bool {
         && text.tokens().ok().is_none_or(|tokens| tokens.iter().any(|token| is_telling(&token.token)))
 }
 
-/// Returns the `names` that occur more than once in `texts`, in any letter case.
-/// An alias that occurs only once is never referenced.
+/// Returns those of the aliases in `names` that occur more than once in the SQL `texts`, ignoring letter case. One occurrence
+/// is the alias's definition, so only a repeated alias can be in use.
 pub(super) fn repeated_words(names: &BTreeSet<String>, texts: &[Text]) -> Vec<String> {
     let mut counts: HashMap<String, usize> = HashMap::new();
     for text in texts.iter().filter(|_| !names.is_empty()) {

@@ -36,8 +36,9 @@ use crate::lock;
 /// Maximum number of rows or partial aggregates that a scan may return for its execution to count as *small*. Small executions
 /// can use a cached single-threaded plan, because one thread processes this many rows in milliseconds.
 const MAX_SMALL_ROWS: usize = 32 << 10;
-/// Growth factor of the input at which a statement is planned afresh instead of reusing its cached physical plan. The size of
-/// its files is compared with the largest input of any earlier execution that returned few rows from its scan.
+/// Limits how much a statement's input may grow before its cached physical plan is no longer used. That plan suits only scans
+/// that return few rows. It is reused while the input is less than this many times the largest input that has returned few rows
+/// so far.
 const MAX_GROWTH: u64 = 8;
 /// Number of row groups per scan partition. The scan's number of row groups is estimated from recent executions. Within a
 /// partition, the cache reads eight row groups in parallel.
@@ -71,8 +72,8 @@ pub(super) struct Entry {
 
 #[derive(Clone, Copy, Default)]
 struct History {
-    /// The largest total file size, in bytes, of an execution whose scan returned few rows. It is 0 before the first such
-    /// execution.
+    /// The largest input, in bytes of files, for which the statement's scan has returned only a few rows. It is 0 if no
+    /// execution has returned that few rows yet.
     small_bytes: u64,
     runs_to_wait: u32,
     /// A decaying maximum of the number of row groups that an execution reads. The previous value is halved after each

@@ -104,8 +104,8 @@ impl Split {
     }
 }
 
-/// Returns whether a condition is likely to differ between runs, and to consist only of comparisons once its
-/// constants are folded.
+/// Returns whether a filter condition should be kept out of the cached plan, and applied separately in each execution. The
+/// condition must be likely to change between executions. After constant folding, it must consist only of comparisons.
 fn is_comparing(condition: &Expr, schema: &DFSchema) -> bool {
     let mut pending = vec![condition];
     while let Some(term) = pending.pop().map(unnamed) {
@@ -184,8 +184,8 @@ fn value_of(constant: &Expr) -> Option<ScalarValue> {
     }
 }
 
-/// Converts a value to the type `to`, if that type orders values in the same way.
-/// Returns `None` for floats, which the optimizer has to make canonical.
+/// Converts `value` to the type `to`, or returns `None` if comparisons with the value could give different results. Floats
+/// always give `None`, because the optimizer has to normalize them before they are compared.
 fn exactly_as(value: ScalarValue, to: &DataType) -> Option<ScalarValue> {
     let from = value.data_type();
     if from == *to {

@@ -51,8 +51,8 @@ struct TemplateKey {
     shape: Arc<[u8]>,
     /// For each constant, its value if that value is part of the key, or `None` if the value may vary.
     fixed: Vec<Option<ScalarValue>>,
-    /// The placeholder columns that represent columns of unopened files. They are part of the key because one request may
-    /// analyse its statement several times with different placeholders.
+    /// The names of the placeholder columns, which stand for columns that unopened files may have. The cache key includes these
+    /// names because one statement may be analysed several times, each time with different placeholders.
     stand_ins: BTreeSet<String>,
     has_samples: bool,
 }

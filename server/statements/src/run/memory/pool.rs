@@ -76,8 +76,8 @@ impl Budget {
         let fair_bytes = share_bytes.saturating_sub(reservation.size());
         // As long as the total stays within this many bytes, any reservation may grow beyond its share.
         let open_bytes = limit_bytes.saturating_sub((limit_bytes / FAIR_PART).max(MIN_FAIR_BYTES));
-        // In a small pool, where all consumers are limited to their fair share, grant that share even if the pool is full. A
-        // sort that holds no memory yet cannot spill to make room.
+        // In a small pool, no consumer may exceed its fair share. Grant that share even if the pool is full. Otherwise a sort
+        // that has just started would fail, because it has nothing to spill.
         if open_bytes == 0 {
             return fair_bytes;
         }

@@ -76,8 +76,9 @@ impl Records {
         }
         let view = ViewDefinition::parse(text)?;
         let ledger = self.ledger(name);
-        // Anyone with write access to a schema may replace an ownerless view in it. Revoke all grants in that case, so that the
-        // new query cannot run with the rights of an owner that another node assigns concurrently.
+        // Revoke all grants in two cases. First, a new view must not inherit the grants of a dropped view. Second, any writer
+        // of a schema may replace a view that has no owner, while another node may be assigning an owner to that view. The
+        // writer's query must not run with that owner's rights.
         if (self.text(name).is_none() && ledger.has_grants()) || (name.contains('/') && ledger.grants().is_none()) {
             self.revoke_all(name, Kind::Rewrite);
         }
@@ -183,7 +184,8 @@ impl Records {
         };
         let record = ledger_name(name);
         let known = self.by_name.get(&record).and_then(|known| known.text.clone());
-        // Do not create a set of grants from an outdated view definition, because the newer definition determines the grants.
+        // If the view has no record of grants yet, create one only from the view's current definition, and only if that
+        // definition has grants.
         if known.is_none() && (grants.is_none() || self.by_name.get(name).is_none_or(|current| current.at != at)) {
             return;
         }
@@ -195,8 +197,10 @@ impl Records {
         }
     }
 
-    /// Returns a view's replicated set of grants, or an empty set if there is none. If an earlier set was replaced by a
-    /// tombstone, the empty set treats all grants up to that time as removed, so that a merge cannot restore them.
+    /// Returns the replicated set of grants of `view`, or an empty set if the view has none.
+    ///
+    /// If the view's set was deleted, the empty set records the time of the deletion. A merge with another node then cannot
+    /// restore older grants.
     fn ledger(&self, view: &str) -> Ledger {
         let record = self.by_name.get(&ledger_name(view));
         let parsed = record.and_then(|record| Ledger::parse(record.text.as_ref()?)).filter(|ledger| ledger.of == view);
@@ -205,8 +209,8 @@ impl Records {
 
     fn ledger_to_change(&self, view: &str) -> (Ledger, Tag) {
         let mut ledger = self.ledger(view);
-        // The view may have had grants whose tombstone has since been evicted. Treat all grants from before the latest evicted
-        // tombstone as removed.
+        // The view has no record of grants, but it may have had one whose tombstone was evicted. To keep those grants from
+        // coming back, treat every grant older than the last evicted tombstone as revoked.
         if !self.by_name.contains_key(&ledger_name(view)) {
             ledger.floor = self.horizon.unwrap_or_default();
         }

@@ -23,8 +23,8 @@ const VERSION: u64 = 1;
 /// The writer id that is assigned to all changes by nodes of older releases, which do not identify their changes.
 const RELEASED: u64 = 0;
 pub(super) const MAX_RUNS: usize = 128;
-/// Maximum number of revocations that are kept for one view. Evicting a revocation never restores a grant, because a merge also
-/// drops the grants that one replica has seen and no longer has.
+/// Maximum number of revocations that are kept for one view. Evicting a revocation cannot bring the grant back. The replica
+/// still remembers having seen the grant, so a merge treats the missing grant as revoked.
 pub(super) const MAX_REVOCATIONS: usize = 256;
 /// Maximum size in bytes of the grants that statements may add to one view. The rest of its record is left for revocations and
 /// for merges with other replicas.
@@ -39,8 +39,9 @@ pub(super) enum Kind {
     Owner,
     /// A revocation of all grants, caused by `DROP VIEW`.
     Drop,
-    /// A revocation of all grants, because the view got a new query that may come from a user who only has write access to its
-    /// schema. Unlike `Drop`, it does not block later grants from nodes of older releases.
+    /// A revocation of all grants, caused by a new query for the view. The query's author may have no rights beyond writing the
+    /// view's schema, so existing grants must not carry over. Unlike after `Drop`, nodes of older releases can still add grants
+    /// afterwards.
     Rewrite,
 }
 
@@ -72,8 +73,8 @@ pub(super) struct Ledger {
     version: u64,
     /// The view's name.
     pub(super) of: String,
-    /// A lower bound for the version vector: all changes up to this time count as seen, whichever process made them. It replaces
-    /// the vector's evicted entries, and the history of an expired record of grants.
+    /// All grants and revocations up to this timestamp count as already seen, whichever server process made them. This single
+    /// value stands in for history that was discarded: entries evicted from `seen`, or an earlier record that has expired.
     pub(super) floor: u64,
     seen: BTreeMap<u64, u64>,
     granted: BTreeSet<Entry>,
@@ -182,8 +183,9 @@ impl Ledger {
         self.revoke_where(tag, |grant| (grant.0 < at || (is_new && is_current)) && is_lacking(grant));
         if is_new {
             self.see(tag);
-            // Give the grants that were imported earlier from older releases this record's timestamp. Otherwise, a node that has
-            // imported only this record would treat them as seen and revoked, and remove them in a merge.
+            // Update the timestamps of all grants from older releases to this record's timestamp. Another node may have
+            // imported only this record, and so have the grants only under the new timestamp. In a merge, that node would treat
+            // grants with older timestamps as revoked.
             let renewed = |grant: Entry| if grant.1 == RELEASED { entry(grant.2, &grant.3) } else { grant };
             self.granted = std::mem::take(&mut self.granted).into_iter().map(renewed).chain(allowed).collect();
         }

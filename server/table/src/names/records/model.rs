@@ -114,8 +114,9 @@ struct Event {
     before: Option<Grants>,
 }
 
-/// Returns whether a grant is in effect according to the `known` statements. Some statement that grants it (`gives`) must have
-/// seen every statement that revokes it (`takes`) or drops the view.
+/// Returns whether a grant is in effect after the statements in `known`. `gives` selects the statements that make the grant,
+/// and `takes` selects those that revoke it. The grant is in effect if it was made on a node that had already seen every
+/// revocation and every drop of the view.
 fn holds(events: &[Event], known: &BTreeSet<usize>, gives: impl Fn(&Event) -> bool, takes: impl Fn(&Event) -> bool) -> bool {
     let taken = known.iter().copied().filter(|&at| events[at].statement == Statement::Drop || takes(&events[at])).collect();
     known.iter().any(|&at| gives(&events[at]) && events[at].knew.is_superset(&taken))
@@ -197,8 +198,8 @@ fn simulate(seed: u8, has_released: bool) {
                 continue;
             }
             choice if choice < 14 || nodes[at].text().is_none() => Statement::Replace(format!("SELECT {step}")),
-            // In this model, the node of the older release only replaces the view, keeping the grants that it knows. Separate
-            // tests below cover grants made on such a node.
+            // A node of an older release only replaces the view in this test, so skip all other statements on such a node.
+            // Separate tests cover its grants.
             _ if nodes[at].released.is_some() => continue,
             14 if step % 2 == 0 => Statement::Drop,
             14..19 => Statement::Grant(role),
@@ -211,8 +212,8 @@ fn simulate(seed: u8, has_released: bool) {
         if let Statement::Grant(role) = &statement {
             assert!(readers(&node.records, "v").contains(role), "seed {seed}: a GRANT holds on its node");
         }
-        // The model does not track what a node of an older release passes on. If there is such a node, assume that a statement
-        // may have seen any earlier statement.
+        // Record which earlier statements this statement has seen. The model cannot track this through a node of an older
+        // release. If the cluster has such a node, assume that all earlier statements were seen.
         let knew = if has_released { (0..events.len()).collect() } else { node.knows.clone() };
         node.knows.insert(events.len());
         events.push(Event { statement, knew, before });
