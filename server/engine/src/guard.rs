@@ -23,8 +23,8 @@ use futures::future::BoxFuture;
 const MIN_HEADROOM_BYTES: u64 = 512 << 20;
 /// Bytes that the process may use in addition to the cache and the jobs.
 const OTHER_BYTES: u64 = 512 << 20;
-/// Safety margin in bytes: the largest query is stopped while this much of `OTHER_BYTES` is still free. The margin covers the
-/// program's code, and the memory that the query allocates before it stops.
+/// Safety margin in bytes. The largest query is stopped when the process comes this close to its memory limit. The margin
+/// covers the program's code, and the memory that the query allocates before it stops.
 const LAST_BYTES: u64 = 128 << 20;
 /// Base limit on the CPU time for binding a scan's expressions. Each `BYTES_PER_SECOND` bytes of expressions add one second.
 const BINDING_TIME: Duration = Duration::from_secs(5);

@@ -14,7 +14,7 @@ const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
 /// otherwise it is `url` itself. Returns `None` if the URL is ambiguous, as with `..` or an empty segment.
 pub fn literal_part(url: &str) -> Option<&str> {
     let (scheme, rest) = url.split_once("://")?;
-    // Files have no host.
+    // A `file:///path` URL has an empty host. Strip the third slash, so that it is not mistaken for an empty path segment.
     let path = if scheme == "file" { rest.strip_prefix('/')? } else { rest };
     if !path.is_empty() && path.strip_suffix('/').unwrap_or(path).split('/').any(str::is_empty)
         || url.contains(|c: char| c == '\\' || c.is_control())

@@ -133,8 +133,8 @@ pub(super) struct Bill {
     /// For a request from another node, the tables that the original request reads. Usage is attributed to these tables, because
     /// the forwarded request itself names only objects.
     tables: Vec<Arc<str>>,
-    /// Whether the original request on the forwarding node reads a view through a `GRANT`, so that its usage must be hidden from
-    /// the user.
+    /// Whether the usage figures of a forwarded request must be hidden from the user. This is set if the user reads a view
+    /// through a `GRANT`, because the figures could reveal rows that the view hides.
     pub(super) is_concealed: bool,
 }
 
@@ -164,8 +164,8 @@ impl Bill {
         header + "-"
     }
 
-    /// Returns the table that usage of `url` is attributed to, or `url` itself if no other node forwarded table names with the
-    /// request.
+    /// Returns the table to which reads of the object `url` are attributed. The table is chosen among those that the forwarding
+    /// node named. If it named none, returns `url` itself.
     pub(super) fn table_of<'a>(&'a self, url: &'a str) -> &'a str {
         let holds = |table: &&Arc<str>| url.strip_prefix(&***table).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         // Fall back to the first table, because the files of an Iceberg table may be outside its location.

@@ -244,8 +244,11 @@ impl ScanMeter {
         Arc::new(meter)
     }
 
-    /// Sets the caller that this request is charged to. Call this before any work is done. Later calls have no effect.
-    /// `forwarded` is the [`Self::user_header`] of another node's request.
+    /// Sets the user to whom this request's resource usage is attributed. Call this before any work is done. Only the first
+    /// call has an effect.
+    ///
+    /// If another node forwarded the request, `forwarded` identifies the original user. That node produced it with
+    /// [`Self::user_header`].
     pub fn charge_to(&self, ledger: &Arc<Ledger>, caller: &Caller, forwarded: Option<&str>) {
         if self.bill().is_none() {
             exempt(|| self.bill.get_or_init(|| Arc::new(Bill::new(ledger, caller, forwarded))));

@@ -184,8 +184,8 @@ impl Metrics {
     /// Returns this node's total store usage since it started.
     pub fn store_use(&self) -> StoreUse {
         StoreUse {
-            // Load the counts of reads needed without a cache before the counts of requests sent. They are incremented in the
-            // opposite order, so a concurrent read cannot inflate the savings.
+            // Savings are `needed` minus `sent`. A request increments `sent` first, so read `needed` first. A concurrent
+            // request can then never make the savings look too high.
             needed: StoreReads { requests: self.needed_requests.get(), bytes: self.needed_bytes.get() },
             saved_bytes: self.saved_bytes.get(),
             sent: VERBS.map(|verb| self.store_verbs.with_label_values(&[verb]).get()),

@@ -31,8 +31,10 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The time between two attempts to reach a node that has missed a change.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns the timestamp to record for a change that happened before this process started. The timestamp is older than all
-/// cached data except the footers on disk, which are treated as validated [`LONG_AGO`].
+/// Returns the timestamp to record for a change that happened before this process started.
+///
+/// Such a change should affect only the footers that an earlier process left on disk. Those count as validated [`LONG_AGO`], so
+/// the timestamp lies between then and the start of this process.
 fn before_start() -> Instant {
     Instant::now().checked_sub(LONG_AGO / 2).unwrap_or_else(Instant::now)
 }
@@ -50,8 +52,8 @@ impl Engine {
     pub(super) fn record_missed(&self, url: &str, at: Option<Instant>) {
         let since_start = at.filter(|at| at.into_std() >= self.started_at);
         self.catalog.tables().changes().record_at(url, Demand::Check, since_start.unwrap_or_else(before_start));
-        // Record the real time in the log that is sent to peers, because a peer that missed the change may have been running
-        // for longer than this process.
+        // The log for peers gets the change's actual time, even if that is before this process started. A peer may have been
+        // running for longer, and needs the time to tell which of its cached data is outdated.
         self.shared_changes.record_at(url, Demand::Check, at.unwrap_or_else(before_start));
     }
 
@@ -76,7 +78,8 @@ impl Engine {
         }
         let arrived_at = Instant::now();
         for (url, age_us) in &changes {
-            // Reduce the reported age slightly, because the sender's clock may run faster than this node's clock.
+            // Reduce the change's age by 0.1%, in case the sender's clock runs faster than this node's clock. Dating a change
+            // too early could leave outdated data in the cache.
             self.record_missed(url, arrived_at.checked_sub(Duration::from_micros(age_us - age_us / 1_000)));
         }
         if !changes.is_empty() {

@@ -111,7 +111,8 @@ impl Engine {
 
     /// Applies all known erasure requests at startup, and then unblocks reads from the disk cache.
     pub async fn release_disks(&self) {
-        // A failure is already logged, and the matching objects are evicted regardless.
+        // Ignore the error, which is already logged. Even after a failure, the objects to erase have been evicted from the
+        // cache.
         let _failed = self.apply_erasures().await;
         self.store.disk().release();
     }
@@ -160,8 +161,9 @@ impl Engine {
         let all = known.iter().flat_map(|erasure| &erasure.urls);
         self.peers.set_erased(ErasedUrls::new(all.map(String::as_str), sources), digest(&known));
 
-        // A node that started with an empty disk can skip the erasures that were requested before it started. That comparison
-        // relies on wall clocks, so it is used only until the node is ready.
+        // A node that started with an empty disk has no old data, so it can skip erase requests from before its start.
+        // Comparing the two times relies on wall clocks, which may differ between nodes. So requests are skipped only during
+        // startup.
         let started_ms = now_ms().saturating_sub(self.started_at.elapsed().as_millis() as u64);
         let is_before_start = |erasure: &Erasure| disk.is_held() && erasure.at_ms < started_ms;
         let is_new = |erasure: &Erasure| !applied.contains(&erasure.id) && disk.was_erased(erasure.id) != Some(true);
@@ -175,7 +177,8 @@ impl Engine {
         let erased = Arc::new(ErasedUrls::new(urls.iter().copied(), sources));
         if !urls.is_empty() {
             disk.restored().await;
-            // Writing tombstones may fail on a full device. That is harmless, because an erased record fails its checksum.
+            // Ignore errors. On a full disk, the eviction may fail to write its deletion markers. The records still cannot
+            // reappear, because their bytes are about to be erased, after which they fail their checksums.
             let _evicted = self.drop_urls(&urls, &|url| erased.matches(url)).await;
         }
         self.cluster().set_erasures(digest(&known));

@@ -89,8 +89,8 @@ impl Engine {
         };
         let mut responses = self.peers.act_on_all(action::EVICT, &body, STALL).await;
         self.peers.keep_informed(responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| node));
-        // If chunks were being rebalanced, a node may have received a chunk just after its eviction, from a node that had not
-        // evicted the chunk yet.
+        // If chunks are moving between nodes, evict a second time. Node A may have finished evicting, and then received a chunk
+        // from node B before B evicted it.
         if was_moving || self.cluster().is_moving() {
             let again = self.peers.act_on_all(action::EVICT, &body, STALL).await;
             responses.extend(again.into_iter().filter(|(_, response)| response.is_ok()));

@@ -342,7 +342,7 @@ async fn a_listing_in_use_is_refreshed_while_requests_go_on() {
         listings();
         advance(TTL / 3).await;
         assert!(lake.scan(url).await.is_ok() && !is_listed().await);
-        // A scan that waited for the store would never end.
+        // The store hangs during these scans, so they finish only if they do not wait for the store.
         for _ in 0..3 {
             lake.store.mode.send_replace(Mode::Hangs);
             advance(TTL * 3 / 5).await;

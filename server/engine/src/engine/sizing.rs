@@ -42,7 +42,8 @@ impl Engine {
         self.sizing_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the actual use of the store since the capacity was set, and the estimates for other capacities.
+    /// Returns the object store traffic since the cache was last resized, and estimates of that traffic with smaller and larger
+    /// caches.
     fn curves(&self, history: &SizingHistory) -> (StoreUse, Curves) {
         let used = self.ledger.store_use(&self.metrics).zip(history.before_resizing, u64::saturating_sub);
         let extra = self.store.sizing().extra_misses();

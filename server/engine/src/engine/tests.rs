@@ -329,7 +329,8 @@ async fn a_paused_reader_loses_its_lease_before_others_lose_their_chunks() {
     let lease = memory.lease();
     lease.put(memory.charge(6 << 20));
     tokio::time::advance(Duration::from_secs(1)).await;
-    // Evicting the chunk would also make room for this reservation, but the paused reader's memory must be reclaimed instead.
+    // There are two ways to make room for this reservation: evict the chunk, or reclaim the paused reader's memory. The test
+    // expects the reader's memory to be reclaimed.
     let _load = memory.reserve((2 << 20) - 100_000).await.unwrap();
     assert!(lease.take().is_none());
     assert_eq!(tiers.engine.stats().resident_chunks, 1);

@@ -48,8 +48,8 @@ impl Engine {
                     _ => new.push(node),
                 }
             }
-            // If this process was paused, the slot map may still list peers that have died. If no known peer responds, postpone
-            // the decision until gossip has removed the dead peers.
+            // Before accepting new peers, check that a previously known peer still responds. After a pause of this process, the
+            // member list may still include dead peers. If none responds, wait until gossip has removed them.
             if !new.is_empty() && (known.is_empty() || self.is_any_running(&known, &map).await) {
                 if known.is_empty() && !witnesses.is_empty() {
                     self.catalog.tables().changes().record("", Demand::Check);

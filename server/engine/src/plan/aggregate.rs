@@ -162,7 +162,8 @@ fn canonical(aggregation: &Aggregation, columns: &Schema) -> Option<Vec<u8>> {
     let state = flightcache_datafusion::schema::write(&Schema::new(types.collect::<Vec<_>>()));
     let mut aggregation = Aggregation { state, ..aggregation.clone() };
     let mut left: Vec<&mut Expression> = aggregation.inputs.iter_mut().collect();
-    // Without `inputs`, the keys and arguments refer to the scan's columns directly.
+    // Find the expressions that refer to the scan's columns. Normally these are `aggregation.inputs`. If that list is empty,
+    // they are the group keys and the aggregates' arguments and filters.
     if left.is_empty() {
         left.extend(&mut aggregation.groups);
         for aggregate in &mut aggregation.aggregates {

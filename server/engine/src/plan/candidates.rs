@@ -88,7 +88,8 @@ impl<'a> Candidates<'a> {
     /// Returns for each row group whether a column of the table may have a NaN that its bounds leave out.
     pub(super) fn may_hide_nan(&self, column: usize) -> BooleanArray {
         let hides = self.files.iter().flat_map(|FileCandidates { footer, row_groups, sources, .. }| {
-            // A variant may have shredded floats, whose NaN counts are not looked up.
+            // Assume that a nested column may contain NaN. A variant, for example, can hold floats, and NaN counts are checked
+            // only for flat columns.
             let may_have_floats = |&own: &usize| footer.field(own).data_type().is_floating() || footer.flat_leaf(own).is_none();
             let leaf = sources[column].file_column().filter(may_have_floats).map(|own| footer.flat_leaf(own));
             row_groups

@@ -57,7 +57,8 @@ impl Described {
         }
     }
 
-    /// Like `of`, without a limit. A directory with too many objects to describe is opened with its schema only.
+    /// Decides how much of a table to describe, like `of` without a row limit. If a client opens a directory that has too many
+    /// objects, only the schema is described.
     #[doc(hidden)]
     pub async fn of_part(part: Option<TablePart>, open: &OpenTable) -> Result<Self> {
         let is_by_schema = part == Some(TablePart::Open) && open.has_sampled_schema().await?;
@@ -100,8 +101,8 @@ impl Catalog {
     pub(crate) async fn invalidate_url(&self, table: &str, caller: &Caller) -> Result<()> {
         let (url, target) = self.tables.locate(table, caller).await?;
         self.tables.invalidate(&url);
-        // The URL may really name a folder, written without its trailing slash. In that case the footers on disk of the
-        // folder's files must not be invalidated.
+        // The URL looks like a single object, but may be a folder without its trailing slash. Invalidate the URL only if a
+        // footer in memory shows that it is an object. Otherwise the folder's files would lose their footers on disk.
         if matches!(target, UrlTarget::Object(_)) {
             self.tables.changes().record(&url, flightcache_object::Demand::Check);
             if self.footers.resident_of(&url).is_some() {
@@ -143,7 +144,8 @@ impl Catalog {
         self.describe_plan(&plan, meter).await
     }
 
-    /// Plans the objects that are to be described. If only the schema is requested, the plan has all objects.
+    /// Plans a scan of the objects that `what` selects, in order to build a table description from them. A request for only the
+    /// schema selects all objects.
     pub(super) async fn plan_to_describe(self: &Arc<Self>, open: &OpenTable, what: Described) -> Result<Arc<ScanPlan>> {
         let all = ScanRequest::new(open.table().definition().to_string());
         let request = match what {

@@ -41,7 +41,7 @@ pub(crate) struct FieldChunk {
 /// All columns of a file.
 #[derive(Debug)]
 pub(crate) struct FileColumns {
-    /// The root columns, and then the fields.
+    /// A flat schema that lists the top-level columns first, followed by their nested fields.
     pub(crate) schema: SchemaRef,
     /// The nested fields, sorted by their top-level column and then by their path within that column.
     fields: Vec<FieldChunk>,
@@ -163,8 +163,10 @@ impl Walk<'_> {
         }
     }
 
-    /// Assigns numbers to the shredded keys of `object`, which is nested in a variant. `number` is the variant's column number.
-    /// `outer` holds the key path to the object, the object's column number, and the leaf columns of the variant's metadata.
+    /// Assigns column numbers to the keys of `object`, an object inside a Parquet variant. Only shredded keys, which are stored
+    /// as separate Parquet columns, get a number.
+    ///
+    /// `outer` describes where `object` is in the file. `number` is the column number of the variant.
     fn keys_within(&mut self, object: &Field, first_leaf: usize, outer: &FieldChunk, number: usize) {
         let Some((typed_at, typed, typed_leaves)) = part(object, TYPED_VALUE, first_leaf) else { return };
         let DataType::Struct(keys) = typed.data_type() else { return };

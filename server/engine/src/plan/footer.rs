@@ -192,7 +192,7 @@ impl Footer {
                 let width = match chunk.column_descr().physical_type() {
                     parquet::basic::Type::BOOLEAN => 1,
                     parquet::basic::Type::INT32 | parquet::basic::Type::FLOAT => 4,
-                    // For a byte array, the 8 bytes stand for its entry in an offset buffer, or for half of a 16-byte view.
+                    // For a byte array, 8 bytes is only the overhead per value: an offset, or half of a 16-byte view.
                     parquet::basic::Type::INT64
                     | parquet::basic::Type::DOUBLE
                     | parquet::basic::Type::INT96

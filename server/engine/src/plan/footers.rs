@@ -244,11 +244,12 @@ impl FooterCache {
         Box::pin(self.revalidate(object, arrived_at, meter)).await
     }
 
-    /// Returns the footer of a data file of an Iceberg or Delta table. Such files are never overwritten, so the source's
-    /// freshness bound is ignored.
+    /// Returns the footer of a data file of an Iceberg or Delta table. Such files are never overwritten, so their cached
+    /// footers do not expire.
     ///
-    /// A cached footer is revalidated if it does not match the file's `size`, or if it may belong to an earlier table at the
-    /// same location. `named` is the version from the request's ticket, which is known to belong to this table.
+    /// A cached footer is still checked with the store in two cases: its file size differs from `size`, or it may come from an
+    /// earlier table at the same location. `named` is the file version that the request specifies, if any. That version is
+    /// known to belong to this table.
     pub(crate) async fn of_table_file(
         self: &Arc<Self>,
         object: &ObjectRef,
@@ -276,8 +277,8 @@ impl FooterCache {
         if !is_confirmed {
             footer = self.confirmed_since(object, None, if has_size { table.known_since } else { arrived_at }, meter).await?;
         }
-        // Several tables may share one file. Do not rewrite the footer on disk just because a different table is now reading
-        // it.
+        // Record which table the file belongs to. Rewrite the footer on disk only if it had no table yet, or was just
+        // revalidated. Otherwise, tables that share a file would keep rewriting its footer.
         if footer.table.swap(id, Ordering::Relaxed) == 0 || !is_confirmed {
             let _state = self.lock();
             if self.resident_of(object.url()).is_some_and(|(resident, _)| Arc::ptr_eq(&resident, &footer)) {
@@ -361,8 +362,8 @@ impl FooterCache {
                 }
             };
             drop(group);
-            // A read that another request started may predate this request. With the freshness `always` its outcome is too old
-            // to use, so retry even if the outcome is an error.
+            // With the freshness setting `always`, a request may only use a read that started after the request arrived.
+            // Another request's read may have started earlier. So if that read fails, retry instead of returning its error.
             let may_be_too_old = !is_own && !has_waited && object.source().freshness() == Freshness::Always;
             match load.wait().await {
                 Ok(read) if is_own || is_usable(&read) => return Ok(read),
@@ -398,8 +399,8 @@ impl FooterCache {
         if let (Some(along), Some(sink)) = (along, self.read_along.get()) {
             sink(id, &footer, along, load.meter.number());
         }
-        // Record which table the footer belongs to before waking the waiting requests. Otherwise a request from a node that
-        // discovered the table more recently would revalidate the footer again.
+        // Tag the footer with its Iceberg or Delta table before waking the waiting requests. A request that found no tag might
+        // needlessly check the footer with the store again.
         let table = table.filter(|table| confirmed_at >= table.known_since).map(|table| table.id & !1);
         let is_improved = table.is_some_and(|id| footer.table.swap(id, Ordering::Relaxed) != id);
         let _state = self.lock();
@@ -432,8 +433,8 @@ impl FooterCache {
                 return Ok((told, along));
             }
         }
-        // A peer's footer may have been invalidated because it is wrong. It must then be read from the store again, not just
-        // revalidated.
+        // Discard the footer on disk if it came from a peer and was later invalidated, because its contents may be wrong.
+        // Revalidation compares only versions, so the footer must be downloaded again.
         let on_disk = on_disk.filter(|footer| *trusts_disk || !footer.is_of_peer);
         self.read(object, known.or(on_disk), hint_bytes, meter).await
     }
@@ -451,8 +452,11 @@ impl FooterCache {
         Some(Arc::new(packed))
     }
 
-    /// Reads a footer from disk for a peer, and returns it with a validation time far in the past. If the object was
-    /// invalidated, returns `None` unless the peer requested a specific version (`is_named`).
+    /// Reads a footer from the disk cache for a peer. The time of its last validation is unknown, so a time far in the past is
+    /// returned with it.
+    ///
+    /// The footer of an invalidated object is returned only if `is_named` is set, which means that the peer requested a
+    /// specific version.
     pub(crate) async fn on_disk_for_peer(&self, object: &ObjectRef, is_named: bool) -> Option<(Arc<PackedFooter>, Instant)> {
         let footer = self.on_disk(object).await.filter(|_| is_named || self.dropped_at(object.url()).is_none());
         footer.zip(Instant::now().checked_sub(LONG_AGO))

@@ -26,7 +26,8 @@ const MAX_SHARED_DIGITS: u8 = 25;
 
 /// The columns of an aggregate's states: first the keys, then the states of each aggregate function.
 pub(crate) struct StateLayout {
-    /// For each group key, a hash of its expression and, if the key is a plain or time-bucketed table column, that column.
+    /// For each group key, the hash of its expression and its source column. The column is set only if the key is a plain
+    /// column, such as `city`, or a time bucket, such as `date_trunc('day', ts)`.
     pub(crate) keys: Vec<(Digest, Option<ColumnUse>)>,
     /// For each column of accumulator state, a hash of what it computes, and its type. The two columns of an average get the
     /// same hashes as the equivalent `count` and `sum`.

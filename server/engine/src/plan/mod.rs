@@ -197,7 +197,8 @@ impl Catalog {
     pub(crate) async fn targets_of(self: &Arc<Self>, table: &str, always_opens: bool, caller: &Caller) -> Result<Vec<UrlTarget>> {
         let (url, target) = self.tables.locate(table, caller).await?;
         let mut targets = match target {
-            // The URL may be a directory without its closing slash, whose objects are cached only on disk.
+            // The URL looks like an object, but may be a directory without its trailing slash. Match both, because the disk
+            // cache may hold files of such a directory.
             UrlTarget::Object(object) => vec![UrlTarget::Many(object.as_directory()), UrlTarget::Object(object)],
             many @ UrlTarget::Many(_) => vec![many],
         };

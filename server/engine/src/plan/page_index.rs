@@ -113,7 +113,8 @@ impl PageIndex {
     fn parse(footer: &Footer, row_group: u32, leaf: usize, bounds: &[u8], offsets: &[u8]) -> Option<Self> {
         let group = footer.metadata.row_group(row_group as usize);
         let (file, chunk) = (footer.metadata.file_metadata(), group.column(leaf));
-        // Wrap the leaf in an optional group, because a required field is NULL wherever its struct is NULL.
+        // Wrap the leaf column in an optional group, so that it counts as nullable. Even a required field is NULL in rows where
+        // its enclosing struct is NULL.
         let around = Type::group_type_builder("field").with_repetition(Repetition::OPTIONAL);
         let around = around.with_fields(vec![chunk.column_descr().self_type_ptr()]).build().ok()?;
         let root = Type::group_type_builder("file").with_fields(vec![Arc::new(around)]).build().ok()?;

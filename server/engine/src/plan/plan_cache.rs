@@ -29,7 +29,7 @@ const BYTES_PER_FILTER_BYTE: usize = 256;
 /// How much of a scan a cached plan covers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum PlanKind {
-    /// The objects and their row groups.
+    /// A full plan, which lists the objects to scan and their row groups.
     Scan(Purpose),
     /// Only the list of objects, as needed to describe the table. Such a plan neither parses footers nor keeps them in memory.
     Objects,

@@ -35,7 +35,8 @@ pub(super) struct ColumnBounds {
 fn are_bounds_trusted(file: &FileMetaData, leaf: usize, statistics: &Statistics) -> bool {
     let column = file.schema_descr().column(leaf);
     let is_bytes = matches!(column.physical_type(), PhysicalType::BYTE_ARRAY | PhysicalType::FIXED_LEN_BYTE_ARRAY);
-    // The deprecated fields were filled by signed comparison of the physical values, byte by byte for byte arrays.
+    // Writers computed Parquet's deprecated `min` and `max` statistics with signed comparisons, even for the bytes of strings.
+    // Those statistics are therefore reliable only for booleans and signed numbers.
     let is_signed_number =
         column.physical_type() == PhysicalType::BOOLEAN || !is_bytes && column.sort_order() == SortOrder::SIGNED;
     match file.column_orders().map_or(Some(&ColumnOrder::UNDEFINED), |orders| orders.get(leaf)) {

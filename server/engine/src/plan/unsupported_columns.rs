@@ -42,8 +42,9 @@ fn convert(parquet: &SchemaDescriptor, entries: Option<&Vec<KeyValue>>) -> Schem
     }
     let alone: Vec<Option<FieldRef>> = roots.iter().map(field_alone).collect();
     let supported: Vec<usize> = (0..roots.len()).filter(|&at| alone[at].is_some()).collect();
-    // The Parquet library validates lists and maps even if they are not projected. If that validation fails, convert the other
-    // columns without the embedded Arrow schema.
+    // Try to convert only the supported columns, using the Arrow schema that is embedded in the file. This can fail, because
+    // the Parquet library also validates the lists and maps that are left out. In that case, each column is converted by
+    // itself, without the embedded schema.
     let hinted =
         of_columns(ProjectionMask::roots(parquet, supported.iter().copied()), supported.len()).unwrap_or_else(Schema::empty);
     let mut hinted_fields = hinted.fields().iter().cloned();

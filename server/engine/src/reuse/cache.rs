@@ -18,9 +18,9 @@ use super::sightings::Sightings;
 /// Cached results may take at most `1 / SHARE_DIVISOR` of the memory capacity, so that they cannot push all column data out of
 /// the cache.
 const SHARE_DIVISOR: u64 = 8;
-/// Up to `1 / SHELTER_DIVISOR` of the memory capacity is protected for results that have not been reused yet. Otherwise,
-/// scanning a table larger than memory would evict a dashboard's results before its next refresh. If no result is ever reused,
-/// column data loses at most this much space.
+/// New results are protected from eviction, up to `1 / SHELTER_DIVISOR` of the memory capacity. Without this protection, a
+/// large scan would evict a dashboard's results before they could be reused for the first time. The limit bounds the memory
+/// that is wasted if they are never reused.
 const SHELTER_DIVISOR: u64 = 32;
 /// A single result may take at most `1 / RESULT_DIVISOR` of the result cache's capacity.
 const RESULT_DIVISOR: u64 = 16;
@@ -103,7 +103,8 @@ pub struct ResultCache {
     /// Copies of results that other nodes own. They have their own eviction order, so they never evict this node's results.
     copies: Arc<Cache<ResultKey, Stored, Infallible>>,
     is_on: bool,
-    /// The number of invalidations so far. The lock is held from making room in the result cache until a result is inserted.
+    /// The number of invalidations so far. This lock also serializes insertions: it is held while room is made for a result and
+    /// the result is inserted.
     admission: Mutex<u64>,
     /// Number of requests that wanted to copy other nodes' results while such copies were at their memory limit.
     crowded_requests: AtomicU64,
@@ -220,8 +221,8 @@ impl ResultCache {
         let invalidations = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
         if *invalidations == permit.invalidations && value_bytes <= self.max_result_bytes() {
             let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
-            // Mark the copy as already reused. The first reuse of a result encodes its input chunks and writes them to disk,
-            // but the inputs of a copy are on another node.
+            // Normally, the first reuse of a result triggers work on its input chunks: they are encoded and written to disk.
+            // The input chunks of this copy are on another node. Mark the copy as already reused, to skip that work.
             let stored = Stored::Result { value: Arc::new(value), was_reused: AtomicBool::new(true), _urls: None };
             let limit_bytes = self.copy_limit_bytes(0);
             self.copies.make_room_in_share(limit_bytes, weight_bytes);

@@ -146,8 +146,8 @@ impl Driver {
     /// Returns the next batch of states, or `None` after the last batch.
     async fn next(&mut self) -> Result<Option<Batch>> {
         loop {
-            // Cached states become ready without running a task, so limiting the tasks is not enough. Also stop starting row
-            // groups while too many batches are waiting to be sent.
+            // Limit both the running tasks and the batches that wait to be sent. A row group with a cached result needs no
+            // task, so the task limit alone would let batches pile up.
             if self.running.len() < self.max_ahead
                 && self.ready.len() <= self.max_ahead
                 && let Some(unit) = self.queue.pop_front()

@@ -107,7 +107,8 @@ impl Scanner {
     /// Records that the result `key` had to be requested from another node. Returns whether to keep a local copy, which
     /// requires that the result was needed before.
     pub(super) fn wants_copy(&self, key: &ResultKey, object: &crate::plan::ObjectPlan) -> bool {
-        // Invert the hash, because the plain hash of the key is already recorded in the same table for another purpose.
+        // The set of recently seen hashes also tracks this key for another purpose. Invert the hash to get a separate entry for
+        // remote requests.
         self.results.sightings().note(!u64::from(key)) && self.store.peers().may_copy(object.footer.object.url())
     }
 
@@ -167,8 +168,8 @@ impl Scanner {
     }
 }
 
-/// Returns the cache key of a result that another node requests. The key always refers to an object of `plan`, so the node can
-/// get only results that it may read.
+/// Returns the cache key of a result that another node requests. The key is built from an object of `plan`, so the requesting
+/// node cannot obtain results for objects outside that plan.
 fn key_of(wanted: &WantedResults, plan: &ScanPlan, unit: Unit) -> Option<ResultKey> {
     let kind = if wanted.is_index { ResultKind::Index } else { ResultKind::States };
     let object = plan.objects[unit.object].footer.id.as_ref()?;

@@ -29,7 +29,7 @@ struct Execution {
     parts: Result<Parts, usize>,
     /// The objects that were finished by earlier plans.
     finished: Vec<ObjectPlan>,
-    /// The object of this plan whose rows were sent last.
+    /// The index, in the plan, of the object from which rows were most recently sent.
     sent_of: Option<usize>,
     /// Number of rows that the limit still allows.
     left: Option<u64>,
@@ -119,7 +119,8 @@ impl Execution {
 
     fn may_restart(&self) -> bool {
         let Err(failed) = self.parts else { return false };
-        // The row groups that a ticket names belong to one version of the object, so only whole objects can be planned again.
+        // A restart requires that no rows of the failed object were sent yet. The scan must also cover that whole object,
+        // because a list of row group numbers would not apply to the object's new version.
         self.sent_of.is_none_or(|sent| sent < failed) && self.plan.objects.get(failed).is_some_and(|object| object.whole)
     }
 

@@ -85,8 +85,8 @@ impl Scanner {
         mut live: Option<BooleanBuffer>,
         group: &RowGroupRef,
     ) -> Result<Unfiltered> {
-        // If the page index leaves few pages, some row in them is likely to match. So the output columns' pages are read at the
-        // same time.
+        // If the page index narrows the filter to a few pages, those pages probably contain a match. The output columns will
+        // then be needed too, so fetch their pages together with the filter's pages.
         let mut later = Vec::new();
         if let Some(rows) = self.rows_by_page_index(unit, conjuncts, group).await? {
             live = Some(live.map_or_else(|| rows.clone(), |live| &live & &rows));

@@ -157,7 +157,8 @@ impl ObjectLookups<'_> {
 }
 
 impl PlannedUnit<'_> {
-    /// Returns whether an index has left few rows to test in an earlier row group of the same plan.
+    /// Returns whether the filter appears very selective: in an earlier row group of this plan, an index lookup returned only a
+    /// few candidate rows.
     pub(super) fn has_few_candidates(self) -> bool {
         self.conjuncts().any(|conjunct| !conjunct.is_hint() && conjunct.has_few_candidates.load(Ordering::Relaxed))
     }
@@ -253,8 +254,9 @@ impl Scanner {
         let RowGroupRef { footer, row_group, request, .. } = group.clone();
         tokio::spawn(async move {
             let _held = (place, turn.acquire().await);
-            // Register the pending result before getting the chunk. A concurrent erasure then either cancels the pending result
-            // or has already removed the chunk, so no index of erased data is cached.
+            // Register the index as pending before reading the chunk, in case the data is being erased concurrently. An earlier
+            // erase has already removed the chunk, and a later erase cancels the pending index. Either way, no index of erased
+            // data is cached.
             let Reuse::Compute(publisher) = results.look_up::<KeptIndex>(&key, request).await else { return };
             let Some(chunk) = store.whole_in_memory(&footer, row_group, column).filter(|_| publisher.is_wanted()) else { return };
             let _entries = store.memory().charge(8 * chunk.rows() as u64);
@@ -294,7 +296,7 @@ fn build(chunk: &Chunk, stored_as: &DataType, source: &ColumnSource) -> Option<C
 mod tests {
     use super::*;
 
-    /// Returns the number of equal searches after which an index is built.
+    /// Returns how many times the same search must be repeated before it triggers building an index.
     fn searches(data_type: &DataType, rows: usize, tested: usize, matched: usize) -> Option<usize> {
         let builds = IndexBuilds::new();
         (1..1_000).find(|_| builds.credit(7, saved_work(data_type, rows, tested, matched)))

@@ -85,7 +85,8 @@ struct Delivery {
     takes_slices: bool,
     /// Whether a [`ScanEvent::Unit`] precedes the rows of each row group.
     reports_units: bool,
-    /// Whether the reader is another scan of the same request, which counts the rows itself.
+    /// Whether this scan feeds another scan of the same request. The outer scan then counts the rows in the request's
+    /// statistics.
     is_inner: bool,
 }
 
@@ -99,9 +100,9 @@ enum ScanEvent {
 /// Where row groups are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadAt {
-    /// On this server, which the caller has chosen for these row groups.
+    /// Read the row groups on this server, because the caller has already routed them here.
     Here,
-    /// On a server that owns their slot.
+    /// Read each row group on a server that owns the row group's hash slot.
     Owners,
 }
 

@@ -261,8 +261,8 @@ impl OwnerRead {
         self.part.aggregate.is_none() && self.options.top.is_none()
     }
 
-    /// Returns whether `error` may concern a later row group than the current one. That can happen because the remote node
-    /// checks the versions of all objects before it sends any row.
+    /// Returns whether `error` may be about a row group that has not been reached yet. The remote node checks all objects
+    /// before it sends any row, so a changed or missing object fails the response at its very start.
     fn is_of_later_unit(&self, error: &CausedError) -> bool {
         matches!(error.kind, ErrorKind::Changed | ErrorKind::NotFound) && !self.is_acknowledged && self.reports_progress()
     }

@@ -50,7 +50,8 @@ impl Scanner {
                 let positions = positions.ok_or_else(|| Error::invalid("ticket: a relayed share must name its row groups"))?;
                 self.relayed(plan, options, positions, meter, delivery)
             }
-            // The client has chosen this server for the first row group only, so the other row groups are read at their owners.
+            // The client picked this server because it owns the first row group. Other row groups may belong to other nodes,
+            // and are read there.
             Some(ShareOptions { top: Some(top), .. }) => {
                 let rows = self.top_rows(plan, Arc::new(Top::from_request(top)), Arc::clone(&meter));
                 meter_top_rows(rows.map_ok(|batch| ResponsePart::Answer(AnswerPart::Batch(batch))), meter, delivery)

@@ -82,7 +82,7 @@ pub(super) struct RowGroupRows {
     object: usize,
     group: RowGroupRef,
     rest: Selected,
-    /// Number of the remaining rows that the open readers cover.
+    /// Number of rows that can still be read before the column readers must be reopened for the next range of rows.
     window_rows: usize,
     batch_rows: usize,
     takes_slices: bool,
@@ -208,7 +208,8 @@ impl Scanner {
             }
             looked_up = Some(files.into_iter().zip(chunks.iter().cloned()).collect());
         }
-        // The first batch is decoded only when the reader asks for it. Decoded batches of all row groups ahead would take much memory.
+        // Open the columns, but do not decode a batch until the consumer requests it. Several row groups are opened in advance,
+        // and a decoded batch for each would take a lot of memory.
         let columns = rows.open(looked_up).await?;
         rows.lease.put(DecodeState::Idle(columns));
         Ok(OpenRowGroup::Rows(Box::new(rows)))

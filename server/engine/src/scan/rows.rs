@@ -44,7 +44,8 @@ const MAX_ANSWER_BYTES: u64 = 256 << 20;
 /// Maximum size of a batch in bytes, even if the batch repeats a long row many times.
 const MAX_BATCH_BYTES: u64 = 8 << 20;
 const MAX_BATCH_ROWS: u64 = 8_192;
-/// Maximum number of values that are picked on the async thread. More values would block it for too long.
+/// Maximum number of values (rows times columns) that a row lookup decodes directly on the async thread. More values would
+/// block that thread for too long.
 const MAX_INLINE_VALUES: usize = 16 << 10;
 
 /// Maximum total number of rows when several small row lookups are merged into one read.
@@ -328,7 +329,7 @@ impl Scanner {
             there = retain_there(&mut counts, rows, total, &plan.request.url).into();
         }
         let answer = self.answer_rows(plan, &there, meter, (self.next_request().0, None), ReadAt::Owners).await?;
-        // The rows are much longer than estimated, and do not fit one batch.
+        // Give up on the merged read if the rows do not fit in one batch. That happens if they are much larger than estimated.
         if answer.step < answer.rows() {
             return Ok(None);
         }

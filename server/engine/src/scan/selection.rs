@@ -129,8 +129,8 @@ impl Scanner {
                 self.count_mask(unit, &mask, &group.meter);
                 self.store.count_reuse(&group.tally, group.record.as_deref(), &mask.1);
                 let bits = mask.0.bits(group.rows());
-                // Release the cached mask first, because loading the columns of the remaining conditions may have to wait for
-                // memory.
+                // Release the cached mask, so that its memory can be reclaimed. The next step loads more columns, and may have
+                // to wait for memory.
                 drop(mask);
                 return self.narrowed(bits, &others, unit, group).await;
             }
@@ -145,8 +145,8 @@ impl Scanner {
                 publisher.publish((mask, demand), weight_bytes);
                 self.narrowed(bits, &others, unit, group).await
             }
-            // The cacheable conditions may fail on rows that the other conditions would have removed. The scan would succeed
-            // without result caching, so this error must not fail it.
+            // To get a cacheable result, only some of the filter's conditions were evaluated. They may have failed on a row
+            // that the other conditions remove. Caching must not make a scan fail, so retry with all conditions.
             Err(error) if error.kind == ErrorKind::InvalidRequest && !others.is_empty() => {
                 publisher.bypass();
                 self.matching(conjuncts, unit, unit.live(), group).await
@@ -176,9 +176,11 @@ impl Scanner {
         }
     }
 
-    /// Marks the input chunks of a cached result as reused, when the result itself is first reused. The inputs are the filter's
-    /// columns and `columns`. Only reused chunks are re-encoded and written to disk, so these chunks would otherwise remain
-    /// Parquet pages that are slow for other queries to decode.
+    /// Marks the chunks from which a cached result was computed as reused. These are the chunks of the filter's columns and of
+    /// `columns`. Called when the result is first reused.
+    ///
+    /// A chunk is converted to a faster encoding and written to disk only once it is reused. A cached result avoids reading its
+    /// chunks again, so without this call they would stay slow for other queries.
     pub(super) fn settle_inputs(&self, unit: PlannedUnit<'_>, columns: &[usize]) {
         let keyed = unit.conjuncts().filter(|conjunct| conjunct.canonical().is_some());
         let columns: Vec<usize> = keyed.flat_map(|conjunct| conjunct.columns()).chain(columns).copied().collect();

@@ -224,7 +224,7 @@ impl Scanner {
                     }
                     left -= batch.rows.num_rows() as u64;
                     count(batch.rows.num_rows());
-                    // The next row groups are opened while this batch is encoded and sent.
+                    // Start opening the next row groups now, so that they load while this batch is encoded and sent.
                     if left > 0 {
                         driver.fill();
                     }

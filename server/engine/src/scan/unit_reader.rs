@@ -22,8 +22,8 @@ const MAX_AHEAD: usize = 8;
 /// One scan may use at most `1 / AHEAD_SHARE` of the memory limit for read-ahead.
 const AHEAD_SHARE: u64 = 8;
 
-/// The most recent coalesced read of consecutive small row groups. The tuple holds the object's index, the range of planned row
-/// groups that the read covers (counted from the object's last one), and the read itself.
+/// The most recent read that fetches several consecutive small row groups at once, as
+/// `(object index, row groups covered, read)`. Row groups are counted backwards here: 1 is the object's last planned row group.
 pub(super) type CurrentRun = Option<(usize, Range<usize>, Arc<Run>)>;
 
 /// The cached aggregates with finer groups that can be rolled up into a plan's aggregate. `None` until the first cache miss,
@@ -93,8 +93,8 @@ impl UnitReader {
         cached
     }
 
-    /// Begins a row group's line in the access trace, and finds the coalesced store read that covers it. Call it in the order
-    /// of reading.
+    /// Prepares to read a row group: creates its entry in the access trace, and decides whether to fetch it together with its
+    /// neighbours. Must be called in the order in which the row groups are read.
     pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
         self.scanner.idle.note_unit();
         let left = self.plan.row_groups_from(unit);

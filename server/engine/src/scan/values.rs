@@ -117,7 +117,8 @@ impl Scanner {
         let key = self.results.is_on().then(|| unit.values_key(column, None))??;
         let file = unit.object.columns[column].file_column()?;
         let sightings = self.results.sightings();
-        // The filter and the output of one request may both need the values.
+        // One request may need these values twice: for its filter and for its output. Count only the first use, so that the
+        // second is not mistaken for a repeated query.
         let is_first_use = !sightings.note(&unit.values_key(column, Some(group.request))?);
         let is_worth_it = group.populate == Populate::Auto
             && !group.meter.is_concealed()

@@ -128,7 +128,7 @@ impl Store {
     /// Encodes `chunks` immediately if many requests are reading them, and replaces each chunk by its encoded form if that is
     /// cached. `columns` holds the file column of each chunk. The encoding continues if the caller is cancelled.
     pub(crate) async fn encode_if_shared(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize], chunks: &mut [PinnedChunk]) {
-        // The cache itself holds one reference.
+        // Count the readers by the reference count. The comparison is `>` because one reference belongs to the cache itself.
         let is_shared = chunks.iter().any(|PinnedChunk(entry)| Arc::strong_count(entry) > MIN_CONCURRENT_READERS);
         let Some(object) = group.footer.id.as_ref().filter(|_| is_shared) else { return };
         let mut tasks = Vec::new();
@@ -233,8 +233,8 @@ impl Store {
         self.encoded_sizes.observe(field.name(), entry.weight_bytes(), weight);
         let is_resident = self.is_in_memory(key, entry);
         let growth_bytes = weight.saturating_sub(entry.weight_bytes());
-        // Encoding may enlarge the chunk. If a repeated scan already exceeds the cache, that would evict another chunk, which
-        // would then have to be read from the store.
+        // The encoded chunk may be larger than the original, so check that the cache has room for the difference. If a repeated
+        // scan already overflows the cache, the growth would evict another chunk that the scan needs.
         let may_grow = is_resident && self.chunks.may_grow(key, growth_bytes);
         if is_resident && !may_grow {
             entry.growth_bytes.store(growth_bytes, Ordering::Relaxed);

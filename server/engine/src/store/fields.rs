@@ -67,8 +67,10 @@ impl Store {
         columns.iter().zip(holders).map(of_holder).collect()
     }
 
-    /// Caches a nested field separately from its column, if every read would otherwise decode it from the column's Parquet
-    /// pages. This is skipped if the cache is full, because the copy would evict data that the next statement needs.
+    /// Caches and encodes a nested field as a separate chunk. This helps if the enclosing column stays cached as Parquet,
+    /// because every read would have to decode the field again.
+    ///
+    /// Does nothing if the cache is full, because the copy would evict data that is still needed.
     fn encode_apart(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -152,7 +154,8 @@ impl Store {
     }
 }
 
-/// Returns a field's chunk as a view that shares memory with `chunk`, the chunk of the enclosing column `holder`.
+/// Extracts the nested field `column` from `chunk`, without copying data. `chunk` belongs to the column `holder`, which
+/// contains that field.
 pub(super) fn view(group: &RowGroupRef, column: usize, holder: usize, chunk: &Chunk) -> Result<Chunk> {
     let footer = &group.footer;
     let missing = || Error::internal("the field is missing from its enclosing column");

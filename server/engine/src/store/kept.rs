@@ -38,8 +38,8 @@ pub(super) struct KeptBytes {
 }
 
 impl RowGroupRef {
-    /// Returns a handle to the same row group that keeps the data loaded for it, until [`RowGroupRef::keep_only`] is called or
-    /// the handle is dropped.
+    /// Returns a handle to the same row group. Data that is loaded through the new handle stays in memory until
+    /// [`RowGroupRef::keep_only`] releases it or the handle is dropped.
     pub(crate) fn keeping(&self, memory: &Memory) -> Self {
         let new = || KeptState { lease: memory.lease(), counted: Vec::new(), leaves: HashMap::new() };
         Self { kept: self.kept.clone().or_else(|| Some(Arc::new(Kept(Mutex::new(new()))))), ..self.clone() }

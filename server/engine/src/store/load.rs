@@ -83,8 +83,8 @@ impl Store {
                 let landed =
                     if has_joined && group.is_for_peer { self.unless_memory_is_short(group, landed).await } else { landed.await };
                 match landed {
-                    // This request may have joined a load that was started for a peer, which fails instead of waiting for
-                    // memory. Retry, so that one of the local requests starts a new load.
+                    // This request may have shared a load that another node had requested. Such a load fails instead of waiting
+                    // for memory. Retry, so that a local request starts a new load, which does wait.
                     Err(error) if has_joined && !group.is_for_peer && error.kind == ErrorKind::ResourceExhausted => continue,
                     landed => landed?,
                 }
@@ -138,7 +138,7 @@ impl Store {
             let group = RowGroupRef { record: None, ..group.clone() };
             load.spawn(Arc::clone(self).load(group, permits));
         }
-        // From here on, only the waiting requests keep the load alive.
+        // Returning drops this function's handle to the load. The load then continues only while some request waits for it.
         (found, has_joined)
     }
 
@@ -158,8 +158,8 @@ impl Store {
         }
     }
 
-    /// Waits for loads, and returns their chunks by file column. The resident chunks are kept meanwhile, unless their memory is
-    /// needed elsewhere.
+    /// Waits for the chunks in `found` that are still loading, and returns them keyed by column. During the wait, the request
+    /// holds on to the chunks that are already in memory, unless other requests need that memory.
     async fn landed(
         self: &Arc<Self>,
         group: &RowGroupRef,
@@ -203,12 +203,12 @@ impl Store {
     /// waiters through `permits`.
     async fn load(self: Arc<Self>, group: RowGroupRef, permits: Vec<ChunkPermit>) {
         let (began, all) = (Instant::now(), permits.len());
-        // Remember the invalidation counter. A chunk that the memory cache rejects is still written to disk, but only if the
-        // counter has not changed by then.
+        // Read the invalidation counter before loading. If a loaded chunk does not fit in the memory cache, an unchanged
+        // counter shows that the chunk is still valid and may be written to disk.
         let forget_count = (group.populate == Populate::Auto).then(|| self.disk.forget_count());
         let columns: Vec<usize> = permits.iter().map(|permit| permit.key().file_column()).collect();
-        // Fail the chunks in reverse order. A request awaits its first chunk first, so by the time it wakes and retries, it
-        // cannot rejoin any part of this failed load.
+        // On an error, fail the chunks from last to first. A waiting request wakes when its first chunk fails, and may retry at
+        // once. By then all other chunks have failed too, so the retry starts a new load instead of joining this one.
         let fail =
             |permits: Vec<ChunkPermit>, error: Error| permits.into_iter().rev().for_each(|permit| permit.fail(error.clone()));
         let mut reservation = match self.reserve(&group, group.weight_bytes(&columns)).await {

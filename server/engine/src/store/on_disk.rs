@@ -26,10 +26,10 @@ pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Returns the reused chunks that are not on disk, the most used first.
+/// Returns the reused chunks that are in memory but not on disk, the most used first.
 ///
-/// The list also includes one chunk of every other object, so that the object's footer is written if the disk lacks it. Only as
-/// many chunks as fit in half of the disk are considered, because more would keep evicting each other.
+/// The first chunk of each object is included even if it is on disk, so that the caller also writes any missing footer. The
+/// list is limited to half of the disk's capacity, because more chunks would keep evicting each other.
 fn missing_on_disk(chunks: &ChunkCache, disk: &DiskCache) -> Vec<ChunkKey> {
     let mut reused = Vec::new();
     chunks.for_each_resident(|key, entry| {
@@ -114,7 +114,8 @@ impl Store {
                     let resident = ResidentChunk::new(chunk);
                     let weight = resident.weight_bytes();
                     let entry = permit.complete(resident, weight, share);
-                    // Treat the chunk as reused and worth encoding, because it would not be on disk without an earlier use.
+                    // A chunk is normally encoded on its second use. This chunk came from the disk cache, so it has been used
+                    // before and qualifies now.
                     if matches!(entry.chunk, Chunk::Parquet(_)) && self.encode_on_disk_later(&key, group) {
                         entry.is_reused.store(true, Ordering::Relaxed);
                         entry.is_settled.store(true, Ordering::Relaxed);
@@ -198,8 +199,9 @@ impl Store {
 
     /// Queues a chunk to be written to disk if that is worthwhile, and returns whether the disk accepted the write.
     ///
-    /// A chunk that is not in memory is written only if nothing was invalidated since `forget_count` was read. Read that count
-    /// while the chunk is resident, or before the chunk is requested.
+    /// `forget_count` is an earlier value of the disk's invalidation counter. If the counter has changed and the chunk is no
+    /// longer in memory, the chunk may be invalid and is not written. The caller must read the counter before loading the
+    /// chunk, or while the chunk is in memory.
     pub(super) fn write_to_disk(
         &self,
         key: &ChunkKey,
@@ -210,13 +212,14 @@ impl Store {
         if !self.disk.is_enabled() || key.is_preview {
             return false;
         }
-        // A chunk that was invalidated meanwhile is neither in memory nor on disk, and must not be written.
+        // Do not write a chunk that was invalidated in the meantime. An invalidation removes the chunk from memory and from
+        // disk, so a chunk that is still in either place is valid.
         let is_wanted = |is_on_disk: bool| {
             let is_improved = is_on_disk && reason == WriteReason::Improved;
             is_improved || forget_count == Some(self.disk.forget_count()) || self.is_in_memory(key, entry)
         };
-        // If the memory cache rejected a newly loaded chunk, the queued write must not keep the chunk alive. Such a chunk is
-        // written only if a reader still holds it when the write runs.
+        // If the memory cache had no room for a newly loaded chunk, the queued disk write must not keep that chunk in memory.
+        // The write then holds only a weak reference, and is skipped if all readers have dropped the chunk.
         let is_kept = reason != WriteReason::Loaded || self.is_in_memory(key, entry);
         let (kept, read) = (is_kept.then(|| Arc::clone(entry)), Arc::downgrade(entry));
         let parts = move || {

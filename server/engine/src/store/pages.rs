@@ -55,8 +55,8 @@ const REQUEST_BYTES: u64 = 512 << 10;
 const MAX_WAITS: usize = 3;
 /// Factor by which a read of the first pages grows if it did not reach the selected rows.
 const GROWTH: u64 = 4;
-/// Columns that exceed the cache capacity are loaded whole only if they leave `1 / SPARE_SHARE` of the memory limit free for
-/// footers, plans and batches.
+/// `1 / SPARE_SHARE` of the memory limit is left free for footers, plans and batches. If columns exceed the cache capacity and
+/// would also use this spare memory, they are read in parts instead of being loaded whole.
 const SPARE_SHARE: u64 = 8;
 
 /// The read history of a cache entry that holds only some pages.
@@ -88,7 +88,8 @@ impl Store {
         rows: &Selection,
     ) -> Result<(Vec<PinnedChunk>, usize)> {
         if are_few(rows, group) && columns.iter().any(|&column| self.parted_holder(group, column).is_some()) {
-            // Run the read in its own task, so that it cannot block the queue for memory if the caller stops polling.
+            // Run the read in its own task, so that it progresses even if the caller stops polling. A stalled read could
+            // otherwise block all requests that wait for memory behind it.
             let parts = Arc::clone(self).chunks_of_parts(group.clone(), columns.to_vec(), later.to_vec(), rows.clone());
             let panicked = |panic| Err(task_panicked(group.footer.object.url(), "reading from disk", panic));
             if let Some(found) = eager_task::spawn(parts).await.unwrap_or_else(panicked)? {
@@ -135,8 +136,8 @@ impl Store {
             return Ok((columns.iter().filter_map(of_column).collect(), rows.len()));
         }
         if group.is_in_windows() || self.needs_windows(group, columns, 0) {
-            // Run the read in its own task, so that it cannot block the queues for memory and store requests if the caller
-            // stops polling.
+            // Run the read in its own task, so that it progresses even if the caller stops polling. A stalled read could
+            // otherwise block all requests that are queued behind it for memory or for the store.
             let window = eager_task::spawn(Arc::clone(self).window(group.clone(), columns.to_vec(), rows.clone()));
             return window.await.unwrap_or_else(|panic| Err(task_panicked(group.footer.object.url(), "reading pages", panic)));
         }
@@ -151,8 +152,8 @@ impl Store {
         if group.weight_bytes(columns).saturating_add(pages_bytes) > max_bytes {
             return pages_bytes > 0 || !columns.iter().all(|&column| self.is_at_hand(group, column));
         }
-        // Do not switch from pages to the whole chunk if the chunk is too large to cache, because every later miss would
-        // download the whole chunk again.
+        // If a chunk is too large to cache and has been read page by page, keep reading it in parts. Loading it whole would
+        // repeat the full download on every cache miss.
         let is_paged = |column: usize| self.has_pages(group, &[column]) && self.cached_holder(group, column).is_none();
         columns.iter().any(|&column| self.exceeds_capacity(group, column) && is_paged(column))
     }
@@ -172,7 +173,8 @@ impl Store {
         kept.unwrap_or_else(|| entry.map_or(0, |entry| entry.history.spent_bytes.load(Ordering::Relaxed)))
     }
 
-    /// Returns entries that hold the needed pages, or `None` if other requests kept loading other pages of the same columns.
+    /// Loads the `needed` pages, and returns the cache entries that hold them. A column has only one load at a time, so this
+    /// may wait for other requests. Returns `None` after too many such waits.
     async fn pages(self: &Arc<Self>, group: &RowGroupRef, needed: &[NeededPages]) -> Result<Option<FoundPages>> {
         let Some(object) = &group.footer.id else { return Ok(None) };
         let mut found = FoundPages::new();
@@ -193,8 +195,9 @@ impl Store {
                     (Lookup::Hit { entry, is_reused }, _) => drop(found.insert(pages.column, (entry, is_reused))),
                     (Lookup::Wait { load, .. }, _) => pending.push((pages, load)),
                     (Lookup::Lead(permit, load), before) => {
-                        // Limit the size of the entry that accumulates a column's pages. Pages read from disk never trigger a
-                        // switch to the whole chunk, so nothing else would bound that size.
+                        // A column's pages accumulate in one cache entry, until enough reads from the store cause the whole
+                        // chunk to be loaded. Reads from disk do not count towards that threshold. So with a disk, cap the
+                        // entry's size here.
                         let max_bytes = if self.disk.is_enabled() { self.memory.limit_bytes() / SPARE_SHARE } else { u64::MAX };
                         led.push((permit, pages.clone(), kept.or(before).filter(|entry| entry.weight_bytes() <= max_bytes)));
                         pending.push((pages, load));
@@ -284,7 +287,8 @@ impl Store {
             let named = |panic| Err(panicked(group.footer.object.url(), &format!("row group {}", group.row_group), panic));
             match self.compute(group.meter.payer(), last_row).await.unwrap_or_else(named) {
                 Ok(()) => drop(entry.history.first_rows.fetch_max(end, Ordering::Relaxed)),
-                // Truncated pages look corrupt. If they really are corrupt, loading the whole chunk eventually reports it.
+                // This error may only mean that too few bytes were fetched, because a truncated page looks corrupt. Real
+                // corruption is reported later, when the whole chunk is loaded.
                 Err(error) if error.kind == ErrorKind::Corrupt => return Ok(false),
                 Err(error) => return Err(group.column_error(column, &error)),
             }

@@ -21,8 +21,8 @@ impl PinCounts {
     }
 }
 
-/// A guard by which one warm rule pins a cache entry. The entry is unpinned when its last guard is dropped. In memory, the pin
-/// takes effect only after a call to [`Store::keep_in_memory`].
+/// A guard that protects a cache entry from eviction, on behalf of one cache warming rule. The entry is unpinned when its last
+/// guard is dropped. For an entry in memory, [`Store::keep_in_memory`] must also be called before the pin takes effect.
 pub(crate) struct Pin {
     store: Arc<Store>,
     place: (RecordKey, Tier),
@@ -120,7 +120,8 @@ impl Store {
         true
     }
 
-    /// Encodes the resident chunks among `keys` that are not encoded yet, as their second use would.
+    /// Converts the in-memory chunks among `keys` from Parquet to the cache's own encoding. Normally that happens only when a
+    /// chunk is used a second time.
     pub(crate) async fn encode_resident(self: &Arc<Self>, keys: Vec<RecordKey>) {
         let begin = |key: RecordKey| {
             let chunk = chunk_key(&key)?;

@@ -34,8 +34,8 @@ const MIN_SHARED_ROW_GROUPS: usize = 16;
 /// Consecutive small row groups of one object that are fetched with a single request, in file order.
 pub(crate) struct Run {
     row_groups: Vec<(u32, Range<u64>)>,
-    /// The bytes of the run. The first load that needs the store reads them, and other loads wait. If that load is cancelled or
-    /// fails, the next load reads them.
+    /// The bytes of all these row groups, fetched once. The first caller that needs the bytes fetches them, while other callers
+    /// wait. If that caller fails or is cancelled, the next caller takes over.
     bytes: OnceCell<Option<(ByteSegments, Reservation)>>,
 }
 
@@ -50,7 +50,7 @@ impl Run {
         let joins = |group: &&RowGroupPlan| {
             let own = group.bytes();
             let before = std::mem::replace(&mut end, own.end);
-            // With a filter, it is not known which of the planned columns will be needed.
+            // With a filter, count no bytes as certainly needed: if no row matches, some columns are never read.
             let needed = if plan.predicate.is_some() { 0 } else { group.compressed_bytes };
             let unneeded = group.compressed_bytes.saturating_mul(MAX_UNNEEDED_FACTOR).clamp(TINY_BYTES, MAX_UNNEEDED_BYTES);
             let fits = |bytes: u64| bytes <= MAX_ROW_GROUP_BYTES.min(needed.saturating_add(unneeded));
@@ -95,11 +95,11 @@ impl Run {
 }
 
 impl Store {
-    /// Returns the bytes of the coalesced read that covers this row group and its neighbours. The first call performs the read,
-    /// which spans the row groups in which any of `columns` is not cached.
+    /// Fetches this row group and its small neighbours with one store request, and returns the bytes. Later calls reuse those
+    /// bytes. Row groups at either end are left out if their `columns` are already cached.
     ///
-    /// Returns `None` if the row group is not part of a coalesced read, if only one row group has uncached columns, or if there
-    /// is not enough memory.
+    /// Returns `None` if no combined read was planned, if fewer than two row groups need fetching, or if there is not enough
+    /// memory.
     pub(super) async fn bytes_of_run<'a>(&self, group: &'a RowGroupRef, columns: &[usize]) -> Result<Option<&'a ByteSegments>> {
         let Some(run) = &group.run else { return Ok(None) };
         let read = async || {

@@ -31,7 +31,8 @@ pub(crate) struct Demand {
     reads: StoreReads,
     /// The byte ranges in ascending order. No range lies within another.
     ranges: Vec<Range<u64>>,
-    /// Whether `reads` is the row group's part of a coalesced read of several row groups, which fetches all of its columns.
+    /// Whether this row group is fetched together with its neighbours, in one request that covers all columns. If so, `reads`
+    /// is this row group's share of that request.
     is_of_run: bool,
     /// The reads for the access trace. Empty unless a trace is recorded.
     traced: Vec<Arc<TracedRead>>,
@@ -42,8 +43,8 @@ impl Demand {
         (size_of::<Self>() + size_of_val(&*self.ranges)) as u64 + self.traced.iter().map(|read| read.weight_bytes()).sum::<u64>()
     }
 
-    /// Returns these store reads without the reads of `chunks`. A coalesced read of several row groups is left unchanged,
-    /// because it fetches all columns anyway.
+    /// Returns a copy that excludes the byte ranges of `chunks`. If the row group is fetched together with its neighbours, the
+    /// request and byte counts stay the same, because such a fetch covers all columns anyway.
     pub(crate) fn without(&self, chunks: &[(usize, Range<u64>)]) -> Self {
         let mut demand = self.clone();
         demand.ranges.retain(|range| !chunks.iter().any(|(_, chunk)| chunk.contains(&range.start)));
@@ -179,8 +180,8 @@ impl Store {
         }
     }
 
-    /// Like `count_reuse`, for row groups that a request never opens. Each item holds the avoided reads of one row group, and
-    /// that row group's entry in the access trace.
+    /// Counts the store reads that were avoided because cached results made it unnecessary to open some row groups. `groups`
+    /// yields each row group's entry in the access trace, and its avoided reads.
     pub(crate) fn count_unopened<'a>(
         &self,
         meter: &ScanMeter,

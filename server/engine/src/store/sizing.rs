@@ -65,8 +65,8 @@ impl Store {
         self.record_uses(group, &keys.iter().filter_map(sampled).collect::<Vec<_>>());
     }
 
-    /// Reports a request's use of individual pages to the simulations of other cache sizes. Pages are never re-encoded, so
-    /// their size stays the same.
+    /// Records the Parquet pages that a request read, for the simulations that estimate how a smaller or larger cache would
+    /// perform. Pages are cached as they are, so their cached size equals their size in the file.
     pub(super) fn sample_ranges(&self, group: &RowGroupRef, ranges: &[Range<u64>]) {
         let Some(object) = group.footer.id.as_ref().filter(|_| group.populate == Populate::Auto) else { return };
         let seed = !xxh3_64_with_seed(object.url.as_bytes(), object.footer);

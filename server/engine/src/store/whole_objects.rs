@@ -67,8 +67,10 @@ impl WholeObjects {
         footer.id.as_ref().is_some_and(|id| self.objects.peek(id).is_some())
     }
 
-    /// Returns the bytes of a buffered small object, for loading one of its row groups. The object is removed from the cache
-    /// when its last row group takes it. The request keeps its own reference for later loads.
+    /// Returns the bytes of a small object that was downloaded whole, so that the row group `group` can be loaded from them.
+    ///
+    /// The object leaves this cache once all its row groups have been served. The request keeps its own reference, so it can
+    /// call this method again.
     pub(super) fn take(&self, group: &RowGroupRef) -> Option<Bytes> {
         let take = || -> Option<Pinned<WholeObject>> {
             let id = group.footer.id.as_ref()?;

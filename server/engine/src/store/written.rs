@@ -51,7 +51,8 @@ impl Store {
             let pages = pages.ok_or_else(|| Error::internal("bytes of a written row group are missing"))?;
             let chunk = footer.parquet_chunk(row_group, column, pages)?;
             let forget_count = self.disk.forget_count();
-            // Touching the footer counts as a use. Otherwise the chunks could evict their own footer.
+            // Mark the footer as recently used, so that inserting the object's chunks does not evict it. Stop if the footer is
+            // no longer cached.
             if !self.catalog.footers().touch(object, request) {
                 break;
             }

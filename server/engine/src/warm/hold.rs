@@ -30,8 +30,8 @@ use crate::store::{Pin, Store, Tier};
 const LOADS_OF_A_RULE: usize = 4;
 /// Approximate bytes of bookkeeping for each pin.
 const PIN_BYTES: u64 = 192;
-/// How long after the leader's last message a node keeps the data of a warm rule cached, if the node has no definition of that
-/// rule. If the rule comes from the leader's configuration file, three times the rule's refresh interval is added.
+/// A node may cache data for a warm rule that it knows only from the leader's messages. It releases that data if the leader is
+/// silent for this long. For a rule from the leader's configuration file, it waits three refresh intervals longer.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// The state of a warm rule on this node. The task that loads its data, the task that lists its table, and status requests
@@ -143,7 +143,8 @@ impl Holder {
             let me = self.warmer.cluster().node_id();
             let stays = |map: &SlotMap| !map.nodes().iter().any(|node| node.id == me && node.state == NodeState::Draining);
             let now = self.warmer.cluster().until(stays).await.epoch();
-            // After a change of the slot map, load the metadata again: row groups that have moved here may have deletes.
+            // If the assignment of data to nodes has changed, load the table's metadata again. This node may have gained row
+            // groups whose deleted rows it has not loaded yet.
             self.opened = self.opened.filter(|_| epoch == Some(now));
             epoch = Some(now);
             let turn = self.holding.turn();

@@ -120,8 +120,8 @@ impl Warmer {
                         flightcache_base::log!(warn, rule = rule.name, %error, "a warm rule's table cannot be listed");
                     }
                     *due = Instant::now() + rule.every.min(RETRY);
-                    // If the table is gone, drop its listing. In an outage, keep the last listing and its pins, and fetch that
-                    // listing from another node if this node started during the outage.
+                    // If the table no longer exists, drop its listing. After any other error, keep the last listing, so that
+                    // the table's data stays pinned. If this node has no listing yet, fetch the last listing from another node.
                     if matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest) {
                         turn.listing = None;
                     } else if turn.listing.is_none()

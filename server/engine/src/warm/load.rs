@@ -35,8 +35,8 @@ impl Loader<'_> {
         if item.row_group.is_none() {
             self.warmer.catalog.footers().adopt_table(&item.object, item.table);
         }
-        // Use a different request id than the load did. The cache then sees a use by a second request, which protects the entry
-        // from eviction by large scans.
+        // The cache protects an entry from eviction by large scans once two different requests have used it. Simulate a second
+        // request by inverting the id of the request that loaded the entry.
         let request = !self.meter.number();
         for key in item.keys().filter(|_| item.tiers.contains(&Tier::Memory)) {
             store.keep_in_memory(&key, self.turn.rule.pin, request);
@@ -101,8 +101,8 @@ impl Loader<'_> {
             Ok(object) => {
                 let of_peers = |query| {
                     if self.turn.leader == self.warmer.cluster().node_id() {
-                        // If the leader took over its listing from another node, it has not read these footers itself, so it
-                        // requests them from its peers.
+                        // This node is the rule's leader, which normally reads the footers when it lists the table. But it may
+                        // have inherited the listing from another node, so request missing footers from peers.
                         Arc::clone(store.peers()).footer(Arc::clone(&id.url), 0, query, None)
                     } else {
                         store.peers().footer_of_node(&self.turn.leader, &id.url, query)
@@ -123,7 +123,7 @@ impl Loader<'_> {
             .ok_or_else(|| Error::new(ErrorKind::Changed, format!("{}: overwritten since it was listed", id.url)))
     }
 
-    /// Loads the metadata of an Iceberg or Delta table that this node needs for its row groups, and their deletes.
+    /// For an Iceberg or Delta table, preloads the table metadata and the deleted rows of the files in `items`.
     pub(super) async fn open_files(&self, items: &[Item]) -> Result<()> {
         let placed = items.iter().filter(|item| self.listing.share.is_some() && !item.tiers.is_empty());
         let mut files: Vec<ObjectShare> = placed.filter_map(|item| Some(share_of(&item.object, vec![item.row_group?]))).collect();

@@ -99,7 +99,8 @@ pub struct Warmer {
     holdings_changed: Notify,
 }
 
-/// Returns the identity under which rules read. The rights of a rule's creator are checked when the rule is created.
+/// Returns the internal caller that loads data for cache warming rules. It does not carry the permissions of a rule's creator,
+/// which are checked when the rule is created.
 fn caller() -> Caller {
     let role = Role { weight: Some(Weight::BACKGROUND), ..Role::default() };
     Caller::new(CallerKind::Server, "(warm rules)".to_owned(), "", vec![Arc::new(role)], ())

@@ -93,7 +93,8 @@ impl Warmer {
             let name = &status.rule.name;
             status.figures = own.remove(name).unwrap_or_default();
             let turn = self.holding(name).map(|holding| holding.turn()).filter(|turn| turn.rule == status.rule);
-            // If the rule has changed, report it as loading until its table has been listed again.
+            // If the rule was edited, its load progress still refers to the old rule. Clear the progress, so that the rule is
+            // reported as loading until its table has been listed again.
             status.figures.behind_ms.take_if(|_| turn.is_none());
             let left_out_bytes = turn.and_then(|turn| turn.listing).map_or(0, |listing| listing.left_out_bytes);
             status.figures.wanted_bytes = status.figures.wanted_bytes.saturating_add(left_out_bytes);
@@ -128,9 +129,9 @@ impl Warmer {
         WarmRuleStatus { rule, is_configured, state: figures.state().to_owned(), leader, figures }
     }
 
-    /// Returns whether the caller may read the files of a rule's table, without any I/O.
+    /// Returns whether the caller may read the files of a rule's table. Does no I/O.
     ///
-    /// If the files' location is unknown, the caller needs the rights to manage and to read all sources.
+    /// If the files' location is unknown, the caller must be allowed both to manage the server and to read every source.
     fn may_see(&self, rule: &WarmRule, caller: &Caller) -> bool {
         let named =
             TableDefinition::parse(&rule.table).ok().and_then(|table| self.names().find(table.url(), &super::caller()).ok()?);

@@ -147,8 +147,8 @@ fn matched(new: &Field, table: &Field) -> Option<Field> {
     let data_type = match (new.data_type(), table.data_type()) {
         (DataType::Null, typed) => typed.clone(),
         (_, DataType::Null) => return Some(new.clone().with_name(table.name()).with_nullable(true)),
-        // Keep the shredding schema of the new variant column. If the table's shredding schema were used instead, readers would
-        // not find the values.
+        // Variant columns may differ in which keys are shredded (stored as separate Parquet columns). Keep the layout of the
+        // new data. With the table's layout, readers would look for the values in the wrong columns.
         (from, to) if (is_variant(new) || is_variant(table)) && signature(from) != signature(to) => {
             (is_variant(new) && is_variant(table)).then(|| from.clone())?
         }

@@ -101,8 +101,9 @@ impl Column {
                 }
             }
             let chunks = writers.into_iter().map(close).collect::<Result<Vec<_>, _>>()?;
-            // Do not compare the encoded size with the Arrow size for types narrower than four bytes, because Parquet's plain
-            // encoding widens them to four bytes.
+            // Dictionary encoding is judged by comparing the encoded size with the Arrow size. That is unfair to types narrower
+            // than four bytes, which Parquet widens to four bytes even without a dictionary. So skip the comparison for those
+            // types.
             let is_comparable = !self.physical.data_type().is_nested() && bytes >= 4 * rows;
             let saved_nothing =
                 is_comparable && chunks.iter().all(|chunk| chunk.close().metadata.uncompressed_size() as usize >= bytes);

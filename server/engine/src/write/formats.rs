@@ -33,8 +33,8 @@ impl Writer {
     async fn check_no_metadata(&self, url: &str, directory: &str, limit: usize) -> Result<()> {
         match self.catalog.sources().objects_below(directory, limit).await {
             Ok(objects) => {
-                // Ignore tables nested inside this directory, because it may be an ordinary directory that just happens to be
-                // called `metadata`.
+                // This may be an ordinary directory that happens to be called `metadata`, and that contains whole tables.
+                // Ignore the files of those nested tables, which say nothing about the parent directory.
                 let mut own =
                     objects.iter().filter(|(key, _)| table_of(key).is_some_and(|(table, _)| table.len() < directory.len()));
                 own.try_for_each(|(key, _)| check_not_metadata(url, key))

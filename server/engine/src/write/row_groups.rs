@@ -112,8 +112,8 @@ impl<'a> RowGroups<'a> {
                     return Err(Error::invalid(message));
                 }
                 Some(batch) if batch.num_rows() > 0 => {
-                    // Count the per-array overhead for only a limited number of columns. Otherwise one single-row batch of a
-                    // wide table would fill the queue, and such batches would never be merged.
+                    // Cap the number of columns whose per-array overhead is counted. In a very wide table, the overhead of a
+                    // single one-row batch would otherwise fill the queue, leaving no room to collect and merge small batches.
                     self.queued_bytes += held_bytes(batch.columns()) + self.leaves.min(WIDE_LEAVES) * ARRAY_BYTES;
                     self.queue.push_back(batch);
                 }

@@ -202,8 +202,8 @@ impl Writer {
         Ok(Target { object, if_exists, layout: Arc::new(layout), new_table })
     }
 
-    /// Returns the table that a new partition joins, if the caller may read or write it. For `t/year=2031/month=1/`, that is the
-    /// table at `t/*=*/`.
+    /// Returns the existing table to which the partition `directory` belongs. For `t/year=2031/month=1/`, that is the table at
+    /// `t/*=*/`. Returns `None` if the caller may neither read nor write that table.
     pub(super) async fn other_partitions(&self, directory: &str, root: &str, caller: &Caller) -> Result<Option<ExistingTable>> {
         let mut parent = directory;
         for segment in directory[root.len()..].split_inclusive('/').rev().take_while(|segment| segment.contains('=')) {

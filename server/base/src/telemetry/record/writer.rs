@@ -43,7 +43,8 @@ pub(super) struct TraceWriter<W> {
     flush_every: Duration,
     /// The text of whole batches that have not been written yet.
     text: Vec<u8>,
-    /// The `dropped` flags of the requests whose batches are in `text`.
+    /// One flag for each batch of lines buffered in `text`. If the write fails, the flags are set to mark those batches'
+    /// requests as dropped from the trace.
     requests: Vec<Arc<AtomicBool>>,
     written_bytes: u64,
 }

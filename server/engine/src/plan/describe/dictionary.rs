@@ -37,9 +37,9 @@ pub(super) fn distinct_values(chunk: &ColumnChunkMetaData, values: u64, possible
     };
     let page = chunk.data_page_offset().checked_sub(chunk.dictionary_page_offset()?).filter(|bytes| *bytes > 0)?;
     let compressed = (page as f64 - HEADER_BYTES).max(1.0);
-    // Estimate the dictionary's uncompressed size by attributing all of the chunk's compression savings to it, since bit-packed
-    // indices hardly compress. Cap the ratio, because indices in a repeating pattern do compress, and a small text dictionary
-    // cannot have shrunk much.
+    // Estimate the dictionary's uncompressed size. The rest of the chunk holds bit-packed indices, which hardly compress, so
+    // assume that all bytes saved by compression came from the dictionary. This overestimates if the indices repeat in a
+    // pattern, or if the dictionary is short text, so cap the compression ratio.
     let saved = chunk.uncompressed_size() as f64 - chunk.compressed_size() as f64;
     let ratio = if possible.is_some() { MAX_RATIO } else { (compressed / 32.0).powf(0.3).clamp(1.0, MAX_RATIO) };
     let bytes = (compressed + saved.max(0.0)).min(compressed * ratio);

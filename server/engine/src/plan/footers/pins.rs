@@ -20,8 +20,9 @@ impl FooterCache {
         self.of_id(object).map_or(0, |footer| footer.table.load(Ordering::Relaxed))
     }
 
-    /// Records which Iceberg or Delta table a cached footer belongs to, as reported by [`FooterCache::table_of`] on another
-    /// node. This saves a revalidation with the store.
+    /// Marks a cached footer as belonging to the Iceberg or Delta table with the id `table`. The id comes from
+    /// [`FooterCache::table_of`] on another node. Without the mark, the table's first read would have to check the footer with
+    /// the store.
     pub(crate) fn adopt_table(&self, object: &ObjectId, table: u64) {
         if let Some(footer) = self.of_id(object).filter(|_| table != 0) {
             footer.table.store(table, Ordering::Relaxed);

@@ -48,8 +48,8 @@ pub type PeerFooterFuture = BoxFuture<'static, Option<PeerFooter>>;
 pub(super) struct PeerFooterRead {
     pub(super) answer: PeerFooterFuture,
     pub(super) query: PeerFooterQuery,
-    /// The time at which a listing showed the requested version to be current. It is used if it is later than the validation
-    /// time that the peer reports.
+    /// The time of the directory listing that reported the requested version, if any. The footer counts as validated at this
+    /// time or at the time that the peer reports, whichever is later.
     pub(super) confirmed_at: Option<Instant>,
     /// Whether the source is immutable, so that the object has only one version.
     pub(super) is_immutable: bool,
@@ -88,7 +88,8 @@ impl PeerFooterRead {
         };
         let listed = listed.filter(|(_, asked_at)| since.is_none_or(|since| *asked_at >= since));
         let query = match listed {
-            // The listed version is current, no matter when the peers last confirmed it.
+            // A recent listing showed that this version is current. So accept any footer of this version, however long ago the
+            // peer validated it.
             Some((version, _)) => PeerFooterQuery { version: Some(version.to_string()), since: None },
             None => PeerFooterQuery { version: None, since },
         };

@@ -9,8 +9,8 @@ const LISTED_TAIL_SHARE: u64 = 1_024;
 const MIN_TAIL_BYTES: u64 = 16 << 10;
 /// Maximum size in bytes of the first read for a footer, when that size is estimated from the footers of other objects.
 const MAX_TAIL_BYTES: u64 = 4 << 20;
-/// Maximum size of an object whose footer and data are read in one request, once its directory is known to hold small objects. At
-/// 100 MB/s, that costs less than a second request.
+/// Maximum size in bytes of an object that is downloaded whole when its footer is read. This applies only in directories that
+/// are known to hold small objects. At 100 MB/s, the extra bytes take less time than a second request would.
 const MAX_WHOLE_BYTES: u64 = 2 << 20;
 /// Number of consecutive large objects after which a directory is no longer expected to hold small objects.
 const MAX_SMALL_LEAD: u8 = 6;
@@ -24,8 +24,8 @@ pub(super) enum ObjectSize {
     /// The size is unknown. The request names this single object and will read its rows next, so a small object is worth
     /// fetching whole.
     MayBeSmall,
-    /// The footer is read on behalf of another node. The value is the number of bytes that this other node would have read from
-    /// the end of the object.
+    /// The footer is read for another node. The value is that node's estimate of how many bytes to read from the end of the
+    /// object.
     OfPeer(u64),
 }
 

@@ -57,7 +57,8 @@ impl NanMatches {
                     canonical.extend(collect_columns(operand).iter().map(|column| column.name().to_owned()));
                 }
                 plain.extend(expr.downcast_ref::<Column>().map(Column::name));
-                // Pruning does not use the bounds of columns inside these expressions.
+                // Do not descend into function calls and NULL tests. Pruning never uses the minimum and maximum of the columns
+                // inside them.
                 let is_opaque = expr.is::<ScalarFunctionExpr>() || expr.is::<IsNullExpr>() || expr.is::<IsNotNullExpr>();
                 Ok(if is_opaque { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
             });

@@ -51,8 +51,8 @@ impl Catalog {
             ErrorKind::Unsupported if footer.schema.is_encrypted => error,
             ErrorKind::Corrupt | ErrorKind::Unsupported if footer.is_of_peer => {
                 self.footers.invalidate_known(footer.id.as_deref(), true);
-                // Drop the cached plans too. The object's version has not changed, so they would be reused, and would still
-                // treat the footer as coming from a peer.
+                // Drop the cached plans too, because they still refer to the suspect footer from the peer. They would not
+                // expire by themselves, since the object's version has not changed.
                 self.invalidate_plans();
                 Error::new(ErrorKind::Changed, format!("{message} (by a footer that another server sent)")).into()
             }
@@ -99,8 +99,9 @@ impl Catalog {
                 Ticket::Share(share)
             }
         };
-        // The caller's permission for this URL was already checked, and covers any object that appears under the URL later.
-        // However, a newer snapshot of an Iceberg or Delta table may refer to files outside the URL.
+        // The user's permission for this URL was already checked, so planning again normally needs no check. But a newer
+        // snapshot of an Iceberg or Delta table may refer to files elsewhere. For such a table, allow only files under the
+        // table's location.
         let location = plan.snapshot.summary.as_ref().filter(|_| matches!(ticket, Ticket::Scan(_))).map(|table| &table.location);
         let caller = location.map_or_else(Caller::everybody, |location| Caller::within(location));
         let again = self.plan_once(&ticket, super::Purpose::Read, &caller, meter).await.map_err(|error| match location {
@@ -120,7 +121,7 @@ impl Catalog {
     pub(crate) fn is_unconfirmed(&self, plan: &ScanPlan, since: Instant) -> bool {
         let is_unconfirmed = |object: &ObjectPlan| {
             let object = &object.footer;
-            // An immutable object may still be deleted from its directory.
+            // Even in an immutable source, a table of several objects can change, because an object may be deleted.
             let may_change = object.object.source().freshness() != Freshness::Immutable || !plan.snapshot.is_one_object;
             may_change
                 && object.id.is_some()

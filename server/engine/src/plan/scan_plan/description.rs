@@ -278,7 +278,8 @@ impl Catalog {
             self.plans.keep(&ticket, PlanKind::Confirmation, meter.number(), &plan);
             plan
         };
-        // Validating a description against a listing does not mark its footers as confirmed, so do that here.
+        // A recent enough listing shows that the object versions are current. Record that on the cached footers, because
+        // looking up the table description did not.
         if let Some((_, asked_at)) = open.table().versioned_listing().filter(|(_, asked_at)| *asked_at >= since) {
             self.footers.confirm_all(plan.objects.iter().map(|object| &*object.footer), asked_at);
         }

@@ -95,8 +95,8 @@ struct CachedDescription {
 #[derive(Clone, Copy)]
 struct Validation {
     listing_id: u64,
-    /// Set to the time of the listing if some footer has a different version than the listing reported. The description is then
-    /// valid only for that one list request, and not for a later listing with the same contents.
+    /// If set, the cached table description is valid only for the listing made at this time, even if a later listing is
+    /// identical. It is set if a footer's version differed from the version in the listing.
     only_at: Option<Instant>,
     /// See `FooterCache::invalidations`.
     invalidations: u64,
@@ -107,8 +107,8 @@ impl CachedDescription {
         self.validation.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether the description is valid for a listing. Its footers are checked only if the server has invalidated some
-    /// footer since the last check.
+    /// Returns whether this cached table description still matches the given directory listing, and all its footers are still
+    /// cached. The footer check is skipped if the counter `invalidations` has not changed since the last call.
     fn is_valid_for(&self, (listing_id, asked_at): (u64, Instant), invalidations: u64) -> bool {
         let Some(last) = *self.validation() else { return false };
         let is_listed = last.listing_id == listing_id && last.only_at.is_none_or(|at| at == asked_at);
@@ -244,8 +244,8 @@ impl Catalog {
             (None, Some(matching)) => Some(Part::Matching(matching.keyed_hash())),
             (None, None) => matches!(what, Described::Objects(None)).then_some(Part::All),
         };
-        // A cached description may contain newer object versions than its listing. A transaction must detect such changes, so
-        // it cannot validate the description by the listing alone.
+        // Normally, an unchanged directory listing is enough to reuse the cached table description. In a transaction it is not
+        // enough: the description may have newer object versions than the listing, and the transaction must detect that change.
         let trusts_listing = part.is_some() && open.footers.kept.is_none();
         let listing = || open.table().versioned_listing().filter(|_| trusts_listing);
         if trusts_listing {
@@ -296,8 +296,8 @@ impl Catalog {
         }
         let earlier = self.descriptions.earlier(&table, part, &plan);
         let mut description = self.describe_anew(plan, &earlier, meter).await?;
-        // Remove the description that this one supersedes from an earlier snapshot, so that old descriptions of a growing table
-        // do not pile up in the cache.
+        // Find the older table description that the new description replaces, and remove it. Otherwise the descriptions of a
+        // growing table would pile up in the cache.
         let is_replaced = |(other, earlier): &&(Part, Arc<TableDescription>)| {
             *other == part || matches!((other, part), (Part::Objects(_), Part::Objects(_))) && description.extends(earlier)
         };

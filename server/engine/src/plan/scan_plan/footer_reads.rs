@@ -108,8 +108,8 @@ impl FooterReads {
             _ => {
                 let listed = file.listed.as_ref().map(|(version, at)| (version, *at));
                 match catalog.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await {
-                    // Check whether the object was refreshed only if neither a listing nor a ticket specifies its version.
-                    // Otherwise the freshness of that listing or ticket applies.
+                    // Neither a listing nor the request specifies the object's version, so check whether a user has refreshed
+                    // the object since its footer was cached. A specified version is used without this check.
                     Ok(footer) if listed.is_none() && named.is_none() => {
                         catalog.since_refresh(object, footer, self.arrived_at, meter).await
                     }
@@ -118,7 +118,8 @@ impl FooterReads {
             }
         };
         let footer = match (footer, named) {
-            // The ticket may name a version that this server has not seen yet.
+            // The request names a different version than the cached footer has. The cached footer may be outdated, so check
+            // with the store.
             (Ok(known), Some(named))
                 if !self.is_for_peer && known.version().is_some_and(|version| version.to_string() != named) =>
             {

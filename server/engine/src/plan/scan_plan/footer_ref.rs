@@ -35,8 +35,8 @@ impl std::ops::Deref for FooterRef {
 }
 
 impl FooterRef {
-    /// Creates a reference. It holds the footer if `is_held` is set, or if the object has no version and so cannot be looked up
-    /// again.
+    /// Creates a reference to `footer`. The reference keeps the footer in memory if `is_held` is set. It also does so if the
+    /// object has no version, because such a footer is not cached and could not be found again.
     pub(super) fn new(footer: &Arc<PackedFooter>, is_held: bool) -> Self {
         let held = (is_held || footer.id.is_none()).then(|| HeldFooter::Packed(Arc::clone(footer)));
         Self { summary: Arc::clone(&footer.summary), packed: Arc::downgrade(footer), held }

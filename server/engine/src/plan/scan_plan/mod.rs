@@ -102,7 +102,8 @@ pub(crate) struct PlannedSnapshot {
     pub(crate) schema: SchemaRef,
     /// The table, with its canonical URL; `None` if a ticket named the objects.
     pub(crate) definition: Option<TableDefinition>,
-    /// Whether a single object determines the schema, so that tickets need not carry it.
+    /// Whether the table is a single object. Its schema can then be read from that object, and need not be sent in Flight
+    /// tickets.
     pub(crate) is_one_object: bool,
     pub(crate) left_out: LeftOut,
     mixed_types: MixedTypes,

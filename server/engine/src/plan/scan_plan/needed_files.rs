@@ -150,7 +150,8 @@ impl Catalog {
             .inspect_err(|error| open.footers.note_failure(error))
     }
 
-    /// Plans a scan of a table that [has a sampled schema](OpenTable::has_sampled_schema), with the columns of its sample.
+    /// Plans a scan of a table whose schema was [inferred from a sample of its files](OpenTable::has_sampled_schema). The scan
+    /// sees the columns of that schema.
     pub(in super::super) async fn plan_sampled(
         self: &Arc<Self>,
         open: &OpenTable,
@@ -176,8 +177,8 @@ impl Catalog {
         let filter = self.filter_of(needed, asked_at_us);
         let wanted = Wanted { names_columns: true, rows: needed.rows(), filter: filter.as_ref().map(|filter| filter as _) };
         let definition = Some(table.definition());
-        // Bypass the plan cache. Plans for different subsets of the table's files would have the same cache key, and that key
-        // is reserved for the plan of all files.
+        // Bypass the plan cache. This plan covers only some of the table's files, but would have the same cache key as the plan
+        // of all files.
         let planning = Planning { ticket, kind: PlanKind::Objects, definition, footers, asked_at_us, is_cached: false };
         let snapshot = directory.snapshot(wanted, footers).await.inspect_err(|error| footers.note_failure(error))?;
         self.plan_snapshot(snapshot, planning).await

@@ -66,9 +66,10 @@ pub(super) fn bare_limit(request: &ScanRequest) -> Option<u64> {
     request.limit.filter(|_| !picks_rows && request.aggregation.is_none())
 }
 
-/// Returns the files with their footers.
+/// Reads the footer of each file, and returns the files with their footers.
 ///
-/// An unreadable file is an error, unless it is counted in `left_out`, or the files before it already have `wanted_rows` rows.
+/// An unreadable file is an error, with two exceptions. If `left_out` is given, the file may be counted there and skipped. If
+/// the earlier files already have `wanted_rows` rows, the file is not needed.
 pub(super) async fn with_footers(
     files: Vec<DataFile>,
     shares: &[ObjectShare],

@@ -75,8 +75,8 @@ impl Catalog {
     ) -> Result<Arc<ScanPlan>> {
         let started = std::time::Instant::now();
         let mut planning = (self, ticket, caller, meter);
-        // Retry if an object has changed, unless the ticket lists specific row groups of every object. Such a ticket is valid
-        // only for the old versions, so a retry would fail again.
+        // Plan again if an object was overwritten during planning. Do not retry if the ticket lists row group numbers for every
+        // object: those numbers refer to the old versions, so the retry would fail too.
         let plan = restart_on_change(
             &mut planning,
             |(catalog, ticket, caller, meter)| catalog.plan_once(ticket, purpose, caller, meter).boxed(),
@@ -162,8 +162,8 @@ impl Catalog {
         ticket: &Ticket,
         kind: PlanKind,
     ) -> Result<Arc<ScanPlan>> {
-        // The client built its predicate for partition column types that were inferred from the full listing. The types
-        // inferred from a sample of a large directory may differ.
+        // In a large directory, the types of partition columns are inferred from a sample of the folders. The client may have
+        // used all folders, and so may treat a column as text where the sample suggests a number.
         if let Some(predicate) = &ticket.request().predicate
             && let Some(directory) = open.table.partial_directory()
             && directory.is_large()
@@ -212,8 +212,8 @@ impl Catalog {
         let snapshot = table.snapshot(wanted, footers).await.inspect_err(|error| footers.note_failure(error))?;
         let is_partial = snapshot.is_partial;
         match self.plan_snapshot(snapshot, planning).await {
-            // A file that was not opened may have the missing column. Partition keys are checked first, because that opens no
-            // file.
+            // A column was not found, but the schema came from only some of the files. First look for more partition columns,
+            // which needs only a listing. If there are none, plan again with the table's full schema.
             Err(error)
                 if error.kind == ErrorKind::NotFound && is_partial && (has_all_keys || !open.list_all_keys(false).await?) =>
             {
@@ -240,8 +240,8 @@ impl Catalog {
         let left_out = (purpose == Purpose::Show).then_some(&mut snapshot.left_out);
         let objects = with_footers(files, shares, bare_limit(request), left_out, footers).await;
         let objects = objects.inspect_err(|error| footers.note_failure(error))?;
-        // Plans for `Show` are not cached, because the files that are left out may change while the snapshot and the footers do
-        // not.
+        // Do not cache plans for `Show`. They report the files that were skipped, and the plan cache would not notice a change
+        // in those files.
         let is_cached = is_cached && purpose != Purpose::Show;
         let number = footers.meter().number();
         if is_cached

@@ -48,10 +48,10 @@ impl FooterReads {
         }
     }
 
-    /// Records that the footers of all files were read, which clears earlier problems.
+    /// Clears a table's recorded problems after all its footers were read successfully. Errors in decoding rows are kept.
     ///
-    /// A warning about columns whose type differs between files is kept while `mixed` lists such columns. Only requests that
-    /// use those columns raise the warning, so its absence does not show that the problem is fixed.
+    /// `mixed` lists the columns whose type differs between files. The warning about such columns is kept unless that list is
+    /// empty, even if this request did not use the columns.
     pub(super) fn note_all_footers(&self, table: &TableDefinition, mixed: &MixedTypes) {
         self.note_success(table, |problem| problem.subject != ROWS && (problem.code != MixedTypes::CODE || mixed.is_empty()));
     }

@@ -92,8 +92,8 @@ async fn deleted_rows_are_in_no_answer_count_limit_or_row_number() {
     let live: Vec<i64> = (0..ROWS).filter(|&row| !is_deleted(row)).collect();
     let last = live.len() as u64 - 1;
     for (request, expected) in [
-        // This repeats an earlier request on the same file. Only the snapshot's deleted rows differ, so the earlier plan must
-        // not be reused.
+        // The same request was already planned for this file without deleted rows. Now rows are deleted, so that cached plan
+        // must not be reused.
         (all.clone(), live.clone()),
         (ScanRequest { limit: Some(3), ..all.clone() }, vec![2, 3, 4]),
         (ScanRequest { limit: Some(GROUP_ROWS as u64), ..all.clone() }, live[..GROUP_ROWS as usize].to_vec()),

@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const MAX_BYTES: usize = 32 << 20;
 /// Bytes that one table of groups may always take, even if the other limits are exceeded.
 const MIN_BYTES: usize = 2 << 20;
-/// Bytes that the groups of all responses may take together, apart from the `MIN_BYTES` of each table.
+/// Maximum total memory, in bytes, for the aggregation hash tables of all running requests. Each table may still grow to
+/// `MIN_BYTES` when this limit is exceeded.
 const ALL_BYTES: usize = 128 << 20;
 
-/// The counters that one response adds to.
+/// The memory counters for one request's aggregation: the bytes that this request uses, and the bytes that all requests use.
 #[derive(Clone)]
 pub(super) struct ResponseMemory {
     all: Arc<AtomicUsize>,

@@ -44,11 +44,11 @@ const COMPLETE_GROUPS: usize = 4 << 10;
 /// Number of complete groups (those unlikely to get more rows) that triggers sending the partial states in the middle of a row
 /// group.
 const MAX_COMPLETE_GROUPS: usize = 128 << 10;
-/// Threshold at which a scan stops trying to cache partial aggregate states. It is compared with the number of row groups whose
-/// states were too many to cache, minus the number whose states fitted.
+/// A scan stops trying to cache partial aggregates once its failed attempts outnumber its successful attempts by this many. An
+/// attempt fails if a row group produces too many groups.
 pub(in crate::scan) const MAX_EXCESS_BYPASSES: isize = 3;
-/// If a row group's states exceed the cacheable number by more than this factor, it counts as `MAX_EXCESS_BYPASSES` failed
-/// attempts to cache. The scan then gives up sooner, because each further attempt would fill a large table for nothing.
+/// A row group's aggregate is hopeless to cache if it has more than this many times the allowed number of groups. Such a row
+/// group counts as `MAX_EXCESS_BYPASSES` failed attempts instead of one, so the scan stops trying to cache sooner.
 const HOPELESS_STATES: usize = 2;
 
 /// The state that the tasks of one response share.
@@ -74,8 +74,8 @@ pub(super) struct Table {
 
 /// The result of an aggregation task.
 pub(super) enum Progress {
-    /// The row group is finished. Holds its partial states, or nothing if they remain in an aggregator that later row groups
-    /// reuse.
+    /// The row group is finished, and these are its partial aggregates. The list is empty if the results were left in a shared
+    /// hash table, to be combined with later row groups.
     Mergeable(Vec<RecordBatch>),
     /// States to send without merging, and the rows of the row group that remain.
     Emitted { states: RecordBatch, memory: Share, rest: Option<Box<Rest>> },
@@ -152,8 +152,8 @@ impl Run {
             };
             let ignores_hints = publisher.ignores_hints() && plan.predicate.as_ref().is_some_and(|filter| filter.has_hints());
             match self.select_and_compute(unit, group.clone(), Some(publisher)).await {
-                // To make the states cacheable, this attempt ignored the optional dynamic filters, so it may have failed on a row
-                // that they remove. Caching must not make a statement fail, so retry with the filters.
+                // This attempt ignored the optional dynamic filters, so that its result could be cached. It may have failed on
+                // a row that those filters remove. Caching must not make a statement fail, so retry with the filters.
                 Err(error) if ignores_hints && error.kind == ErrorKind::InvalidRequest => {}
                 progress => return progress,
             }
@@ -254,8 +254,8 @@ impl Run {
         publisher: Option<StatesPublisher>,
     ) -> Result<Progress> {
         let mut computing = self.computing.acquire().await?;
-        // Check again that the states are likely to fit in the cache. This task may have started before earlier row groups showed
-        // how many states to expect.
+        // Check again whether the result is likely to be small enough to cache. While this task waited, other row groups may
+        // have turned out to have too many groups.
         let publisher = publisher.filter(|_| self.states_may_fit());
         let is_wanted = publisher.is_some();
         let new = || Table {
@@ -299,7 +299,8 @@ impl Run {
         let states = self.emit(&mut table)?;
         let mut memory = self.memory.share();
         memory.resize(held_bytes(states.columns()));
-        // Keep the emptied table for reuse, because it has learned whether grouping is worthwhile.
+        // Reuse the emptied hash table instead of creating a new one. It remembers whether grouping has been worthwhile on this
+        // data.
         self.give_back(table);
         let rest = (!is_finished).then(|| {
             let lease = self.reader.scanner.store.memory().lease();
@@ -335,7 +336,8 @@ impl Run {
         }
     }
 
-    /// Aggregates for about `time`. Returns `true` if the rows have ended or states must be sent.
+    /// Aggregates rows for about `time`. Returns `true` if no rows are left, or if the hash table is full and its partial
+    /// results must be sent.
     fn slice(&self, work: &mut Work, time: Duration) -> Result<bool> {
         let Work { table, chunks, is_wanted } = work;
         let started = Instant::now();
@@ -370,7 +372,7 @@ impl Run {
 }
 
 impl Table {
-    /// Returns whether the table's states must be sent before the row group ends.
+    /// Returns whether this hash table is so large that its partial aggregates must be sent now, in the middle of a row group.
     fn is_full(&self, is_wanted: bool) -> bool {
         self.has_to_emit(if is_wanted { usize::MAX } else { MAX_COMPLETE_GROUPS })
     }

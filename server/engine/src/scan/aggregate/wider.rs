@@ -21,13 +21,15 @@ use crate::scan::families::{Family, Rollup};
 use crate::scan::unit_reader::UnitReader;
 use crate::store::RowGroupRef;
 
-/// Number of rows per statement that are aggregated by extra keys (for reuse with other filters) immediately, rather than when
-/// the server is idle. Small tables thus never have to wait for idle time.
+/// Number of rows per statement for which wider aggregates are computed immediately. A wider aggregate also groups by the
+/// filter's columns, so that other filters can reuse it. Beyond this number, the work is postponed until the server is idle.
 const ROWS_AT_ONCE: u64 = 1 << 18;
 
 impl Run {
-    /// Aggregates a row group by extra keys, caches these states for reuse with other filters, and derives the requested states
-    /// from them. Returns `None` if this is not worthwhile, is deferred, or fails.
+    /// Computes a row group's partial aggregate in a way that other filters can reuse. For `sum(x) WHERE city = 'Oslo'`, it
+    /// caches `sum(x) GROUP BY city`, and returns the group for Oslo.
+    ///
+    /// Returns `None` if this is not worthwhile, is postponed until the server is idle, or fails.
     pub(super) async fn widened(&self, unit: Unit, group: &RowGroupRef) -> Result<Option<Vec<RecordBatch>>> {
         let planned = self.reader.planned(unit);
         let results = &self.reader.scanner.results;
@@ -35,8 +37,9 @@ impl Run {
         let widen = || {
             (family.is_hopeful(results) && group.populate == Populate::Auto).then_some(())?;
             let (aggregate, columns) = family.widen(planned, &group.footer, &self.reader.scanner)?;
-            // The filter may belong to a view that hides rows from the caller. The caller's expressions must not be evaluated on
-            // those rows.
+            // This aggregate also processes rows that the filter removes. If the filter belongs to a view that hides rows from
+            // the caller, an error in an expression could leak those rows. In that case, allow only aggregates of plain
+            // columns.
             let (layout, _) = aggregate.layout().filter(|(layout, _)| layout.is_plain || !group.meter.is_concealed())?;
             let rollup = Rollup::new(planned.plan, layout)?;
             let applied = Some(rollup.applied(planned)).filter(|applied| *applied != 0)?;
@@ -59,8 +62,10 @@ impl Run {
         Ok(derived)
     }
 
-    /// Returns whether this row group's partial states are cheaper to compute than to cache. That is assumed if the filter is
-    /// new, an index narrows the row group to a few rows, and no earlier row group was worth aggregating by extra keys for reuse.
+    /// Returns whether this looks like a one-off point lookup, whose aggregate is cheaper to compute than to cache.
+    ///
+    /// Three things must hold. The filter has not been seen before. An index narrows the search to a few rows. And the
+    /// statement has not begun to build aggregates for other filters to reuse.
     pub(super) fn is_new_lookup(&self, unit: Unit) -> bool {
         let planned = self.reader.planned(unit);
         planned.has_few_candidates()
@@ -68,8 +73,10 @@ impl Run {
                 .is_some_and(|family| family.has_new_conjunct() && family.rows.load(Ordering::Relaxed) == 0)
     }
 
-    /// Schedules the aggregation of `group` from cached column chunks for when the server is idle. Returns `None`, and schedules
-    /// nothing, if the same states have been requested before.
+    /// Postpones the aggregation of `group` until the server is idle. It then runs only if the columns are cached.
+    ///
+    /// Returns `None` without scheduling anything if the same aggregate was requested before. The caller should then compute it
+    /// now.
     fn defer(&self, group: &RowGroupRef, family: &Arc<Family>) -> Option<()> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let unit = plan.units().next()?;
@@ -94,8 +101,8 @@ impl Run {
         Some(())
     }
 
-    /// Returns all partial states of `group`, the plan's only row group. Returns `None` if they are known to be too many, or do
-    /// not fit in memory at once.
+    /// Returns the complete partial aggregate of `group`, which is the plan's only row group. Returns `None` if the aggregate
+    /// is known to be too large to cache, or does not fit in memory.
     async fn all_states(self: Arc<Self>, group: &RowGroupRef, family: &Family) -> Result<Option<Vec<RecordBatch>>> {
         let plan: &ScanPlan = &self.reader.plan;
         let Some(unit) = plan.units().next() else { return Ok(None) };

@@ -26,8 +26,8 @@ impl Scanner {
         let (published, kept, states) = finer.iter().find_map(|(published, rollup)| {
             let kept = |applied: u64| Some((applied, self.results.get::<KeptStates>(&published.key(unit, applied)?, request)?));
             let applied = rollup.applied(unit);
-            // Also look for a cached aggregate whose input rows were already filtered by all conditions, including the
-            // conditions that could be applied to its group keys.
+            // First look for a cached aggregate whose groups still need filtering by the conditions in `applied`. If there is
+            // none, look for an aggregate that was computed with the whole filter.
             let (applied, kept) = kept(applied).or_else(|| (applied != 0).then(|| kept(0))?)?;
             let states = rollup.derive(unit.plan, &kept.states, applied).filter(|states| suits_hints(unit, states))?;
             Some((published, kept, states))

@@ -93,8 +93,8 @@ impl Published {
     /// Returns the cache key of this aggregate's partial result for the row group `unit`. The filter conditions in the bit set
     /// `left_out` are omitted from the key.
     pub(super) fn key(&self, unit: PlannedUnit<'_>, left_out: u64) -> Option<ResultKey> {
-        // The cached aggregate may use a nested field that the current plan does not read, and so cannot locate. Assume that
-        // the field has the same position as in the file for which the aggregate was recorded.
+        // The key includes each input column's position in the file. The current plan knows that position only for the nested
+        // fields that it reads. For any other field, assume the position that was recorded with the aggregate.
         let source = |(name, earlier): &(String, KeyWriter)| match unit.plan.table.fields().find(name) {
             Some((column, _)) => unit.source(column),
             None => Some(earlier.clone()),

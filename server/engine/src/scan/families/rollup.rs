@@ -46,8 +46,9 @@ impl Rollup {
             if let Some(at) = finer.keys.iter().position(|(other, _)| other == digest) {
                 return Some(Key::Same(at));
             }
-            // Do not compute a key from an ungrouped aggregate: it has one row even if no input matched, which would create a
-            // spurious group. Also reject key expressions of unbounded cost, which would need resource limits.
+            // The cached aggregate must have group keys. Without keys, it has one row even for an empty input, and that row
+            // would become a spurious group. The key's expression must also have a bounded cost, because it runs here without
+            // resource limits.
             let formula = formula.as_ref().filter(|_| !finer.keys.is_empty() && !aggregate.is_open_ended)?;
             formula
                 .columns
@@ -71,11 +72,12 @@ impl Rollup {
         self.conjuncts.iter().flatten().count()
     }
 
-    /// Returns a bit set of the filter conditions to evaluate on the group keys of the cached aggregate. The input of that
-    /// aggregate must already have been filtered by exactly the remaining conditions.
+    /// Returns a bit set of the filter conditions that are applied to the groups of a cached aggregate, instead of to rows. A
+    /// cached aggregate is usable only if its own filter consisted of exactly the other conditions.
     pub(in crate::scan) fn applied(&self, unit: PlannedUnit<'_>) -> u64 {
-        // Conditions that can fail must be evaluated in their original order. Such a condition can therefore be applied after
-        // aggregation only if all later ones are too.
+        // Conditions that can raise an error must keep their order, as in `b <> 0 AND a / b > 1`. Moving such a condition after
+        // the aggregation must not let a later condition overtake it. So walk backwards, and track whether all later conditions
+        // that can fail were moved too.
         let mut is_last = true;
         let mut bits = 0;
         for (at, conjunct) in unit.numbered_conjuncts().rev().filter(|(_, conjunct)| !conjunct.is_hint()) {

@@ -21,9 +21,11 @@ use crate::scan::aggregate::MAX_EXCESS_BYPASSES;
 use crate::scan::reused_states::ROWS_PER_STATE;
 use crate::scan::{PlannedUnit, Scanner};
 
-/// Filter columns are added to the group keys only if the estimated number of groups is at most this multiple of the row count.
-/// The estimate is the product of the keys' distinct counts. The factor exceeds 1 because those counts are overestimates, and
-/// most combinations are rare.
+/// Limits when a row group is also grouped by the filter's columns: the estimated number of groups must be at most this many
+/// times the number of rows.
+///
+/// The factor exceeds 1 because the estimate is too high. It multiplies the distinct counts of all keys, but most combinations
+/// of values are rare.
 const SPARSENESS: u64 = 2;
 /// A statement stops adding filter columns to its group keys once the resulting aggregates exceed `1 / SHARE_DIVISOR` of the
 /// result cache. Larger aggregates would evict each other whenever a dashboard's filter changes.
@@ -41,13 +43,14 @@ pub(crate) struct Family {
     /// remaining filter. `None` marks a variant that should not be computed. The lock is held while a variant is planned, so
     /// that each is recorded only once.
     wider: Mutex<Vec<(u64, Option<Arc<Aggregate>>)>>,
-    /// Failures minus successes among the attempts to cache a row group's aggregate with filter columns added to its group
-    /// keys. An attempt fails if it produces too many groups.
+    /// Number of row groups whose wider aggregate had too many groups to cache, minus the number whose wider aggregate was
+    /// cached. A wider aggregate also groups by the filter's columns.
     pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
     /// Total size in bytes of this statement's partial aggregates that have filter columns as extra group keys, whether they
     /// were computed or reused.
     pub(in crate::scan) bytes: AtomicU64,
-    /// Total number of rows in the row groups that qualified for adding filter columns to the group keys.
+    /// Total number of rows in the row groups that were chosen for a wider aggregate. A wider aggregate also groups by the
+    /// filter's columns, so that other filters can reuse it.
     pub(in crate::scan) rows: AtomicU64,
 }
 
@@ -69,8 +72,8 @@ impl Family {
             let statement = with_names(plan, xxh3_64_with_seed(digest, table_hash(plan)), &plan.output);
             let sightings = results.sightings();
             let filtered = conjuncts.iter().map(|conjunct| with_names(plan, statement, conjunct.columns()));
-            // Look up all conditions before recording any of them. Otherwise two conditions on the same columns would mistake
-            // each other for conditions of an earlier statement.
+            // Check which columns earlier statements filtered on, before recording any column of this statement. Otherwise, in
+            // `a > 1 AND a < 5`, the second condition would mistake the first for an earlier statement's filter on `a`.
             let filtered: Vec<_> = filtered.map(|hash| (hash, sightings.contains(hash))).collect();
             let history = |(conjunct, (columns, were_filtered)): (&Arc<Conjunct>, (u64, bool))| {
                 let Some(canonical) = conjunct.canonical() else { return History { is_new: true, varies: false } };
@@ -143,8 +146,8 @@ impl Family {
         Some((aggregate?, columns))
     }
 
-    /// Returns the filter columns to add to the group keys, sorted by name. The list is empty if the conditions that change
-    /// between statements use only columns that are group keys already.
+    /// Returns the filter columns to add to the group keys, sorted by name. Only conditions that vary between statements are
+    /// considered. The list is empty if all their columns are group keys already.
     fn added_keys(&self, unit: PlannedUnit<'_>, footer: &Footer, keys: &[usize]) -> Option<Vec<usize>> {
         let plan = unit.plan;
         let mut varying = Vec::new();

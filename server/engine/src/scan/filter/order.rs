@@ -51,8 +51,8 @@ pub(super) fn steps(conjuncts: &[Arc<Conjunct>], row_group: u32, may_skip_hints:
     steps
 }
 
-/// Defers the filter steps that need additional computed columns. Truncates `steps` at the first step that needs a computed
-/// column not used by `steps[0]`, and returns the conditions that were removed.
+/// Postpones filter steps that call expensive functions, so that those functions run on fewer rows. Cuts `steps` at the first
+/// step that needs a computed column which `steps[0]` does not need. Returns the conditions that were cut off.
 pub(super) fn postpone_calls(steps: &mut Vec<ConjunctGroup>, sources: &[ColumnSource]) -> Vec<Arc<Conjunct>> {
     let has_call_beyond = |step: &ConjunctGroup, loaded: &[usize]| {
         step[0].columns().iter().any(|at| sources[*at].is_computed() && !loaded.contains(at))

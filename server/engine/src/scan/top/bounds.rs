@@ -44,8 +44,8 @@ impl TopScan {
         let key = self.keys.first()?;
         let planned = self.reader.planned(unit);
         let ColumnSource::File(column) = planned.object.columns[key.column] else { return None };
-        // Do not skip rows based on cached data if the filter can fail. Otherwise the contents of the cache would decide
-        // whether the query returns an error.
+        // Do not use cached data to skip rows if the filter can raise an error, as a division can. Skipping a row would hide
+        // its error, so the query would fail or succeed depending on what is cached.
         if planned.conjuncts().any(|conjunct| !conjunct.is_hint() && conjunct.shape().can_fail()) {
             return None;
         }

@@ -97,8 +97,9 @@ fn numbers(rows: &Selection, found: &BooleanBuffer) -> Vec<usize> {
 fn split(values: &ArrayRef, options: SortOptions, place: usize) -> Result<[BooleanBuffer; 2], ArrowError> {
     let at_place =
         |values: &ArrayRef| take(values, &sort_to_indices(values, Some(options), Some(place))?.slice(place - 1, 1), None);
-    // Narrow the search with a sample: values that sort after the sample's `place`-th value cannot be among the first `place`
-    // values. With this stride, about as many values remain as were sampled.
+    // Use a sample to discard most values cheaply. For example, if `place` is 10, a value that sorts after the sample's 10th
+    // value cannot be among the first 10. The stride is chosen so that the sample and the remaining values are about equal in
+    // number.
     let stride = (values.len() / place).isqrt();
     let sample = take(values, &UInt64Array::from_iter_values((0..values.len() as u64).step_by(stride)), None)?;
     let left = !&before(values, &at_place(&sample)?, !options)?;

@@ -239,8 +239,8 @@ impl TopScan {
         let mut current_run = None;
         let max_ahead = self.reader.max_ahead();
         for (visited, Visit(candidates)) in visits.iter().enumerate() {
-            // Stopping here also discards any errors from row groups that were started ahead, so that timing does not decide
-            // whether the scan fails.
+            // Stop once no remaining row group can contribute a top row. Errors from prefetched row groups are discarded, so
+            // that the outcome does not depend on how far prefetching got.
             if !contest.admits(&candidates[0]) {
                 let unvisited = visits[visited + running.len()..].iter().flat_map(|visit| &visit.0);
                 scanner.catalog.count_pruned(unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
@@ -348,8 +348,11 @@ impl TopScan {
         })
     }
 
-    /// Loads and encodes the output columns of a row group in full, if an earlier request has read some of their pages and
-    /// memory is free. The same top-k rows tend to be requested again, and each would otherwise require decoding a whole page.
+    /// Loads and encodes the whole chunks of the output columns that were so far read only page by page. Does nothing if memory
+    /// is short.
+    ///
+    /// Top-k queries tend to request the same rows again. Without encoded chunks, reading each such row would decode a whole
+    /// Parquet page.
     async fn complete_chunks(&self, unit: Unit, group: &RowGroupRef) -> Result<()> {
         let store = &self.reader.scanner.store;
         let planned = self.reader.planned(unit);

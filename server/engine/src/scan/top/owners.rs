@@ -96,8 +96,8 @@ impl TopScan {
     fn copy_identity(&self) -> (Digest, Vec<usize>) {
         let plan = &self.reader.plan;
         let mut identity = self.order.clone();
-        // The cache key of a local top-k result has its k at this position. k is never 0, so writing 0 keeps the keys of remote
-        // results distinct.
+        // Keep these cache keys distinct from the keys of locally computed top-k results. Those keys contain k at this
+        // position, and k is never 0.
         identity.number(0);
         for field in plan.schema.fields() {
             identity.bytes(format!("{} {}", field.data_type(), field.is_nullable()).as_bytes());
@@ -135,8 +135,8 @@ impl Copies<'_> {
     /// bound for the row group under any filter.
     pub(super) fn unfiltered_bound(&self, unit: Unit) -> Option<Box<[u8]>> {
         let planned = self.scan.reader.planned(unit);
-        // Do not skip rows based on cached data if the filter can fail. Otherwise the contents of the cache would decide
-        // whether the query returns an error.
+        // Do not use cached data to skip rows if the filter can raise an error, as a division can. Skipping a row would hide
+        // its error, so the query would fail or succeed depending on what is cached.
         planned.exact_conjuncts().iter().all(|conjunct| !conjunct.shape().can_fail()).then_some(())?;
         let (digest, columns) = self.identity.as_ref()?;
         let copy =
@@ -270,8 +270,8 @@ impl Scanner {
 impl TopScan {
     /// Finds the top-k rows to send to another node, and builds their metadata for each row group.
     ///
-    /// If the requesting node will cache the result of a contributing row group, that row group's own top k rows are all sent.
-    /// A later query over a different range of row groups then needs no request for it.
+    /// The requesting node lists the row groups whose results it wants to cache. If such a row group contributes any row, all
+    /// of its own top k rows are sent. The node can then reuse those rows in queries over other sets of row groups.
     async fn described_winners(
         self: &Arc<Self>,
         RelayOptions { bound, mut cached_positions, .. }: RelayOptions,
@@ -289,14 +289,15 @@ impl TopScan {
             if let Some(kept) = is_cached.then(|| self.find(unit, &mut last_keys)).flatten() {
                 let (rows, demand) = &*kept;
                 let count = if own.is_some() { rows.len().min(self.rows) } else { 0 };
-                // If the list has as many rows as the limit, more rows may match. Use the position just after its last row as
-                // their lower bound.
+                // A list of top rows that reaches the limit may have been cut off. Any omitted row sorts after the last listed
+                // row, so the position just after that row is a lower bound for the omitted rows.
                 let behind_last = || rows.get(self.rows - 1).map(|(keys, at, row)| (keys.clone(), *at, row + 1));
                 first.rest = rows.get(count).cloned().or_else(behind_last).as_ref().map(sorted_row);
                 first.demand = Some(demand.to_message());
                 own = own.map(|_| Winners { unit, rows: rows[..count].to_vec(), values: Values::Here(demand.clone()) });
             } else if is_cached && own.is_none() {
-                // Send the row group's bound, because for a float column only the node that caches the data can compute it.
+                // Send a lower bound on the row group's sort keys. The requesting node cannot always compute that bound itself:
+                // for a float column it needs the data, which is cached here.
                 let keys = self.bounds(&[unit]).await?.pop().filter(|keys| !keys.is_empty());
                 first.demand = keys.is_some().then(|| Demand::default().to_message());
                 first.rest = keys.map(|keys| SortedRow { keys, row: 0 });

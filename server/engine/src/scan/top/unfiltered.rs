@@ -36,14 +36,14 @@ impl TopScan {
         let planned = self.reader.planned(unit);
         let results = &self.reader.scanner.results;
         let exact = planned.exact_conjuncts();
-        // Do not skip rows based on cached data if the filter can fail. Otherwise the contents of the cache would decide
-        // whether the query returns an error.
+        // Do not use cached data to skip rows if the filter can raise an error, as a division can. Skipping a row would hide
+        // its error, so the query would fail or succeed depending on what is cached.
         let is_filtered_safely = !exact.is_empty() && exact.iter().all(|conjunct| !conjunct.shape().can_fail());
         let is_costly = planned.row_group.rows >= MIN_ROWS && !planned.has_few_candidates();
         (is_filtered_safely && is_costly && leaders.bound().is_some()).then_some(())?;
         let (_, order) = self.sizes.last()?;
-        // If this filter was seen before, skip this shortcut, so that a full search caches the top rows for exactly this
-        // filter.
+        // Give up if this filter was seen before. The caller then searches the whole row group and caches the result, which
+        // pays off for a repeated filter.
         planned.top_key(order, &self.columns).filter(|own| !results.sightings().note(own))?;
         let key = PlannedUnit { row_group: &planned.row_group.without(u64::MAX), ..planned }.top_key(order, &self.columns)?;
         let Some(kept) = results.get::<FirstRows>(&key, self.reader.request) else {

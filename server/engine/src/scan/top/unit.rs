@@ -22,14 +22,15 @@ use crate::scan::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
 use crate::store::{Demand, RowGroupRef};
 
-/// Maximum number of rows whose encoded keys are searched on the async thread. That takes under a millisecond.
+/// Maximum number of rows for which a top-k search of encoded columns runs directly on the async thread. Such a search takes
+/// under a millisecond.
 const MAX_INLINE_ROWS: usize = 256 << 10;
 
 /// A row group's top rows in sort order, with the object store reads that computing them would need without a cache.
 pub(super) type FirstRows = (Vec<Leader>, Demand);
 
-/// Memoizes the result cache keys of the previous row group. Their hashes can be reused for a row group of the same object that
-/// must evaluate the same filter conditions, provided that no rows are deleted.
+/// The result cache keys of the previous row group, kept to avoid hashing again. The next row group reuses the hashes if it has
+/// the same object, the same filter conditions and no deleted rows.
 #[derive(Default)]
 pub(super) struct LastKeys(Option<((usize, u64), Vec<ResultKey>)>);
 

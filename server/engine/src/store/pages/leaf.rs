@@ -45,8 +45,8 @@ pub(super) struct LeafWindow {
     pub(super) pages: Vec<Page>,
     /// The pages contain all selected rows before this row.
     pub(super) end_row: usize,
-    /// The byte ranges to load, ascending: the dictionary, the known pages, and the bytes in which further page headers must be
-    /// found.
+    /// The byte ranges to load, in ascending order. They cover the dictionary, the pages whose locations are known, and any
+    /// further bytes to scan for page headers.
     pub(super) ranges: Vec<Range<u64>>,
 }
 

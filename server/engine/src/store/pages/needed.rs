@@ -72,8 +72,8 @@ impl Store {
         self.chunks.peek(key).is_some() || self.disk.is_enabled() && self.part_costs.get(key).is_some()
     }
 
-    /// Returns the needed pages of each column that should not be loaded whole. Without a page index, `growth` multiplies the
-    /// estimated length.
+    /// Decides which of `columns` to read page by page, and returns the pages that contain `rows`. If the file has no page
+    /// index, the number of bytes to read is estimated, and multiplied by `growth`.
     pub(super) async fn needed_pages(
         &self,
         group: &RowGroupRef,

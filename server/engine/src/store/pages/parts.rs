@@ -165,7 +165,8 @@ impl Store {
         self.count_demand(group, columns, ranges);
     }
 
-    /// Reads the head of a column's record. Returns `None` if the record can only be read whole.
+    /// Reads the header of the disk cache record that holds `column`. Returns `None` if the record does not support partial
+    /// reads.
     async fn stored_column(&self, group: &RowGroupRef, column: usize) -> Option<StoredColumn> {
         let key = self.parted_holder(group, column)?;
         let record = key.to_record();

@@ -193,7 +193,8 @@ impl Store {
         Ok(blocks)
     }
 
-    /// Builds the chunks of `columns` as if the file had only the pages of the current range of rows.
+    /// Builds a shortened Parquet chunk for each of `columns`. Each chunk contains only the pages listed in `windows`, which
+    /// cover the rows being read.
     pub(super) fn short_chunks(
         &self,
         group: &RowGroupRef,
@@ -226,7 +227,8 @@ impl Store {
             let pages = own.iter().map(|leaf| pages[leaf].clone()).collect();
             let chunk = ParquetChunk::of_leaves(&file, 0, footer.file_schema.root_of(column), &own, pages);
             let chunk = Chunk::Parquet(chunk.map_err(|error| group.column_error(column, &error))?.of_some_pages(None));
-            // The blocks' reservations account for the chunk's bytes.
+            // The chunk points into these blocks, whose memory is already accounted for. So the chunk keeps the blocks alive,
+            // and counts as 0 bytes itself.
             let blocks = own.iter().flat_map(|leaf| &blocks[leaf]).cloned().collect();
             Ok(PinnedChunk(self.chunks.detached(ResidentChunk { _blocks: blocks, ..ResidentChunk::new(chunk) }, 0)))
         };
@@ -275,8 +277,8 @@ fn parts(blocks: &[Block], dictionary: &Range<u64>, window: &LeafWindow) -> Vec<
     let mut rows = 0;
     for run in window.pages.chunk_by(|page, next| page.bytes.end == next.bytes.start) {
         let (first, last) = (&run[0], &run[run.len() - 1]);
-        // Insert a placeholder for the skipped rows. A page that starts in the middle of a row needs one too: without the
-        // preceding page, the decoder counts that partial row as a new row.
+        // Insert a placeholder page for the skipped rows. If the next page starts in the middle of a row, insert a placeholder
+        // even if no row was skipped. The placeholder marks a row boundary, so the decoder counts the partial row as a new row.
         parts.extend(first.rows.start.checked_sub(rows).filter(|&gap| gap > 0 || first.is_continuation).map(placeholder));
         parts.extend(slices(first.bytes.start..last.bytes.end));
         rows = last.rows.end;

@@ -79,7 +79,8 @@ impl Store {
             is_for_peer: true,
             ..RowGroupRef::new(footer, row_group, request, Arc::clone(meter))
         };
-        // A server that sends no schema hash would assume that the chunks have the Parquet library's types.
+        // A requesting server that sends no schema hash decodes all chunks as the Parquet library's default types. Refuse the
+        // request if this server reads any of the columns as another type.
         if share.schema_hash == 0 && columns.iter().any(|&column| group.footer.reading(column) != Reading::Plain) {
             return Err(group.error(ErrorKind::Unsupported, "the asking server reads its columns as other types"));
         }

@@ -102,7 +102,8 @@ impl PeerPool {
         span: Option<SpanContext>,
     ) -> Option<PeerFooter> {
         let max_age_ms = query.since.map(|since| since.elapsed().as_millis() as u64);
-        // The footer was invalidated just now, or no cached footer can be fresh enough.
+        // Do not contact the peers if the maximum age is zero, as it is just after an invalidation. No cached footer could be
+        // recent enough.
         if max_age_ms == Some(0) {
             return None;
         }

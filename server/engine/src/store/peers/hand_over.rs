@@ -102,10 +102,10 @@ fn bytes_of(moves: &[Move]) -> u64 {
     moves.iter().map(|one| one.bytes).sum()
 }
 
-/// Returns whether the node `me` may evict the chunks of a slot that it has moved to `owner`.
+/// Returns whether the node `me` may evict a hash slot's chunks after transferring them to `owner`.
 ///
-/// Eviction is not allowed if `me` owns the slot again, or if `owner` has restarted. When an owner shuts down, it does not send
-/// back chunks that `me` still has, so those chunks may be the only copy.
+/// Returns `false` if `me` owns the slot again. Also returns `false` if `owner` has restarted since the transfer, because `me`
+/// may then have the only copy.
 fn may_release(map: &SlotMap, slot: Slot, me: &str, owner: &Node) -> bool {
     let has_restarted = map.nodes().iter().any(|node| node.id == owner.id && node.incarnation != owner.incarnation);
     !has_restarted && map.owners(slot).all(|node| node.id != me)
@@ -150,15 +150,15 @@ impl Store {
         let rate = Rate::new(Some(bytes_per_second));
         let mut is_disk_unchecked = self.disk.is_enabled();
         self.disk.restored().await;
-        // Wait until pending erasures are applied and the disk can be read. If this wait times out, transfers fail and are
-        // retried until then.
+        // The disk cache cannot be read until pending erase requests have been applied, so wait for that. A timeout is
+        // harmless, because transfers that fail are retried.
         self.disk.is_readable().await;
         loop {
             let map = self.cluster.slot_map();
             let follow = async {
                 let state = self.state_in(&map);
-                // A joining node that has not discovered its peers yet appears to own all slots. It must not record them as
-                // slots to hand over.
+                // Skip this while the node is joining. Until it discovers its peers, it appears to own all hash slots, and
+                // would wrongly record that it must later transfer them all.
                 if state != NodeState::Joining {
                     self.owe(&map);
                     let moves = self.list_moves(&map, is_disk_unchecked).await;
@@ -190,13 +190,14 @@ impl Store {
     pub async fn hand_over_until(self: &Arc<Self>, before: &SlotMap, deadline: Instant) {
         self.owe(before);
         let mut map = self.cluster.slot_map();
-        // On a busy machine the map may not show yet that this node drains.
+        // This node has begun to leave the cluster, but on a busy machine the slot map may still list it as active. Wait for
+        // the map to catch up.
         while self.state_in(&map) == NodeState::Active && map.nodes().len() > 1 {
             let Ok(()) = timeout(STALL, self.cluster.until_nodes_change(&map)).await else { break };
             map = self.cluster.slot_map();
         }
-        // In a rolling restart, the previously restarted node may still be joining. If no node is active, wait for that node,
-        // so that it can receive the data.
+        // This node needs an active peer to receive its cached data. In a rolling restart, the only peer may still be joining,
+        // so wait for that peer.
         let has = |map: &SlotMap, state| map.nodes().iter().any(|node| node.state == state);
         if has(&map, NodeState::Joining) && !has(&map, NodeState::Active) {
             let _late = timeout_at(deadline.min(Instant::now() + STALL), self.cluster.until_nodes_change(&map)).await;
@@ -247,7 +248,8 @@ impl Store {
             let slot = Slot::of(&key.object.url, part_of(key));
             let is_chunk = key.part != RecordPart::Footer;
             match takes_moves.get(&*map.owner(slot).id) {
-                // Transfer footers only for slots that this node used to own, because most nodes already have most footers.
+                // Transfer everything in the hash slots that this node used to own. From other slots, transfer chunks but no
+                // footers, because most nodes already have most footers.
                 Some(true) => owed.contains(&slot) || of_all_slots && is_chunk && map.owners(slot).all(|owner| owner.id != me),
                 // A node of an earlier release does not support transfers. It can only be requested to load chunks into its
                 // memory.
@@ -278,8 +280,8 @@ impl Store {
                 let is_full = cause.as_ref().is_some_and(|error| error.kind == ErrorKind::ResourceExhausted);
                 let cause = cause.map(|error| error.message);
                 flightcache_base::log!(warn, left_bytes = bytes_of(&moves), cause, "not all was handed over");
-                // Receivers that are full will stay full, so stop reporting these transfers as pending. A draining node keeps
-                // reporting them, to show how much cached data it would lose.
+                // The receiving nodes are full, so these transfers will not succeed. Stop reporting them as pending, unless
+                // this node is leaving the cluster. In that case the number shows how much cached data would be lost.
                 if is_full && self.state_in(&self.cluster.slot_map()) != NodeState::Draining {
                     self.metrics.left_to_move_bytes.set(0);
                     self.cluster.set_left_to_move(0);
@@ -359,8 +361,8 @@ impl Store {
         if owner.id == self.cluster.node_id() || columns.is_empty() && (row_group.is_some() || !has_footer()) {
             return Ok(0);
         }
-        // Do not transfer a version that a refresh has made obsolete. If the new owner started after the refresh, it would keep
-        // serving that version without revalidating it.
+        // Do not transfer this version if a user's refresh has shown it to be outdated. The new owner may have started after
+        // that refresh and not know of it, and would then keep serving the old version.
         if self.catalog.is_outdated_by_refresh(&one.object).await? {
             return Ok(0);
         }

@@ -80,8 +80,8 @@ impl PeerPool {
         Error::new(ErrorKind::Unavailable, format!("node {node} {}", sickness.symptom()))
     }
 
-    /// Awaits a node's response, or fails once the node is lost or lags. Use it for work that can be done elsewhere or left
-    /// undone.
+    /// Awaits a node's response, but fails early if the node leaves the cluster or is marked as slow. Use this only for
+    /// requests that are optional, or that another node can serve.
     pub(super) async fn unless_sick<T>(&self, node: &Node, answer: impl Future<Output = Result<T>>) -> Result<T> {
         let ids = [&node.id];
         let answer = tokio::select! {
@@ -106,8 +106,8 @@ impl PeerPool {
         self.has_witness(root, ProbeRequest { sample: Some(url.to_owned()), ..ProbeRequest::default() }, within).await
     }
 
-    /// Requests a few other nodes to probe the source `root`, choosing nodes that have reached it before. Returns whether any
-    /// probe succeeds in the time `within`.
+    /// Returns whether another node can reach the object store at `root` before the timeout `within`. Sends `request` to a few
+    /// nodes that have reached that store before.
     async fn has_witness(&self, root: &str, request: ProbeRequest, within: Duration) -> bool {
         let body = serde_json::to_vec(&request).unwrap_or_default();
         let map = self.cluster.all_zones_map();
@@ -116,7 +116,8 @@ impl PeerPool {
         let witnesses = witnesses.iter().filter(|node| !set_aside.contains_key(&node.id)).take(WITNESSES);
         let asked: FuturesUnordered<_> =
             witnesses.map(|node| self.act_on(node, &map, action::PROBE, body.clone(), within)).collect();
-        // A node of an earlier release ignores `sample`, and responds as to an ordinary probe.
+        // If the probe requests a test read (`sample`), require the response `true`. A node of an earlier release ignores
+        // `sample`, so its success alone proves nothing.
         asked.any(|response| ready(response.is_ok_and(|results| request.sample.is_none() || results == ["true"]))).await
     }
 

@@ -49,7 +49,8 @@ impl Rate {
             *empty_at = (*empty_at).max(now) + self.duration_of(bytes);
             wait
         };
-        // The withdrawal is created before the wait, so that a cancelled caller refunds its bytes.
+        // Create the guard before sleeping. If the caller is cancelled during the sleep, dropping the guard returns the bytes
+        // to the rate limiter.
         let withdrawal = Withdrawal { rate: self, bytes, received: 0 };
         if !wait.is_zero() {
             sleep(wait).await;
@@ -112,7 +113,8 @@ mod tests {
         for _ in 0..100 {
             assert!(waits(&rate, 5 * MIB).await.is_some());
         }
-        // 500 MiB at 10 MiB per second, less the initial burst and the last 5 MiB, which nothing waits for.
+        // 500 MiB at 10 MiB per second would take 50 seconds. Expect slightly less: the initial burst is free, and there is no
+        // wait after the last 5 MiB.
         let elapsed = began.elapsed().as_secs_f64();
         assert!((48.0..50.0).contains(&elapsed), "{elapsed}");
         // After an idle period, the limiter allows a burst of only one second's worth of bytes.

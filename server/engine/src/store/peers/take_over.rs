@@ -59,7 +59,8 @@ impl Store {
         self.peers.check_erasures(&offer.holder, &offer.url)?;
         let id = Arc::new(ObjectId { url: offer.url.as_str().into(), version: offer.version.parse()?, footer: offer.footer });
         let changed = || Error::new(ErrorKind::Changed, format!("{}: its owner has another version", offer.url));
-        // The disk keeps one version of an object, which must not be replaced by an older version.
+        // The disk cache holds only one version of each object. If it already has a different version, reject the offered
+        // version, which may be the older of the two.
         if self.disk.version_of(&offer.url).is_some_and(|known| known != id) {
             return Err(changed());
         }
@@ -74,8 +75,8 @@ impl Store {
         let Some(row_group) = offer.row_group else { return Ok(0) };
         let group = RowGroupRef::new(footer.open().await?, row_group, meter.number(), Arc::clone(meter));
         let bytes = self.take_chunks(&offer, &group, &id, forget_count).await?;
-        // Check ownership again. If this node started draining in the meantime, it will not pass these chunks on, so the sender
-        // must keep them.
+        // Check again that this node owns the chunks. If it began to leave the cluster during the transfer, the chunks would be
+        // lost with it. The error tells the sender to keep its copy.
         check_owner().map(|()| bytes)
     }
 
@@ -103,8 +104,8 @@ impl Store {
         let pulled = pulled.or_else(|error| if error.kind == ErrorKind::NotFound { Ok([].into()) } else { Err(error) })?;
         self.metrics.moved_chunks.inc_by(pulled.len() as u64);
         let is_complete = pulled.len() == columns.len();
-        // Check both the footer and the invalidation counter. An eviction in progress has already removed the footer, but
-        // increments the counter only at its end.
+        // An eviction removes the footer first, and increments the invalidation counter last. Check both, so that an eviction
+        // in progress is detected too.
         let is_invalidated = || self.disk.forget_count() != forget_count || self.catalog.footers().residency(id).is_none();
         let mut bytes = 0;
         for (column, PulledChunk { chunk, held }) in pulled {
