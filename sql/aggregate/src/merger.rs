@@ -70,7 +70,7 @@ impl Merger {
         plan.batch(columns, 1)
     }
 
-    /// Adds states. CPU-bound.
+    /// Adds a batch of partial aggregation results to be merged. This call is CPU-bound.
     pub fn push(&mut self, states: RecordBatch) -> Result<()> {
         if states.num_rows() == 0 {
             return Ok(());

@@ -72,7 +72,7 @@ impl Plan {
         !self.keys.is_empty()
     }
 
-    /// Returns whether the same rows always produce the same states.
+    /// Returns whether the aggregate is deterministic: the same input rows always produce the same partial results.
     pub fn is_immutable(&self) -> bool {
         self.graph.is_immutable()
     }

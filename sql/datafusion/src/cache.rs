@@ -95,11 +95,14 @@ pub trait Cache: fmt::Debug + Send + Sync + 'static {
     /// The requested row groups belong to a single object, unless the share's plan lists several in `object_runs`.
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>>;
 
-    /// The variant of [`Cache::read`] that plans call.
+    /// Streams rows like [`Cache::read`], with extra arguments for query plans.
     ///
-    /// If `typed` is given, it is the scan's predicate, and `share` holds only a placeholder for it. `top` describes the rows
-    /// that a sort with a limit needs, but other rows may be returned too. The server's in-process cache labels its errors so
-    /// that they can be forwarded to another node.
+    /// `typed` is the scan's predicate in unserialized form. If given, it replaces the placeholder predicate in `share`.
+    ///
+    /// `top` describes an `ORDER BY … LIMIT` above the scan. The cache may omit rows beyond that limit.
+    ///
+    /// The server's in-process cache attaches each error's kind as a label, so that the kind survives forwarding to another
+    /// node.
     #[doc(hidden)]
     fn read_typed(&self, share: Share, typed: Option<TypedPredicate>, _top: Option<Arc<Top>>, stats: SharedScanStats) -> Batches {
         let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);

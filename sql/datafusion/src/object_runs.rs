@@ -109,9 +109,10 @@ fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
     is_worthwhile && source.routed.is_none() && !names_files(source)
 }
 
-/// Returns whether a scan's aggregate may have so many groups that rebuilding the hash table for each request would be a major
-/// cost. Such a scan reads many files per request. This leaves no core idle, because a request aggregates its row groups in
-/// parallel.
+/// Returns whether the aggregate computed by a scan may have very many groups.
+///
+/// Each request builds its own hash table of groups, so such a scan should send few requests with many files each. All cores
+/// are still used, because a request aggregates its row groups in parallel.
 fn has_many_states(source: &CachedSource) -> bool {
     source.most_states.is_some_and(|states| states > MANY_STATES)
 }

@@ -40,7 +40,8 @@ impl ReadOrder {
             return Ok(SortOrderPushdownResult::Exact { inner: None });
         }
         for end in 1..order.len() {
-            // The rows are already sorted by a prefix of the order, which is worth more than an approximate reordering.
+            // If the rows are already sorted by the first few keys, keep their order. Reordering the row groups would lose this
+            // exact order for an approximate one.
             if properties.ordering_satisfy(order[..end].iter().cloned())? {
                 return Ok(SortOrderPushdownResult::Unsupported);
             }

@@ -164,9 +164,9 @@ impl CachedTable {
         if now.pinned.is_some() && pinned.is_none() {
             self.statements.note(state, &now);
         }
-        // Remember the snapshot only if it is complete, which it may not be if filters were applied. A snapshot that pins a table
-        // version is not remembered, because it must be dropped with the plans that use it. A table inside the server has one
-        // version for its whole statement, so it keeps its existing snapshot and the statistics already loaded.
+        // Store the new snapshot for later use, except in three cases. A filtered snapshot may lack objects. A snapshot that
+        // pins a table version must not outlive its plans. Inside the server, an existing snapshot is still valid for the
+        // statement, and replacing it would discard its loaded statistics.
         if filters.is_empty() && now.pinned.is_none() && (now.source.is_none() || self.known().is_undescribed) {
             *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
         }

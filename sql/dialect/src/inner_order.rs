@@ -75,7 +75,8 @@ fn depends_on_order(call: &Expr) -> bool {
 }
 
 fn needs_order(node: &LogicalPlan) -> bool {
-    // The window functions of one node share a sort order, so the order can be added only if all of them accept it.
+    // All window functions of a node share one sort order. So the subquery's `ORDER BY` is copied to them only if every
+    // function can accept it.
     let takes_order = |call: &Expr| {
         matches!(without_aliases(call), Expr::WindowFunction(call)
             if call.params.order_by.is_empty() && call.params.window_frame.units == WindowFrameUnits::Rows && !RANKS.contains(&call.fun.name()))

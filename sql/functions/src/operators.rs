@@ -19,8 +19,8 @@ pub(crate) fn plan(RawBinaryExpr { op, left, right }: RawBinaryExpr, schema: &DF
         of.is_primitive() || of == DataType::Boolean
     };
     PlannerResult::Planned(match &op {
-        // For integers, `/` already truncates like `//`. The exception is a `BIGINT UNSIGNED` with a signed integer, which
-        // would be coerced to decimals.
+        // Plan `//` as `/`, which already truncates integers. A `BIGINT UNSIGNED` and a signed integer would be divided as
+        // decimals, so give them a common integer type first.
         BinaryOperator::DuckIntegerDivide => match (type_of(&left), type_of(&right), right.as_literal()) {
             (DataType::UInt64, _, Some(&ScalarValue::Int64(Some(divisor @ 0..)))) => left / lit(divisor.unsigned_abs()),
             (DataType::UInt64, other, _) if other.is_signed_integer() => cast(left, DataType::Int64) / right,

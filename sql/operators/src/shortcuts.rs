@@ -140,8 +140,9 @@ impl Shortcut {
             let branches = case.when_then_expr();
             let data_type = branches.first()?.1.data_type(schema).ok()?;
             let has_type = |expr: &Expr, wanted: &DataType| expr.data_type(schema).is_ok_and(|found| found == *wanted);
-            // The first condition need not be cheap, because it is evaluated for all rows anyway. `CASE true WHEN` is the form
-            // that `AND` and `OR` take when they contain checked arithmetic.
+            // The fast kernel evaluates every operand for all rows, so operands must be cheap. The first condition is exempt,
+            // because it always runs for all rows. `CASE true WHEN …` is accepted too, since `AND` and `OR` with checked
+            // arithmetic are rewritten to it.
             let qualifies = case.expr().is_none_or(|base| constant(base) == Some(&true.into()))
                 && branches.len() <= MAX_BRANCHES
                 && (data_type == DataType::Boolean

@@ -116,8 +116,10 @@ impl Budget {
         bytes <= self.max_bytes && self.reservation.try_resize(bytes).is_ok()
     }
 
-    /// Grows the reservation by `bytes` for a final step, and returns whether the pool had the memory. The reservation may exceed
-    /// the partition's share, because no memory is needed for a fallback to `DataFusion`'s operator once that step has begun.
+    /// Reserves `bytes` more for the operator's last step, and returns whether the pool had the memory.
+    ///
+    /// This ignores the per-partition limit. That limit keeps memory free for a fallback to `DataFusion`'s operator, and the
+    /// last step never falls back.
     pub(crate) fn grow_to_finish(&self, bytes: usize) -> bool {
         self.reservation.try_grow(bytes).is_ok()
     }

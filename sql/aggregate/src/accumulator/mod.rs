@@ -58,7 +58,7 @@ struct Argument {
     filtered: Option<Call>,
 }
 
-/// Describes the state columns that an aggregate takes from its accumulator.
+/// Describes the columns in which an aggregate function outputs its partial result, such as the count and the sum for `avg`.
 pub(crate) struct Output {
     /// Data type of the last state column.
     data_type: DataType,

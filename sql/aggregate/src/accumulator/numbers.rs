@@ -45,7 +45,7 @@ impl Numbers {
 #[derive(Default)]
 pub(super) struct Counts {
     totals: Vec<u64>,
-    /// The part of each count that is not yet added to `totals`.
+    /// For each group, the number of values that have been counted but not yet added to `totals`.
     pending: Vec<u8>,
 }
 
@@ -234,8 +234,8 @@ pub(super) struct Extremes {
     is_max: bool,
     /// Greatest value of each group so far. For `min`, values are stored with their bits inverted, which reverses their order.
     greatest: Vec<Option<i128>>,
-    /// Like `greatest`, for the values that fit 64 bits. These states are a quarter of the size, and are updated without a
-    /// branch. `i64::MIN` stands for no value.
+    /// Each group's greatest value among those that fit in 64 bits, or `i64::MIN` if it has none. This is a faster form of
+    /// `greatest`: an entry is a quarter of the size, and is updated without a branch.
     narrow: Vec<i64>,
 }
 

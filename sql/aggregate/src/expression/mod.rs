@@ -185,7 +185,8 @@ impl Graph {
         Ok(self.insert(expr.return_field(&scope.schema)?, call, shortcut))
     }
 
-    /// Builds a call that evaluates `expr` as a whole from the columns it refers to, without splitting it into nodes.
+    /// Builds one call that evaluates all of `expr` from its input columns. Its subexpressions do not get their own nodes in
+    /// the expression graph.
     pub(crate) fn whole(&mut self, expr: &Expr, scope: &Scope) -> Result<Call> {
         let mut inputs = Vec::new();
         let renumbered = Arc::clone(expr).transform_up(|expr| match expr.downcast_ref::<Column>() {

@@ -22,7 +22,7 @@ const CACHE_BITS: u32 = 10;
 const NO_VIEW: u128 = u128::MAX;
 
 pub(super) struct StringDictionary {
-    /// NULL, then the strings in the order of their appearance.
+    /// The dictionary's values. Index 0 is NULL, and the distinct strings follow in the order in which they first appeared.
     values: ArrayRef,
     codes: HashMap<Box<str>, u16>,
     bytes: usize,

@@ -43,7 +43,7 @@ pub(super) struct Buckets {
     earliest: i64,
 }
 
-/// The results for a range of buckets.
+/// The cached results of a time function such as `date_trunc`, with one result for each time bucket in a range.
 pub(super) struct BucketValues {
     buckets: RangeInclusive<i64>,
     /// The result for each bucket, followed by the result for NULL. `None` if the function is not constant within each bucket.
@@ -51,8 +51,8 @@ pub(super) struct BucketValues {
 }
 
 impl Buckets {
-    /// Returns the buckets within which `expr` is expected to be constant, if it is a supported function. `expr` must refer to a
-    /// single column of type `input`.
+    /// Returns the time intervals (buckets) within which `expr` should be constant, such as hours for `date_trunc('hour', t)`.
+    /// Returns `None` for an unsupported function. `expr` must refer to a single column of type `input`.
     pub(super) fn new(expr: &Expr, input: &DataType) -> Option<Self> {
         let DataType::Timestamp(unit, zone) = input else { return None };
         let is_utc = zone.as_deref().is_none_or(|zone| matches!(zone, "UTC" | "+00:00"));

@@ -33,7 +33,7 @@ pub(crate) enum Domain {
 pub(crate) struct Codes {
     /// Number of possible codes. Every code is less than this number.
     pub(crate) cardinality: u64,
-    /// Whether the codes represent different values than in the previous batch.
+    /// Whether the mapping from integer codes to key values has changed since the previous batch.
     pub(crate) is_new_domain: bool,
     /// The offset of each row, or `None` for a constant. A row's code is its offset plus `shift`, and a NULL row has the last
     /// code.

@@ -88,7 +88,8 @@ enum Keys {
     /// so a new slot always means a new group.
     Slotted(Vec<ArrayRef>, usize),
     Hashed(Box<dyn GroupValues>),
-    /// Batches of keys after grouping was abandoned. Each row or code is its own group, so keys may repeat.
+    /// A plain list of keys, which may contain duplicates. It is used once grouping has turned out not to reduce the rows. Each
+    /// further row or dictionary code then gets its own group.
     Listed {
         batches: Vec<Vec<ArrayRef>>,
         len: usize,
@@ -180,8 +181,8 @@ impl Groups {
         let codes = self.domains.iter_mut().zip(&self.nodes).map(|(domain, &key)| domain.encode(step, key));
         let Some(codes) = codes.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
         let is_constant = codes.iter().all(|codes| codes.cardinality == 1);
-        // Hashing the combined codes helps only with several keys. With a single key, the table of groups is already a hash table
-        // of integers.
+        // Cache group ids in a hash table of combined key codes only if there are several keys. With one key, a look-up in this
+        // cache would cost as much as a look-up in the main table of groups.
         let may_pack = codes.len() > 1 && (self.packed_rows < PACKED_PROBE_ROWS || self.packed_misses < self.packed_rows / 2);
         let keeps_slots = self.slots.is_direct() && !codes[0].is_new_domain;
         let Some(slots) = self.slots.slots(&codes, if is_constant { 1 } else { step.rows }, may_pack) else { return Ok(None) };
@@ -359,9 +360,10 @@ fn ascending_ids(integers: &Integers, keys: &mut Vec<i64>) -> Option<GroupIds> {
     Some(GroupIds::Each(with_offsets!(&integers.offsets, offsets => number_runs(offsets, integers.base, keys))))
 }
 
-/// Returns a group id for each row, starting a new group in `keys` for each run of equal values.
+/// Assigns one group to each run of equal values, and returns the group id of each row. The key of each new group is appended
+/// to `keys`. The first row must belong to the last existing group.
 ///
-/// The first row must belong to the last group of `keys`. Runs are short, so the loop avoids a branch at the end of each run.
+/// The loop has no branches, because runs are short and the CPU would often mispredict their ends.
 fn number_runs<T: Offset>(offsets: &[T], base: i64, keys: &mut Vec<i64>) -> Vec<u32> {
     let mut id = keys.len() - 1;
     keys.resize(id + offsets.len(), 0);

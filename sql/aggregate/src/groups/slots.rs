@@ -36,7 +36,7 @@ impl SlotTable {
         self.ids.clear();
     }
 
-    /// Returns whether the last batch's codes indexed the table directly.
+    /// Returns whether the last batch was grouped without hashing, by using its keys' integer codes as array indices.
     pub(super) fn is_direct(&self) -> bool {
         self.packed.is_none() && !self.ids.is_empty()
     }

@@ -146,8 +146,8 @@ fn hide(plan: Plan, columns: &HashSet<usize>, config: &ConfigOptions) -> Result<
     let mut exprs = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
         let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), at));
-        // The optimizer treats a function as constant if all its arguments are constant. The second argument, a call without
-        // arguments, prevents that. The third argument makes the expressions of two equal columns differ.
+        // Wrap the column in a call with two dummy arguments, to hide its properties from the optimizer. The nested call keeps
+        // the result from being treated as a constant. The column index keeps two wrapped columns from being treated as equal.
         let value = if columns.contains(&at) { call(vec![column, call(Vec::new())?, lit(at as u64)])? } else { column };
         exprs.push((value, field.name().clone()));
     }

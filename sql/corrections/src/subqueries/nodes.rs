@@ -52,8 +52,8 @@ impl Unnester {
         if let LogicalPlan::Subquery(lateral) = plan {
             return self.plan(Arc::unwrap_or_clone(lateral.subquery), true);
         }
-        // The planner fails to mark a joined table as `LATERAL` if its outer references occur only inside nested subqueries. A
-        // top-level query has no enclosing query, so there any outer reference must be lateral.
+        // Treat every join of a top-level query as possibly `LATERAL`. The planner omits that mark if a table refers to its
+        // neighbour only inside a nested subquery. At the top level, an outer reference cannot mean anything else.
         let may_be_lateral = matches!(&plan, LogicalPlan::Join(join) if !is_nested || is_lateral(&join.right));
         let plan = plan.map_children_dyn(|input| with_stack(|| self.plan(input, is_nested)).map(Transformed::yes))?.data;
         let plan = plan.map_subqueries_dyn(|subquery| self.subquery(subquery).map(Transformed::yes))?.data;

@@ -173,8 +173,9 @@ impl Outer<'_> {
         }
         let with_null = Lifted::new(filter(rows.plan.clone(), [has_null(&right)])?, rows.conditions.clone());
         let by_right = self.exists(test, &with_null, may_drop, |_, right| Ok(test.compare(right).map(Expr::is_null)))?;
-        // Add a constant `true` column, so that the condition "the outer value is NULL" can be an equijoin key. Outer rows
-        // without a NULL are then never compared with the subquery's rows.
+        // Add a constant `true` column to the subquery, so that the join can use the hash key
+        // `(outer_value IS NULL) = that_column`. Outer rows without a NULL then find no match at once, instead of being
+        // compared with every subquery row.
         let (plan, _) = self.names.append(rows.plan.clone(), [lit(true)])?;
         let by_left = self.exists(test, &Lifted::new(plan, rows.conditions.clone()), may_drop, |inner, right| {
             let flag = columns(inner.schema()).pop().map(|flag| has_null(&test.left).eq(flag));

@@ -85,8 +85,8 @@ fn from_keys(keys: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Extreme(Arc<AggregateUDF>);
 
-/// Returns the arguments for an accumulator of sort keys, and the type of the original values. Returns `None` if `DataFusion`
-/// already orders the values correctly.
+/// Adapts `args` for an accumulator that compares order-preserving integers or bytes instead of the original values. Also
+/// returns the type of the original values. Returns `None` if `DataFusion` already orders that type correctly.
 fn over_keys<'a>(args: &AccumulatorArgs<'a>) -> Option<(AccumulatorArgs<'a>, DataType)> {
     let values = args.return_type();
     let keys = if values.is_floating() { DataType::Int64 } else { has_ordered_bytes(values).then_some(DataType::Binary)? };

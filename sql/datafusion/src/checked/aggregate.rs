@@ -209,10 +209,10 @@ impl AggregateUDFImpl for CheckedAggregate {
         self.built_in.documentation()
     }
 
-    /// Rewrites `sum(x + 1), sum(x + 2), …` to share `sum(x)` and `count(x)`.
+    /// Rewrites `sum(x + c)` to `sum(x) + c * count(x)`, so that sums with different constants share their work.
     ///
-    /// An unchecked `+` remains in the plan only if the type of `x` is too narrow for it to overflow. So the rewritten expression
-    /// overflows no sooner than the original.
+    /// This hides no overflow of `x + c`: an addition that can overflow has already been replaced by a checked function, and is
+    /// not rewritten.
     fn simplify_expr_op_literal(
         &self,
         call: &AggregateFunction,

@@ -219,8 +219,9 @@ impl Values {
         (data_type.is_integer() || data_type.is_decimal()).then_some(Self { data_type, bounds })
     }
 
-    /// Returns the type and bounds of a binary expression, or `None` unless an [`Operation`] takes its operands. The bounds are
-    /// `None` if the operation may fail.
+    /// Returns the type and the value range of a binary expression. The range is `None` if evaluating the expression may fail.
+    ///
+    /// Returns `None` if no [`Operation`] supports the operator and its operand types.
     fn of_binary(binary: &BinaryExpr, schema: &DFSchema, depth: usize) -> Option<Self> {
         let operation = Operation::of_operator(binary.op)?;
         // Chains nest to the left, so examine the right operand first: it rejects an unsupported type more cheaply.

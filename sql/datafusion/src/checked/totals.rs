@@ -94,7 +94,8 @@ struct Total<N> {
     wrapped: N,
     /// Number of times that the total has wrapped upwards, minus the number of times that it has wrapped downwards.
     carry: i64,
-    /// Whether the total is an interval. The parts of an interval wrap separately, so one carry never cancels another.
+    /// Whether the total is an interval. Its months, days and nanoseconds overflow independently, so a later underflow cannot
+    /// be assumed to undo an overflow.
     has_parts: bool,
 }
 

@@ -31,7 +31,8 @@ const FUNCTIONS: &str = "_json_at _json_text_at json_array_length json_as_text j
     json_extract_string json_get_bool json_get_float json_get_int json_get_str json_type json_valid regexp_extract regexp_like \
     regexp_replace";
 
-/// A call as it is encoded in a column name: the function, the return type, and the type and text of each constant.
+/// The serializable form of a function call: the function's name, its return type, and the type and text of each constant
+/// argument. It becomes part of the name of the column that holds the call's results.
 type Written = (String, String, Vec<(String, String)>);
 
 /// A call without its first argument.

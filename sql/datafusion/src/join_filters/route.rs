@@ -80,8 +80,8 @@ fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions)
         let mut to_recheck = Vec::new();
         for (at, origins) in origins.iter().enumerate() {
             for origin in origins.iter().filter(|origin| origin.child == child) {
-                // Skip a filter that was already applied to this join's build side. The join's own filter on the same column is
-                // then at least as selective.
+                // Skip a filter from a higher join if it was already applied to this join's build side. This join derives its
+                // own filter from the remaining build rows, so that filter removes at least the same rows from the probe side.
                 if is_covered[at] && own.iter().any(|((column, _), _)| *column == origin.column) {
                     continue;
                 }

@@ -101,8 +101,8 @@ impl Keys {
         [(Operator::GtEq, least), (Operator::LtEq, greatest)].into_iter().filter_map(compare).collect()
     }
 
-    /// Returns a condition that is true at least where a column holds one of the keys. The column's type may be wider or narrower
-    /// than the keys' type.
+    /// Returns a condition that tests whether `column` holds one of the keys. It may have false positives, but no false
+    /// negatives. The column's type may be wider or narrower than the keys' type.
     pub(crate) fn member_condition(&self, column: &Column, table: &Schema) -> Option<Arc<dyn PhysicalExpr>> {
         let data_type = plain(table.field(column.index()).data_type());
         let column: Arc<dyn PhysicalExpr> = Arc::new(column.clone());

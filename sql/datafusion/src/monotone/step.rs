@@ -52,7 +52,7 @@ impl MonotoneFunction {
         })
     }
 
-    /// Makes the function's result the operand of `outer`, whose other arguments are constants.
+    /// Replaces this function `f(x)` with `outer(f(x))`. All other arguments of `outer` must be constants.
     pub(super) fn compose(&mut self, outer: &Expr) -> Option<()> {
         self.function = with_operands(outer, || Arc::clone(&self.function))?;
         self.add_zone(named_zone(&self.function.data_type(&self.schema).ok()?));
@@ -69,10 +69,11 @@ impl MonotoneFunction {
         Some(())
     }
 
-    /// Converts conditions on the function's result into conditions on its operand. Both lists are disjunctions.
+    /// Converts conditions on `f(x)` into conditions on `x`, where `f` is this function. The items of each list are combined
+    /// with `OR`.
     ///
-    /// Wherever one of `alternatives` passes, one of the returned alternatives passes. Returns `None` if no operand can be ruled
-    /// out.
+    /// Every `x` whose result satisfies `alternatives` also satisfies the returned conditions. Returns `None` if no value of
+    /// `x` can be ruled out.
     pub(super) fn invert(&self, alternatives: &[Tests]) -> Option<Vec<Tests>> {
         let window = self.window()?;
         let (&first, &last) = (window.start(), window.end());
@@ -134,8 +135,8 @@ impl MonotoneFunction {
         Some(inner(if operand.is_unsigned_integer() { 0 } else { -last })?..=inner(last)?)
     }
 
-    /// Returns the first and the last operand whose result may pass a comparison by `<`, `<=`, `>` or `>=`. If no result passes,
-    /// the first is greater than the last.
+    /// Returns the inclusive range of `x` within `window` for which `f(x) operator constant` may be true, where `f` is this
+    /// function. `operator` is `<`, `<=`, `>` or `>=`. An empty range has its start after its end.
     fn search(&self, window: &RangeInclusive<i64>, operator: Operator, constant: &ScalarValue) -> Option<(i64, i64)> {
         let passes = |counts: &[i64]| -> Option<BooleanArray> {
             let compared = apply_cmp(operator, &self.results(counts)?.into(), &constant.clone().into()).ok()?;

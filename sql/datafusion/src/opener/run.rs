@@ -22,8 +22,8 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use super::{Opener, ScanMetrics, row_groups_of};
 use crate::statistics::FileStatistics;
 
-/// Maximum number of rows for which a group of objects is always read with one request, without waiting for a sort's dynamic
-/// filter.
+/// A group of objects with at most this many rows is always read in one request. A larger group may be read in several, so that
+/// later requests can use the dynamic filter of a top-k sort.
 const MAX_UNBOUNDED_ROWS: u64 = 256 << 10;
 
 /// Metadata attached to a `PartitionedFile` that represents several files, which are read with one request.
@@ -82,7 +82,8 @@ struct RunReader {
     metrics: ScanMetrics,
     /// Number of row groups in the next request, unless the dynamic filters have been set by then.
     step: usize,
-    /// The generation of the dynamic filters when this group of objects was opened.
+    /// The change counter of the scan's dynamic filters when this reader was created. A different value means that a filter has
+    /// been updated since.
     first_generation: u64,
 }
 

@@ -130,7 +130,8 @@ impl<'a> Writer<'a> {
         Some(all)
     }
 
-    /// Encodes a condition that is true at least where `expr` is. On failure, discards the values that the attempt added.
+    /// Encodes `expr`, or a weaker condition that keeps every row that `expr` keeps. If neither can be encoded, returns `None`
+    /// and discards any constants that the attempt has recorded.
     pub(super) fn try_wider(&mut self, expr: &Arc<dyn PhysicalExpr>) -> Option<Expression> {
         let before = self.lists.len();
         let expression = self.wider(expr, 0);

@@ -119,7 +119,7 @@ impl CachedSource {
             if is_exact && (source.table.predicate_version < predicate::FIRST_VERSION || !source.can_say_too([&filter])) {
                 return None;
             }
-            // A filter that is not exact is evaluated above the scan, and only saves work here.
+            // An inexact filter is evaluated again above the scan, so the scan may treat it as optional.
             if is_exact { source.exact.push(filter) } else { source.dynamic.push(filter) }
         }
         Some(source)
@@ -336,7 +336,8 @@ impl FileSource for CachedSource {
                 PushedDown::Yes
             } else {
                 is_one_left = true;
-                // The cache can still prune by what the filter implies.
+                // The filter itself is not pushed down, but it may imply ranges of columns. Push those, so that the cache can
+                // still skip row groups.
                 let ranges = implied_ranges(&filter, &self.table.schema);
                 source.exact.extend(ranges.filter(|ranges| !source.exact.contains(ranges) && source.can_say_too([ranges])));
                 // Only clients need to defer filters with subqueries. The server evaluates a statement's subqueries before it

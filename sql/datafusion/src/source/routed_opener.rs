@@ -90,7 +90,8 @@ impl FileExprAdapter {
 struct FileFilters {
     exact: Vec<Arc<dyn PhysicalExpr>>,
     dynamic: Vec<Arc<dyn PhysicalExpr>>,
-    /// Exact filters that cannot be encoded after adaptation, and are evaluated locally.
+    /// Filters that must be applied exactly, but cannot be sent to the cache once they are adapted to the file's schema. This
+    /// process evaluates them instead.
     here: Vec<Arc<dyn PhysicalExpr>>,
 }
 

@@ -53,7 +53,8 @@ pub(crate) fn with_file_names(table: &Arc<dyn TableProvider>, column: &str) -> O
     with_fields(&**table, &[Field::new(column, DataType::Utf8, true)])
 }
 
-/// Adds the columns of [`FILE_FUNCTIONS`].
+/// Returns `table` with two more columns: the path of each row's file, and the row's index in that file. They supply the
+/// results of [`FILE_FUNCTIONS`].
 pub(crate) fn with_function_columns(table: &dyn TableProvider) -> Option<Arc<dyn TableProvider>> {
     with_fields(table, &[Field::new(PATH_COLUMN, DataType::Utf8, true), row_index_field()])
 }

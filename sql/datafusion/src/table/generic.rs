@@ -93,8 +93,8 @@ pub struct GenericPlan {
     /// The operators, lowest first. The lowest reads from `no_rows`, which has the scan's columns.
     operators: Vec<Plan>,
     no_rows: Plan,
-    /// The columns and filters that select the files of one execution, together with the filters that were hidden from the
-    /// planner.
+    /// The columns that the scan reads. Each execution uses them to look up its files, together with `filters` and its own
+    /// filter values.
     columns: Option<Vec<usize>>,
     filters: Vec<Expr>,
     versions: (u32, u32),
@@ -176,7 +176,8 @@ impl GenericPlan {
         SkipRowGroups.optimize(plan, state.config_options()).map(Some)
     }
 
-    /// Gives a sort a new dynamic filter, and adds the new filter to `dynamic` if the scan used the old filter.
+    /// If `operator` is a sort, returns a copy with a fresh dynamic filter for a new execution. If the old filter was pushed
+    /// into the scan, the fresh filter is appended to `dynamic`.
     fn renewed(&self, operator: &Plan, dynamic: &mut Vec<Expr>) -> Result<Plan> {
         if !operator.is::<SortExec>() {
             return Ok(Arc::clone(operator));
@@ -227,7 +228,7 @@ impl OnlyScan {
         groups.flat_map(FileGroup::iter).map(PartitionedFile::effective_size).sum()
     }
 
-    /// Returns whether the scan returns the states of an aggregate.
+    /// Returns whether the scan returns partial aggregation results instead of table rows.
     pub fn reads_states(&self) -> bool {
         cached_scan(&*self.0).is_some_and(|(_, source)| source.aggregate.is_some())
     }

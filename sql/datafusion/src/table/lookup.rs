@@ -74,7 +74,8 @@ impl TableSnapshot {
         Ok(Some(table).filter(|table| table.schema.fields() == self.schema.fields()))
     }
 
-    /// Prepares a snapshot from the server's in-process cache for one request, which named the table by `url`.
+    /// Adapts a snapshot from the server's in-process cache for use by one request. `url` is the name under which the request
+    /// refers to the table.
     fn asked_by(self, url: &str) -> Self {
         // The server reports an older version while its nodes run different releases.
         let predicate_version = if self.predicate_version >= FIELDS_VERSION { CALLS_VERSION } else { self.predicate_version };

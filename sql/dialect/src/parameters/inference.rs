@@ -51,8 +51,8 @@ struct Inference {
     columns: HashMap<Column, Parameter>,
     /// The names of the parameters visited so far, in order, except for operands of `IS [NOT] NULL`.
     used: Vec<String>,
-    /// Parameters in `IS [NOT] NULL` tests that have not yet been paired with another parameter to take their type from. Each
-    /// entry also has the length of `used` at the time of the visit.
+    /// Parameters in `? IS [NOT] NULL` tests that still need a type. Each will take the type of a nearby parameter. The number
+    /// is the length of `used` when the test was visited, and serves to find that neighbour.
     tested: Vec<(String, usize)>,
     /// Pairs each parameter in an `IS NULL` test with the nearest other parameter, which supplies its type. In
     /// `? IS NULL OR a = ?`, clients bind the same value to both.

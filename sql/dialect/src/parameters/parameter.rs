@@ -22,8 +22,8 @@ pub const CONVERTED: &str = "flightcache.converted";
 
 /// Number of decimal digits that always survive a round trip through a double.
 const DOUBLE_DIGITS: u8 = 15;
-/// Maximum scale of a high-precision decimal parameter whose type is reported to clients as a double. With a larger scale, a
-/// double would have too few significant digits left for the integer part.
+/// Maximum scale at which a high-precision decimal parameter is still reported to clients as a double. A double has 15
+/// significant digits, so a larger scale would leave too few digits before the point.
 const MAX_LOOSE_SCALE: i8 = 6;
 
 pub(super) const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
@@ -100,8 +100,8 @@ impl Parameter {
         if !number.is_finite() {
             return Ok(double);
         }
-        // A large double may have been rounded. That matters only for high-precision decimals: such a value is outside the
-        // range of a low-precision decimal, so rounding cannot change a comparison.
+        // Reject a double that is so large that it may have lost digits. The check is needed only for a high-precision
+        // parameter. For a low-precision one, such a value is out of range whether or not it was rounded.
         if precision > DOUBLE_DIGITS && number.abs() >= 10_f64.powi(i32::from(DOUBLE_DIGITS) - i32::from(scale)) {
             let exact = if self.data_type.is_integer() { "BIGINT".to_owned() } else { format!("DECIMAL(38, {scale})") };
             return plan_err!("parameter {name} was sent as a double, which may have rounded it: write CAST(? AS {exact})");

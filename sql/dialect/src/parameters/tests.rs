@@ -128,8 +128,8 @@ async fn the_schema_is_known_before_the_values() {
     );
 }
 
-/// Returns the plan of `SELECT expr FROM t` as text, with `value` bound. `is_converted` marks the value as converted to the
-/// announced type by a driver.
+/// Returns the plan of `SELECT expr FROM t` as text, with `value` bound to its parameter. Set `is_converted` to simulate a
+/// driver that has converted the value to the parameter type reported by the server.
 async fn with_value(expr: &str, value: ScalarValue, is_converted: bool) -> Result<String> {
     let metadata = is_converted.then(|| FieldMetadata::new(BTreeMap::from([(CONVERTED.to_owned(), String::new())])));
     let values = ParamValues::List(vec![ScalarAndMetadata::new(value, metadata)]);

@@ -24,9 +24,11 @@ use super::{DeferredPlanner, Planning};
 use crate::nodes::{for_own_expressions, function_name, is_draw, normalized, quoted};
 use crate::refuse;
 
-/// Limit on the size of an alias's expression when it is inlined, measured as its node count plus the nesting depth of the
-/// reference. `MAX_COPIED_TERMS` limits the total for a statement. Without limits, aliases that refer to each other could grow
+/// Maximum size of the expression that replaces a reference to an alias. Aliases that refer to each other could otherwise grow
 /// exponentially.
+///
+/// The size is the expression's node count plus the nesting depth of the reference. `MAX_COPIED_TERMS` limits the total for a
+/// statement.
 const MAX_COPY_TERMS: usize = 2_048;
 const MAX_COPIED_TERMS: usize = 200_000;
 /// Keywords that evaluate to the current user's name, unless a column has the same name.

@@ -34,7 +34,7 @@ struct Level {
     position: Position,
     /// Whether these parentheses can contain only a table or a query, and not an expression.
     holds_table: bool,
-    /// The index of `FROM`, if the query begins with it. `late_select` is the index of the `SELECT` that follows in such a query.
+    /// In a query of the form `FROM t SELECT …`, the token index of `FROM`. `late_select` is the token index of its `SELECT`.
     leading_from: Option<usize>,
     late_select: Option<usize>,
     /// The index in the output tokens at which the `FROM` clause ends.

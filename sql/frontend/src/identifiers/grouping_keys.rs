@@ -17,7 +17,8 @@ use flightcache_dialect::walk::PlanWalks as _;
 
 use super::{is_name, plan_tokens, qualifier, quoted, tokens_of};
 
-/// Returns the columns that a `GROUP BY` key may have been meant to name, where the key resolved to a lower-case alias instead.
+/// Returns the columns that may be wrongly shadowed by an alias in `GROUP BY`. For example, `GROUP BY Status` resolves to an
+/// alias `status`, although the user may mean the column `Status`.
 pub(super) fn hidden_columns(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     let mut aliases = HashSet::new();
     let mut columns = BTreeSet::new();

@@ -169,7 +169,8 @@ impl Rewriter<'_> {
             (DataType::Time32(_) | DataType::Time64(_), other) => {
                 other.is_string() || matches!(other, DataType::Time32(_) | DataType::Time64(_))
             }
-            // A column without a time zone would be shifted to the constant's zone, so only UTC is safe to rewrite.
+            // Comparing a column without a time zone to a constant with one shifts the column's values by the zone's offset.
+            // Rewrite only for UTC, where the offset is zero.
             (DataType::Timestamp(_, None) | DataType::Date32, DataType::Timestamp(_, Some(zone))) => is_utc(zone),
             (_, DataType::Timestamp(..)) => true,
             (DataType::Timestamp(..), other) => other.is_string() || matches!(other, DataType::Date32 | DataType::Date64),

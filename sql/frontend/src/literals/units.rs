@@ -138,8 +138,8 @@ impl Rewriter<'_> {
                     case.when_then_expr.iter_mut().map(|(when, then)| (&mut **when, &mut **then)).unzip();
                 let has_tests =
                     case.expr.as_deref_mut().is_some_and(|of| self.unify([of].into_iter().chain(tests).collect(), true));
-                // Before type coercion, a `CASE` reports the type of its first result. So its results are cast even if they stay
-                // nanoseconds.
+                // Cast all branches to their common type, even if its unit is nanoseconds. Otherwise the `CASE` would report
+                // the type of its first branch until type coercion runs.
                 let results: Vec<_> = case.else_expr.as_deref_mut().into_iter().chain(results).collect();
                 let common = self.common_type(&results, !self.keeps_units);
                 common.is_some_and(|common| self.cast_all(results, &common)) || has_tests

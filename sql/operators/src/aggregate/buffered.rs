@@ -13,7 +13,8 @@ use flightcache_size::{compact, held_bytes};
 
 use crate::task::slices;
 
-/// Mean number of rows that the accumulator of a single group should get in each call.
+/// Rows are buffered until there are this many per group on average, so that each call of a group's accumulator processes many
+/// rows.
 const ROWS_PER_GROUP: usize = 32;
 /// Number of buffered rows at which the buffer is flushed to the per-group accumulators, however many groups there are.
 const MAX_DEFERRED_ROWS: usize = 256 << 10;

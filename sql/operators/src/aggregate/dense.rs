@@ -16,10 +16,11 @@ use crate::task::{Budget, KeptRows};
 
 /// Maximum width of the key range.
 const MAX_WIDTH: u64 = 1 << 30;
-/// Maximum width of the key range per row of states. At this limit, the bitmap takes 32 bytes per row.
+/// A bitmap of keys is used only if the key range has at most this many possible values per input row. At this limit, the
+/// bitmap takes 32 bytes per row.
 const MAX_WIDTH_PER_ROW: u64 = 128;
-/// Maximum number of rows of states per possible key. With more rows, a hash table takes much less memory than the buffered
-/// states.
+/// Maximum ratio of buffered input rows to possible key values. Above this ratio, keys repeat so often that a hash table takes
+/// much less memory than buffering the rows.
 const MAX_ROWS_PER_KEY: u64 = 4;
 /// Row count and range width up to which `MAX_WIDTH_PER_ROW` and `MAX_ROWS_PER_KEY` do not apply.
 const SMALL: u64 = 1 << 16;

@@ -128,7 +128,8 @@ impl DistinctValues {
     fn sums(&self, plain: &Arc<AggregateFunctionExpr>) -> Result<ArrayRef> {
         let columns = self.pairs.columns(0..self.pairs.len())?;
         let ids: Vec<usize> = columns[0].as_primitive::<UInt32Type>().values().iter().map(|&id| id as usize).collect();
-        // Without a filter, an accumulator may assume that each group has a row.
+        // Pass an all-true filter, because some groups may be empty. An accumulator that gets no filter may assume that every
+        // group has a row.
         let all = BooleanBuffer::new_set(ids.len()).into();
         let mut sums = groups_accumulator(plain)?;
         sums.update_batch(&columns[1..], &ids, Some(&all), self.counts.len())?;

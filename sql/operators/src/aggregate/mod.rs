@@ -43,7 +43,8 @@ use crate::substitute::Algorithm;
 use crate::task::{Task, batch_of, batches_of, evaluate, slices};
 use crate::{Batches, Expr, MAX_ROWS, Plan};
 
-/// Maximum number of groups that a partial aggregate holds if its keys need no hashing and new rows often belong to older groups.
+/// Maximum number of groups that a partial aggregate holds before it emits them. This high limit applies only if keys are
+/// looked up without hashing, and old groups keep receiving new rows.
 const MAX_PARTIAL_GROUPS: usize = 4 << 20;
 /// A batch counts as revisiting older groups if at least one in this many rows belongs to such a group.
 const MAX_ROWS_PER_REVISIT: usize = 32;
@@ -203,7 +204,8 @@ impl Aggregate {
         let mut input = input.try_filter(|batch| std::future::ready(batch.num_rows() > 0)).fuse();
         let batches = async_stream::try_stream! {
             let schema = task.original.schema();
-            // This threshold is set higher for a task whose states are sent over the network.
+            // Read the group limit from the session, because it is higher for a task that sends its partial results over the
+            // network.
             let max_groups = task.context.session_config().options().execution.skip_partial_aggregation_probe_rows_threshold;
             let budget = task.budget();
             let mut has_rows = false;
@@ -285,8 +287,10 @@ impl Aggregate {
 }
 
 impl Groups {
-    /// Returns whether a partial aggregate should emit its groups now. Only a table that is indexed without hashing may grow
-    /// beyond `max_groups`, because a large hash table would miss the CPU caches as often as the final aggregate does.
+    /// Returns whether a partial aggregate should emit its groups now.
+    ///
+    /// A hash table is limited to `max_groups`, because a larger one would miss the CPU caches and save the final aggregate no
+    /// time. A table that uses its keys as array indices may grow larger.
     fn is_full(&self, max_groups: usize) -> bool {
         self.table.len() > if self.is_revisited && self.table.is_direct() { MAX_PARTIAL_GROUPS } else { max_groups }
     }

@@ -50,8 +50,9 @@ impl Moments {
         self.yy += dy * (y - self.mean_y);
     }
 
-    /// Computes the moments of a full block in two passes, which need no division for each row. Returns `None` if a result is not
-    /// finite, because adding the rows one by one may then give another result.
+    /// Computes the means and the sums of products of deviations for a full block of rows. Two passes avoid a division per row.
+    ///
+    /// Returns `None` if a sum is infinite or NaN, because the row-by-row algorithm might then give a different result.
     #[inline]
     fn of_block(y: &[f64], x: Option<&[f64]>) -> Option<Self> {
         let count = BLOCK_ROWS as f64;
@@ -122,7 +123,8 @@ fn block_sum(term: impl Fn(usize) -> f64) -> f64 {
 
 type StateColumn = fn(&mut Moments) -> &mut f64;
 
-/// The state columns that follow the count in a variance. The next constants list them for the other functions.
+/// The columns of a variance's partial result, apart from the leading row count. The following constants list the same for
+/// covariance, correlation and regression.
 const VARIANCE: &[StateColumn] = &[|of| &mut of.mean_y, |of| &mut of.yy];
 const COVARIANCE: &[StateColumn] = &[|of| &mut of.mean_y, |of| &mut of.mean_x, |of| &mut of.xy];
 const CORRELATION: &[StateColumn] =

@@ -1,4 +1,5 @@
-//! The dictionary of some group keys, and the operators that turn these keys into codes and back.
+//! Operators that replace group keys with integer codes before an aggregate and restore the keys afterwards, and the dictionary
+//! that they share.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};

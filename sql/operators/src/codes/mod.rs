@@ -93,7 +93,8 @@ fn by_codes(plan: &Plan) -> Option<Plan> {
     let (states, dictionaries) = if let Some(partial) = as_partial(states) {
         over_coded_rows(partial)?
     } else {
-        // The partial aggregate was pushed below the join, so encode the keys of the joined states instead.
+        // The partial aggregate was pushed below the join, so the join's output feeds the final aggregate directly.
+        // Dictionary-encode the group keys in that output.
         let coded = CodedRows::new(states, last.group_expr(), state_columns.clone().collect())?;
         let columns = coded.keys.into_iter().chain(state_columns.clone().map(|at| column(states, at)));
         (Arc::new(ProjectionExec::try_new(columns, coded.rows).ok()?) as Plan, coded.dictionaries)
@@ -118,7 +119,8 @@ fn over_coded_rows(aggregate: &AggregateExec) -> Option<(Plan, Vec<Arc<Dictionar
     Some((regrouped(aggregate, coded.keys, coded.rows)?, coded.dictionaries))
 }
 
-/// Returns `aggregate` with other keys and another input, unless it has grouping sets or depends on an order.
+/// Returns a copy of `aggregate` that groups `input` by `keys`. Returns `None` if the aggregate has grouping sets or a limit,
+/// or depends on the row order.
 fn regrouped(aggregate: &AggregateExec, keys: Vec<(Expr, String)>, input: Plan) -> Option<Plan> {
     let is_plain = !aggregate.group_expr().has_grouping_set()
         && *aggregate.input_order_mode() == InputOrderMode::Linear

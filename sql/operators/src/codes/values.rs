@@ -17,8 +17,8 @@ pub(super) struct NumberedRows {
     /// The distinct values of `unique_column` if there is such a column, and otherwise the distinct rows.
     table: KeyTable,
     unique_column: Option<usize>,
-    /// The buffered rows, kept here for as long as one column has no duplicates. Each batch is paired with the number of its
-    /// first row.
+    /// The rows seen so far, as batches paired with the number of their first row. Used only while `unique_column` has no
+    /// duplicates, which proves that all rows are distinct.
     batches: Vec<(u32, Vec<ArrayRef>)>,
     batch_bytes: usize,
     types: Vec<DataType>,

@@ -73,7 +73,8 @@ impl DirectIndex {
         !self.numbers.is_empty()
     }
 
-    /// Allocates an empty array if that is worthwhile for a table with `keys` keys, and returns whether it did.
+    /// Allocates the array that maps keys to ids without hashing, unless it would be too sparse for `keys` distinct keys.
+    /// Returns whether the array is in use.
     pub(super) fn allocate(&mut self, keys: usize) -> bool {
         let slots = self.ranges.iter().map(|&range| digits(range) as usize).product();
         if slots <= SMALL_SLOTS.max(MAX_SLOTS_PER_KEY * keys).min(MAX_SLOTS_PER_ROW * self.seen_rows) {
@@ -82,7 +83,8 @@ impl DirectIndex {
         self.is_in_use()
     }
 
-    /// Replaces each slot by its key's number. New keys are numbered from `next` on, and their first rows are returned.
+    /// Overwrites each row's array index in `slots` with the id of the row's key. Unseen keys get consecutive ids, starting at
+    /// `next`. Returns the row in which each unseen key first occurs.
     pub(super) fn number(&mut self, slots: &mut [u32], next: usize) -> Vec<u32> {
         let mut first_rows = Vec::new();
         let numbers = &mut self.numbers[..];

@@ -129,7 +129,8 @@ impl Layout {
         masks.fold(None, |all, rows| NullBuffer::union(all.as_ref(), Some(&rows)))
     }
 
-    /// Packs the keys of a batch. A row that is not [packable](Self::packable) gets arbitrary words.
+    /// Packs the key columns of each row into 64-bit words. The result is arbitrary for a row that is not
+    /// [packable](Self::packable).
     pub(super) fn pack(&self, columns: &[ArrayRef], seed: u64) -> Result<PackedKeys> {
         let mut words = vec![0; columns[0].len() * self.words];
         let mut texts = Vec::new();

@@ -77,7 +77,8 @@ fn below(plan: &Plan, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
         return with_input(plan, first_rows(plan.children()[0], column, key, places)?);
     }
     let last = plan.downcast_ref::<AggregateExec>()?;
-    // The exchange reads all partitions concurrently, so they can wait for each other.
+    // Require an exchange operator, which polls all partitions concurrently. The pruning operator makes partitions wait for
+    // each other, and could deadlock otherwise.
     let exchange = Some(last.input()).filter(|input| is_exchange(input) && input.fetch().is_none())?;
     let states = exchange.children()[0];
     let is_final = matches!(last.mode(), AggregateMode::Final | AggregateMode::FinalPartitioned);

@@ -60,7 +60,7 @@ impl ScalarUDFImpl for Hidden {
     }
 }
 
-/// Replaces the call that [`with_predicate`] adds by the expression that it holds.
+/// A rewrite that unwraps a client's scan predicate from the placeholder call in which [`with_predicate`] has hidden it.
 #[derive(Debug)]
 pub(crate) struct ReadPredicates;
 

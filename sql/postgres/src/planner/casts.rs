@@ -86,8 +86,8 @@ impl Place<'_> {
         Ok([value, self.null(to)?, lit(&**self.zone)].into_iter().chain(reading.map(lit)).collect())
     }
 
-    /// Returns whether `expr` is a variant or, if `to` is `json`, JSON that was extracted from a variant. A later rule merges
-    /// casts of such expressions into one variant path.
+    /// Returns whether `expr` is a VARIANT value. If the target type `to` is `json`, JSON that was extracted from a VARIANT
+    /// counts too. A later rule merges such an expression and its cast into a single extraction from the VARIANT.
     pub(super) fn is_of_variant(&self, expr: &Expr, to: Type) -> bool {
         let is_json = to == Scalar::Json.into();
         match expr {

@@ -25,8 +25,8 @@ const MAX_LAMBDAS_IN_LIST: usize = 1;
 /// A parameter of a lambda.
 pub(super) struct Variable {
     name: String,
-    /// Paths of the parameter's fields that the lambda has used so far, each of which becomes an argument of `list_zip`. `None`
-    /// if the list is passed to the lambda unchanged.
+    /// Paths of the fields that the lambda reads from this parameter, such as `x` in `p -> p.x`. The lambda's input list is
+    /// rebuilt from only these fields with `list_zip`. `None` if the list is left unchanged.
     members: Option<Vec<Path>>,
 }
 
@@ -74,8 +74,11 @@ impl Rewriter<'_> {
         Ok(take(get_field(zipped, &member_name(add(members, passed))), &field, path, passed.len()))
     }
 
-    /// Rewrites a higher-order call to run over a `list_zip` of only the fields that its lambda uses. If the call
-    /// [`selects_items`], the result is the nested field `passed` of the selected items.
+    /// Rewrites a call such as `list_transform(l, p -> p.x)` so that it reads only the struct fields that the lambda uses. The
+    /// list is rebuilt from these fields with `list_zip`.
+    ///
+    /// If the call only filters its list ([`selects_items`]), the new expression returns the field at the path `passed` of each
+    /// remaining item.
     pub(super) fn zipped(&mut self, call: HigherOrderFunction, passed: &[FieldAccess]) -> Result<Expr> {
         let (_, result) = Expr::HigherOrderFunction(call.clone()).to_field(self.schema)?;
         let Ok([list, Expr::Lambda(Lambda { params, body })]) = <[Expr; 2]>::try_from(call.args) else {

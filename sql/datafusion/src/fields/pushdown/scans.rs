@@ -43,7 +43,8 @@ pub(super) fn filter(node: Filter, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     }
     let mut rewriter = Rewriter::new(&schema, without_casts(needs));
     let rewritten = conjuncts.into_iter().enumerate().map(|(at, conjunct)| {
-        // A conjunct that stays in this filter may remove rows for which a cast in a later conjunct would fail.
+        // Mark the conjuncts that stay in this filter as conditional, so that their casts are not moved into the scan. There, a
+        // cast could fail on a row that an earlier conjunct would have removed.
         rewriter.is_conditional = at >= at_scan;
         rewriter.whole(conjunct)
     });

@@ -104,7 +104,8 @@ impl Eager {
             let joins_first = scan.source.cache.is_in_process() && estimator.has_many_combinations(&over_table);
             let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_REDUCTION && !joins_first;
             estimator.is_in_range(&over_table).then_some(())?;
-            // An aggregate without keys would emit a state even for an empty input.
+            // Require a group key. Without one, the new aggregate would emit a row even for an empty input, and the join would
+            // see that extra row.
             return (pays && !grouping.keys.is_empty()).then(|| Some(Arc::new(grouping.partial(Arc::clone(rows))?) as Plan))?;
         }
         if rows.fetch().is_some() {
@@ -140,7 +141,8 @@ impl Eager {
         let grouping = grouping.inlined(&kept.unwrap_or_else(|| columns(&schema)))?;
         grouping.operands().all(|operand| cannot_fail(operand, &schema)).then_some(())?;
         let mut finer = FinerKeys::default();
-        // The predicate can safely become a group key, because the filter would evaluate it for all rows anyway.
+        // Group by the predicate's value too, so that the filter can run after the aggregate. This causes no new errors,
+        // because the filter evaluated the predicate for all rows anyway.
         let predicate = Arc::new(finer.add(&inlined(filter.predicate(), &[])?));
         let is_key = |part: &Expr| is_finer_key(part, &schema);
         let keys = grouping.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<_>>()?;

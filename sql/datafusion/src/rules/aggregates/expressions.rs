@@ -62,15 +62,15 @@ pub(super) fn inlined(expr: &Expr, inputs: &[Expr]) -> Option<Expr> {
     let mut nodes = 0;
     let is_refused = inlined.exists(|expr| {
         nodes += 1;
-        // Reject lambdas. Their variables are indexed after the input's columns, so the indices would be wrong over a different
-        // input.
+        // Reject lambdas. The index of a lambda variable depends on the number of input columns, so it would be wrong once the
+        // expression has a different input.
         Ok(nodes > MAX_NODES || expr.is::<LambdaExpr>())
     });
     (!is_refused.ok()? && !is_volatile(&inlined)).then_some(inlined)
 }
 
-/// Returns whether an expression may become a group key of a pushed-down aggregate. Checked arithmetic may not: it stays above
-/// that aggregate, so that it is evaluated for the same rows as before.
+/// Returns whether an expression may become a group key of an aggregate that is pushed down the plan. Arithmetic that can fail
+/// does not qualify, because it might then be evaluated for rows that the original plan skips.
 pub(super) fn is_finer_key(expr: &Expr, schema: &Schema) -> bool {
     !may_fail(expr) && cannot_fail(expr, schema) && is_exact_key(expr, schema)
 }

@@ -36,8 +36,8 @@ const SMALL_REQUEST_ROWS: f64 = 65_536.0;
 /// Minimum estimated number of input rows per group for pushing an aggregate into a scan, if the scan groups by finer keys than
 /// the statement does.
 const MIN_FINER_REDUCTION: f64 = 8.0;
-/// Minimum estimated number of input rows per group for pushing an aggregate into a scan, if the states must be sorted whereas
-/// the rows would have arrived in order.
+/// Minimum estimated number of input rows per group for pushing an aggregate into a sorted scan. The threshold is high because
+/// the pushdown loses the order, so that the groups need an extra sort.
 const MIN_SORTED_REDUCTION: f64 = 32.0;
 
 /// Replaces a partial aggregate over a scan by a scan that returns the aggregate's states, which the cache computes.
@@ -115,11 +115,13 @@ fn merged(single: &AggregateExec, states: Plan, mode: AggregateMode) -> Option<P
 
 /// The context for pushing down one aggregate.
 struct Pushdown<'a> {
-    /// Ids of the dynamic filters of sorts and aggregates, which are removed from a scan that computes a partial aggregate.
+    /// Ids of the dynamic filters to remove from a scan once it computes the partial aggregate.
     ///
-    /// These filters get no values until all states have arrived, and would prevent the states from being reused.
+    /// These filters come from sorts and aggregates above the scan. They get their values only after the scan has finished, so
+    /// they cannot help it. They would also prevent the reuse of its results.
     dropped_filters: &'a [u64],
-    /// Number of groups after which the aggregate stops, if any groups will do.
+    /// Number of groups after which the aggregate may stop early, as in `SELECT DISTINCT a FROM t LIMIT 10`. `None` if all
+    /// groups are needed.
     enough_groups: Option<usize>,
     /// Whether the aggregate returns its groups in order.
     is_ordered: bool,
@@ -207,8 +209,8 @@ impl Pushdown<'_> {
         grouping.projected(keys, finer.states(&states.schema()), states)
     }
 
-    /// Builds the scan that returns the states of `grouping`. `grouping` is over `inputs`, which are expressions over the table's
-    /// columns and have the schema `rows`.
+    /// Builds a scan that computes the partial aggregate `grouping`. `inputs` computes the aggregate's input columns from the
+    /// table's columns, and `rows` is the schema of these input columns.
     fn scan_of_states(&self, grouping: &Grouping, rows: &Schema, inputs: &[Expr], scan: &ScanRows<'_>) -> Option<Plan> {
         let estimator = Estimator::new(scan, scan.config.file_groups.len());
         let most_states = estimator.zip(grouping.inlined(inputs)).map(|(known, over_table)| known.most_groups(&over_table));
@@ -239,7 +241,8 @@ impl Pushdown<'_> {
         source.most_states = most_states;
         let is_dropped = |expr: &Expr| Ok(expr.expression_id().is_some_and(|id| self.dropped_filters.contains(&id)));
         source.dynamic.retain(|filter| !filter.exists(is_dropped).unwrap_or(false));
-        // The statistics and ordering of the files' rows do not apply to states.
+        // Clear each file's statistics and ordering. They describe its rows, but the scan now returns partial aggregation
+        // results.
         let file = |file: &PartitionedFile| PartitionedFile { statistics: None, ordering: None, ..file.clone() };
         let groups = scan.config.file_groups.iter().map(|group| FileGroup::new(group.iter().map(file).collect())).collect();
         let statistics = Statistics::new_unknown(source.table_schema().table_schema());

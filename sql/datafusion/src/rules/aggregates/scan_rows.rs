@@ -15,7 +15,7 @@ use crate::barrier::BarrierExec;
 use crate::source::CachedSource;
 use crate::spread::cached_scan;
 
-/// A plan's rows in terms of the table that it scans.
+/// Describes a plan that only filters and projects one table scan, using expressions over the table's columns.
 pub(super) struct ScanRows<'a> {
     pub(super) config: &'a FileScanConfig,
     pub(super) source: &'a CachedSource,

@@ -16,8 +16,8 @@ use crate::stand_in::stand_in;
 
 const RANKS: [&str; 4] = ["row_number", "rank", "dense_rank", "ntile"];
 
-/// Functions that are known to accept decimals. An argument such as `amount * 0.15`, which this module converts from a double
-/// to an exact decimal, is cast back to a double for all other functions.
+/// Functions that are known to accept decimal arguments. This module computes an expression such as `amount * 0.15` as an exact
+/// decimal. If it is passed to an unlisted function, it is cast back to a double.
 const TAKE_DECIMALS: &str = "round trunc floor ceil ceiling sign typeof arrow_typeof to_char concat concat_ws \
     sum avg min max count first_value last_value nth_value any_value arg_max arg_min array_agg lag lead";
 
@@ -311,7 +311,8 @@ impl Pass<'_> {
 
     /// Rewrites a function call, or any other expression whose operands need no common type.
     fn call(&mut self, expr: &mut Expr) -> Result<Operand> {
-        // The children after the arguments are `ORDER BY` and `PARTITION BY` keys, which are not cast back to doubles.
+        // Count the call's arguments, because only arguments may be cast from decimal back to double. Any further children of
+        // the call are `ORDER BY` and `PARTITION BY` keys.
         let (name, arguments) = match &*expr {
             Expr::ScalarFunction(_) if Marker::of(expr).is_some() => ("", 0),
             Expr::ScalarFunction(call) => (call.name(), call.args.len()),

@@ -127,7 +127,8 @@ fn unify_inputs(mut union: Union, zone: &Arc<str>) -> Result<Transformed<Logical
 }
 
 fn label_result(plan: LogicalPlan, zone: &Arc<str>) -> Result<LogicalPlan> {
-    // Add no projection over `VALUES`, because long lists are evaluated directly from the analysed plan.
+    // Leave a `VALUES` plan as it is. Long `VALUES` lists take a fast path that evaluates this node directly, and a projection
+    // on top would prevent that.
     if matches!(plan, LogicalPlan::Values(_) | LogicalPlan::Ddl(_)) {
         return Ok(plan);
     }

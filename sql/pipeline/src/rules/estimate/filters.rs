@@ -130,7 +130,8 @@ impl Estimate {
     fn one_of(&mut self, expr: &Expr, count: usize, value: Option<f64>) -> f64 {
         let values = self.values(expr);
         let count = (count as f64).clamp(1.0, values.domain);
-        // For integers without a distinct count, the range is a close enough bound, so no minimum is needed.
+        // Apply a minimum selectivity only if the number of distinct values is a guess. A known value range bounds that number
+        // well enough.
         let least = if values.is_counted || values.range.is_some() { 0.0 } else { UNCOUNTED_EQUALITY };
         let range = value.map(|value| (value, value)).or(values.range);
         self.set(

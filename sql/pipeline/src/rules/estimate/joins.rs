@@ -43,7 +43,8 @@ pub(in crate::rules) fn key_domains(keys: &[Values]) -> Vec<f64> {
     let fraction = |key: &Values| shared.map_or(1.0, |(low, high)| key.fraction_within(low, high));
     let within = |key: &Values| key.domain * fraction(key);
     let counted = keys.iter().filter(|key| key.is_counted).map(within).fold(1.0, f64::max);
-    // Keys without a distinct count are assumed to be foreign keys to the smallest key that may be unique.
+    // If a key has no distinct count, assume that it is a foreign key. Its target is taken to be the possibly unique key with
+    // the fewest values.
     let may_be_unique = keys.iter().filter(|key| !key.is_counted || key.domain >= UNIQUE * key.source_rows);
     let common = counted.max(may_be_unique.map(within).reduce(f64::min).unwrap_or(1.0));
     let domain = |key: &Values| {

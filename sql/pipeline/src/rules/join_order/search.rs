@@ -129,7 +129,7 @@ impl<'a> Search<'a> {
     /// Splits `trees` into the largest sets that can be joined without a cross product, and returns the cheapest join tree for
     /// each set.
     fn join_connected(&self, trees: &[Rc<Tree>]) -> Vec<Rc<Tree>> {
-        // Indexed by sets of `trees`, not of relations.
+        // `best[set]` is the cheapest join of a subset of `trees`. Bit `i` of `set` stands for `trees[i]`.
         let mut best: Vec<Option<Rc<Tree>>> = vec![None; 1 << trees.len()];
         for set in 1..best.len() {
             if set.is_power_of_two() {

@@ -112,8 +112,8 @@ impl Class {
         Self { relations: keys.iter().fold(0, |all, key| all | (1 << key.relation)), keys: sizes.collect() }
     }
 
-    /// Returns the logarithm of the selectivity of equating this equivalence class's keys, for the relations in `set`. Each key
-    /// is compared with the key that has the fewest possible values.
+    /// Returns the logarithm of the fraction of row combinations in which all these join keys are equal. Only keys of the
+    /// relations in `set` count. The estimate compares each key with the key that has the fewest possible values.
     fn selectivity(&self, set: Set) -> f64 {
         if (self.relations & set).count_ones() < 2 {
             return 0.0;

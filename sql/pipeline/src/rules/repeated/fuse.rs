@@ -59,8 +59,10 @@ impl Names {
 }
 
 impl Fused {
-    /// Maps the last columns of `second` to `positions` in `plan`. Returns `None` if their types differ, which can happen because
-    /// constants in different time zones compare as equal.
+    /// Records where the last columns of `second` are found in the merged `plan`. `positions` holds their indices in `plan`.
+    ///
+    /// Returns `None` if a column has different types in the two plans. This can happen with timestamp constants, which compare
+    /// as equal even if their time zones differ.
     fn new(
         plan: LogicalPlan,
         second: &LogicalPlan,
