@@ -113,7 +113,8 @@ impl Reloader {
         tokio::task::spawn_blocking(read).await.map_err(|e| Error::internal(format!("settings: {e}")))?
     }
 
-    /// Reloads the configuration atomically. Returns whether anything changed that [`Self::publish`] reports.
+    /// Reloads the configuration atomically. Returns whether the access rules or the tables changed, in which case
+    /// [`Self::publish`] has something new to report.
     async fn reload(&mut self, with_tables: bool) -> Result<bool> {
         let Some(new) = self.read().await? else { return self.access.replace(None).await };
         if new.access.is_some() != self.settings.access.is_some() {

@@ -376,8 +376,8 @@ impl Server {
         flight.abort();
         admin.abort();
         self.engine.writer().close().await;
-        // Move scratch shards to other nodes once more, because writes that finished during shutdown may have stored new shards
-        // on this node.
+        // Hand this node's parts of temporary (scratch) datasets over to other nodes a second time. Writes that finished after
+        // the first handover may have stored new parts here.
         if !hand_over_shards(&self.engine, deadline.max(tokio::time::Instant::now() + LAST_HAND_OVER)).await {
             tracing::warn!("some scratch shards were not handed over: other nodes have no room, or --drain is too short");
         }

@@ -32,7 +32,8 @@ const POLL: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_secs(2);
 
 enum Comparison {
-    /// This node's read was quick, or failed. Failures are judged by `unreached.rs`.
+    /// This node's test read from the object store was quick, or it failed. A failed read does not count as slow, because
+    /// `unreached.rs` handles failures.
     Quick,
     Slower,
     /// This node's read was slow, but no other node was much faster.
@@ -42,7 +43,8 @@ enum Comparison {
 /// Monitors whether this node reads from an object store much more slowly than its peers, and reports the result through health
 /// probes. This future never completes.
 pub(crate) async fn follow(engine: &Engine) {
-    // The URL of the object that this node read more slowly than its peers, for as long as the node counts as slow.
+    // The URL of an object that this node read more slowly than its peers did. It is `None` unless this node currently counts
+    // as slow.
     let mut evidence: Option<Arc<str>> = None;
     let mut draws = 0;
     loop {

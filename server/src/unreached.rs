@@ -30,7 +30,8 @@ use crate::store::peers::PeerPool;
 
 /// A store that is silent for this long counts as down.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Number of consecutive times that a peer must reach a store before this node treats its own failure as local.
+/// If this node cannot reach an object store, it asks its peers to try. After this many consecutive successes, the node
+/// concludes that the store is up and that the fault is its own.
 const TESTIMONIES: usize = 3;
 /// The time between two checks of a store.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -82,8 +83,8 @@ impl UnreachedSources {
             (!source.is_reached() || source.is_stalled(PATIENCE)) && self.cluster.is_reached_elsewhere(source.root())
         };
         loop {
-            // The object store may have just recovered, so check it again before concluding that this node is cut off. A check
-            // keeps running after the timeout, because a slow store could otherwise never pass.
+            // Check each unresponsive object store again, because it may have just recovered. Stop waiting after a timeout, but
+            // do not cancel the checks. Otherwise, a store that is merely slow could never pass its check.
             let doubted: Vec<_> = self.sources.iter().filter(|source| is_doubted(source)).collect();
             let checks = join_all(doubted.iter().map(|source| source.check())).map(drop).shared();
             let witnessed = self.sources.iter().zip(&was_lagging).map(|(source, &was)| self.is_up_elsewhere(source, was));

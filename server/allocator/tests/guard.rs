@@ -320,7 +320,8 @@ fn a_job_that_gets_no_processor_time_is_not_stuck() {
         let threads = Threads::lease(Purpose::Planning, 2).unwrap();
         let (release, released) = mpsc::channel();
         let call = move || {
-            // The first use of a channel allocates.
+            // Disable memory accounting. The first use of a channel allocates, and the allocations of a stopped job could
+            // otherwise fail.
             exempt(|| {
                 Guard::current().unwrap().stop(Stop::Timeout);
                 wait(&released);

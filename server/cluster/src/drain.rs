@@ -8,7 +8,7 @@ use super::Cluster;
 
 #[derive(Debug)]
 pub enum DrainedNode {
-    /// This node is the target. Holds the node with its new state, `Draining`.
+    /// This node itself is the node to drain. The value describes the node in its new state, `Draining`.
     Own(Node),
     /// Another node is the target, and the caller must forward the request to it.
     Other(Node),

@@ -15,7 +15,7 @@ use flightcache_proto::{SLOT_COUNT, Slot};
 
 use super::view::{ExtraOwners, MAX_REPLICAS};
 
-/// Maximum number of one node's slots that can have extra owners.
+/// Maximum number of hash slots that one node may replicate to extra nodes because of high load.
 pub(super) const MAX_HOT_SLOTS: usize = 16;
 /// The fixed cost of a request, in bytes, which is added to the bytes that the request touches.
 const REQUEST_BYTES: u64 = 64 << 10;
@@ -27,12 +27,12 @@ const STANDS_OUT: f64 = 1.4;
 const CALM: f64 = 1.2;
 /// A slot gets an extra owner only if it accounts for more than this fraction of its node's load.
 const PART: f64 = 0.05;
-/// A slot's extra owners are removed if they serve less than this fraction of the mean load.
+/// The extra replicas of a hash slot are removed if they serve less than this fraction of an average node's load.
 const NOTHING: f64 = 0.01;
-/// Number of consecutive checks at which a node must be overloaded before it requests extra owners. By then the effect
-/// of the previous extra owner is visible.
+/// Number of consecutive load checks at which a node must be overloaded before it asks for more replicas of its busiest hash
+/// slots. The delay gives the previously added replicas time to take effect.
 const LOOKS_TO_ADD: u32 = 2;
-/// Number of consecutive checks at which a slot must not need its extra owners before they are removed.
+/// The extra replicas of a busy hash slot are removed after they have been unnecessary for this many consecutive load checks.
 const LOOKS_TO_REMOVE: u32 = 10;
 /// Number of slot ranges for which metrics report the load.
 const RANGES: u16 = 16;
@@ -94,7 +94,7 @@ pub(super) struct HotSlotTracker {
 #[derive(Debug, Default)]
 struct HotSlot {
     extra: u32,
-    /// Number of consecutive checks at which the slot did not need its extra owners.
+    /// Number of consecutive load checks at which the extra replicas of this hash slot were unnecessary.
     cool: u32,
 }
 
@@ -133,7 +133,8 @@ impl HotSlotTracker {
         let me = NodeLoad { rate: self.rate(), weight };
         let mean = others.iter().chain([&me]).map(|load| load.relative()).sum::<f64>() / (others.len() + 1) as f64;
         self.cool_down(&rates, now, weight, mean, &owners);
-        // Take the lower of the two rates, so that load that has already ended adds no owners.
+        // Take the lower of the smoothed load and the current load. A burst that has already ended then does not make this node
+        // count as overloaded.
         let lasting = self.rate.min(now);
         let stands_out = lasting >= FLOOR && lasting / weight.max(1) as f64 > STANDS_OUT * mean;
         self.stood_out = if stands_out { self.stood_out + 1 } else { 0 };

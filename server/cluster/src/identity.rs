@@ -20,7 +20,7 @@ pub struct Identity {
     pub uuid: Uuid,
     /// A number that increases with each run of the node.
     pub incarnation: u64,
-    /// The slot map epoch that the previous run last stored. This run uses higher epochs.
+    /// The last routing table version (epoch) that the node stored before it restarted. This run uses higher versions.
     pub epoch: u64,
     /// Whether the UUID was read from the data directory, so that an earlier run had it too.
     pub(crate) is_restored: bool,

@@ -225,7 +225,7 @@ impl Cluster {
         self.zone.as_deref()
     }
 
-    /// Returns the profile that a node has published. `node` may be this node's id.
+    /// Returns the metadata, such as version and settings, that a node has published. `node` may be this node's id.
     pub fn profile(&self, node: &str) -> Option<Arc<Profile>> {
         self.status.profiles.borrow().get(node).cloned()
     }

@@ -20,7 +20,7 @@ pub(super) const MAX_EPOCH: u64 = 1 << 53;
 #[derive(Debug, Default)]
 pub(super) struct Epoch {
     value: u64,
-    /// The highest epoch that any node has been seen to publish.
+    /// The highest routing table version (epoch) that this node has received from any node.
     seen: u64,
     fingerprint: Option<u64>,
 }
@@ -31,12 +31,13 @@ impl Epoch {
         Self { value: kept.min(MAX_EPOCH - 1), ..Self::default() }
     }
 
-    /// Returns the slot map epoch for the membership view that has this fingerprint.
+    /// Returns the version number (epoch) of the slot map. `fingerprint` identifies the current set of cluster members.
     ///
-    /// If another node has published a higher epoch for the same view, that epoch is adopted, so nodes with the same
-    /// view converge on one epoch. Otherwise a new view gets an epoch above every epoch seen and above `now_ms`, which
-    /// also exceeds the epochs of nodes that are gone. If `may_begin` is `false`, this node only adopts epochs and
-    /// never starts a new one.
+    /// If another node has published a higher epoch for the same members, this node adopts that epoch. Nodes that see the same
+    /// members thus converge on one epoch.
+    ///
+    /// Otherwise, a change of members starts a new epoch, unless `may_begin` is `false`. The new epoch is higher than every
+    /// epoch seen so far. It is also higher than `now_ms`, so that it exceeds the unseen epochs of nodes that are gone.
     pub(super) fn of_view(
         &mut self,
         fingerprint: u64,
@@ -132,8 +133,8 @@ impl<'a> NodeIndex<'a> {
         self.node(uuid).is_some_and(|node| node.state != NodeState::Joining)
     }
 
-    /// Returns whether the node `uuid` is new from the perspective of the node `when`: it started either later than `when`, or
-    /// less than `REMEMBERED` earlier. Start times come from each node's own clock.
+    /// Returns whether the node `uuid` had been running for less than `REMEMBERED` when the node `when` started. This is also
+    /// true if `uuid` started later. Each start time comes from that node's own clock.
     fn is_newcomer(&self, uuid: Uuid, when: Uuid) -> bool {
         let started = |uuid| self.node(uuid).map_or(0, |node| node.incarnation);
         started(uuid).saturating_add(REMEMBERED.as_millis() as u64) > started(when)

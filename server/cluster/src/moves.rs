@@ -46,8 +46,8 @@ impl Cluster {
         let map = self.slot_map();
         let is_new = |node: &&Node| left.contains_key(&node.id) && node.id != self.id && !holders.contains(node);
         let mut others: Vec<&Node> = map.nodes().iter().filter(is_new).collect();
-        // Sort by rendezvous hash score for the slot. A former owner comes early, because only nodes that joined after it can
-        // score higher.
+        // Sort the nodes by their rendezvous hash score for the slot, highest first. This puts the slot's former owners near
+        // the front: each had the top score in its time, so only newer nodes can rank above it.
         let score = |node: &Node| Uuid::try_parse(&node.id).map_or(0.0, |uuid| slot.score(uuid.into_bytes(), node.weight));
         others.sort_by(|a, b| score(b).total_cmp(&score(a)));
         holders.extend(others.into_iter().take(MAX_HOLDERS).cloned());

@@ -48,13 +48,14 @@ pub(super) enum TargetState {
 
 /// The state that the node's task shares with the rest of the server.
 pub(super) struct NodeStatus {
-    /// The map of this node's zone.
+    /// The current assignment of hash slots to the nodes in this node's availability zone.
     pub(super) current: watch::Sender<CurrentMap>,
     /// The nodes of all zones. This is updated after `current`, so a task that waits for this field sees both updates.
     pub(super) zones: watch::Sender<Arc<Zones>>,
-    /// The profiles that nodes have published, by node id.
+    /// The metadata, such as version and settings, that each node has published, by node id.
     pub(super) profiles: watch::Sender<HashMap<String, Arc<Profile>>>,
-    /// The profile that this node publishes from the next gossip round on. `None` for a standalone node.
+    /// The metadata, such as version and settings, that this node publishes from the next gossip round on. `None` for a
+    /// standalone node.
     pub(super) own_profile: watch::Sender<Option<Arc<Profile>>>,
     /// The error because of which this node must shut down, if any.
     pub(super) failed: watch::Sender<Option<Error>>,
@@ -257,8 +258,9 @@ impl ThisNode {
             TargetState::Serving => {
                 let since = *self.serving_since.get_or_insert_with(Instant::now);
                 let is_first = self.config.seeds.is_empty() || since.elapsed() >= self.config.timing.interval * ROUNDS_ALONE;
-                // Become active only once another node sees the same members. Before that, this node cannot tell which nodes
-                // previously owned its slots.
+                // Stay in the `Joining` state until another node reports the same cluster members as this node. Without the
+                // full list of members, this node cannot compute which nodes held its data before. A cluster's first node need
+                // not wait.
                 if self.agrees || is_first { NodeState::Active } else { NodeState::Joining }
             }
         }
@@ -281,7 +283,8 @@ impl ThisNode {
         self.membership.publish(&self.me).await;
     }
 
-    /// Stores the members' profiles, and logs how new, restarted or reloaded nodes differ from this node.
+    /// Stores each cluster member's published version and settings. For a member that is new, has restarted or has reloaded its
+    /// settings, this logs how they differ from those of this node.
     fn compare_profiles(&self, view: &View) {
         let told =
             view.members().iter().filter_map(|member| Some((member.uuid.to_string(), Arc::clone(member.profile.as_ref()?))));

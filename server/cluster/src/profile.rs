@@ -28,16 +28,18 @@ const ROLES: &str = "roles and tokens";
 /// The metadata that a node publishes in addition to its slot map entry, such as its version, settings and zone.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// The version of the node's program and of its plan encoding. Nodes of every release share SQL plans only if this
-    /// field is equal, so the encoding's version must not move to a separate field.
+    /// The version of the node's program, combined with the version of its SQL plan encoding. Two nodes exchange SQL plans only
+    /// if this field is equal. Keep both versions in this one field, because released nodes compare no other field.
     pub version: String,
     /// The settings that should be equal on all nodes, by name.
     pub settings: BTreeMap<String, String>,
     /// A random key that a peer must present to run part of a statement on this node. Only nodes that receive the
     /// gossip know the key.
     key: String,
-    /// A digest of the configured roles and their tokens. It is separate from `settings`, because older releases do not publish
-    /// it and would report a mismatch. The digest stays secret: gossip is always encrypted if there are roles, and logs omit it.
+    /// A digest of the configured roles and their tokens. Older releases do not publish this digest, so if it were part of
+    /// `settings`, they would report a mismatch.
+    ///
+    /// The digest stays secret: logs omit it, and a cluster with roles always encrypts its gossip.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     roles: Option<String>,
     /// The [`source_id`] of each source that the node cannot reach. Either the source's object store has not responded since the
@@ -66,7 +68,8 @@ pub struct Difference {
 }
 
 impl Profile {
-    /// Creates this node's profile from its settings, with a new random key.
+    /// Creates the metadata that this node publishes to its peers. It holds `settings`, and a new random key with which peers
+    /// authenticate to this node.
     pub fn new(settings: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut left = MAX_SETTINGS_BYTES;
         let fits = |(name, value): &(String, String)| {
@@ -137,10 +140,10 @@ impl Profile {
         self.key().as_bytes().ct_eq(shown).into()
     }
 
-    /// Returns whether `url` may be inside one of the node's sources.
+    /// Returns whether `url` may be inside one of this node's data sources.
     ///
-    /// A node with many sources publishes only some of them by name, and the rest as a digest. If that digest differs from the
-    /// digest of `other`, any URL may be inside those sources.
+    /// A node with many sources publishes only some by name, and the rest as a digest. If this node's digest differs from that
+    /// of the node `other`, the remaining sources are unknown. The result is then `true` for every URL.
     pub fn covers(&self, url: &str, other: &Self) -> bool {
         let mut roots = self.settings.keys().filter_map(|name| name.strip_prefix(SOURCE_PREFIX));
         roots.any(|root| url.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))) || !other.has_unnamed_sources_of(self)

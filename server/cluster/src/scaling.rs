@@ -98,7 +98,8 @@ impl ScalingAdvisor {
         if last.evictions > first.evictions && missing > MISSING {
             return 1.0 + missing;
         }
-        // `used` counts a chunk once for each use, so limit it to the resident bytes.
+        // `used` overestimates the working set, because it counts a chunk again on each access. Cap it at the bytes that are
+        // actually cached.
         (used.min(last.resident_bytes as f64) / (last.capacity_bytes.max(1) as f64 * FULL)).min(1.0)
     }
 

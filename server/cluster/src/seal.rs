@@ -47,12 +47,12 @@ const TAG_BYTES: usize = 16;
 const VERSION: u8 = 1;
 /// The context for key derivation, which separates gossip keys from other keys that are derived from the same secret.
 const KEY_CONTEXT: &[u8] = b"flightcache gossip 1";
-/// Maximum number of senders that are tracked. Only authenticated senders are tracked, and each start of a server is a
-/// new sender.
+/// Maximum number of gossip senders for which this node keeps state. Only authenticated senders count. A server that restarts
+/// counts as a new sender.
 const MAX_SENDERS: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
 
-/// The header's `part` value for a datagram that holds a whole message. The next two values mark the parts of a split
-/// message.
+/// Value of the header field `part` for a datagram that holds a whole message. The values 1 and 2 mark the first and last
+/// datagram of a split message.
 const WHOLE: u8 = 0;
 const FIRST_PART: u8 = 1;
 const LAST_PART: u8 = 2;

@@ -274,7 +274,8 @@ async fn clocks_may_step() {
     nodes.push(joined);
     let ahead = converged(&all(&nodes)).await.epoch();
     assert!(ahead > before);
-    // Correct the fast clock and remove its node. New epochs must still exceed the epoch that this node published.
+    // Node 1's clock ran ahead, so it published a very high slot map version (epoch). Reset that clock and remove the node. The
+    // cluster's next epoch must be higher still.
     nodes[1].set_clock_ahead(0);
     nodes.remove(1);
     assert!(converged(&all(&nodes)).await.epoch() > ahead);

@@ -28,13 +28,13 @@ pub struct Member {
     /// The node's weight. Its share of the slots is proportional to the weight.
     pub weight: u64,
     pub state: NodeState,
-    /// Number of owners per slot that the node requests.
+    /// Number of replicas of each hash slot that this node is configured to request.
     pub replicas: u32,
     /// The epoch of the node's slot map, and the fingerprint of the membership view from which the map was built.
     pub published: Option<PublishedEpoch>,
     /// The node's load, in bytes requested per second.
     pub rate: u64,
-    /// Number of additional owners that the node requests for each of its hot slots.
+    /// For each heavily loaded hash slot of this node, the number of extra replicas that the node requests.
     pub(super) extra_owners: ExtraOwners,
     /// The node's version, settings and other metadata.
     pub(super) profile: Option<Arc<Profile>>,
@@ -83,8 +83,8 @@ impl View {
         self.members.iter().filter(move |member| Some(member.state) == owning)
     }
 
-    /// Returns the number of owners per slot: the highest number that any owning member requests, limited to the number
-    /// of such members.
+    /// Returns the number of replicas of each hash slot. Each node that owns slots requests a number, and the highest request
+    /// wins. The result is capped at the number of those nodes.
     pub fn replicas(&self) -> u32 {
         let wanted = self.owners().map(|member| member.replicas).max().unwrap_or(1);
         wanted.clamp(1, self.owners().count().max(1) as u32)

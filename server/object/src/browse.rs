@@ -74,7 +74,8 @@ impl SourceRegistry {
         Ok(checked.boxed())
     }
 
-    /// Lists the children of `directory` that lead to one of the `readable` URLs.
+    /// Lists only those children of `directory` that are on the path to a URL in `readable`. For example, if `s3://lake/a/b/`
+    /// is readable, the listing of `s3://lake/` shows `s3://lake/a/`.
     fn toward(&self, readable: &BTreeSet<String>, directory: &str, caller: &Caller) -> Result<EntryPages> {
         let mut prefixes = BTreeSet::new();
         let mut objects = Vec::new();

@@ -66,7 +66,8 @@ impl ObjectRef {
         let has_body = !options.head;
         limits.metrics.store_requests.inc();
         let answer = async {
-            // Requests to remote stores are counted by the transport, so count only the other requests here.
+            // Count the request only if the store is not remote. For remote stores, the HTTP transport counts each request
+            // itself.
             if !matches!(self.source.backend, Backend::Remote(_)) {
                 limits.counter.count_request(Verb::Read);
             }

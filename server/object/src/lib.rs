@@ -58,5 +58,5 @@ pub use upload::{IfExists, Upload};
 pub use url::RequestUrl;
 pub use whole::{ListedName, NameRange};
 
-/// The public path of this crate, for [`flightcache_base::log!`].
+/// The path that replaces this crate's name in the targets of [`flightcache_base::log!`].
 const LOG_PATH: &str = "flightcache_server::object";

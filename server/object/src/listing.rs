@@ -166,8 +166,10 @@ pub fn list_level(prefix: &Pattern) -> BoxStream<'_, Result<ListedBatch>> {
     batches.map_err(|error| store_error(&prefix.url, "listing", &error)).boxed()
 }
 
-/// Lists the URLs of the symbolic links that [`list`] does not follow, one directory at a time. The first item has the links that
-/// [`list_level`] does not follow. Only local files have any.
+/// Lists the URLs of the symbolic links that [`list`] skips. The stream is empty unless the source is a local directory.
+///
+/// Each item holds the links of one directory. The first item is for the top directory, which is the directory that
+/// [`list_level`] lists.
 pub fn list_skipped_links(pattern: &Pattern) -> BoxStream<'_, Result<Vec<String>>> {
     let (directory, name) = key_beginning(pattern).rsplit_once('/').unwrap_or(("", key_beginning(pattern)));
     let (Backend::Files(files), Ok(directory)) = (&pattern.source.backend, Path::parse(directory)) else {

@@ -6,11 +6,13 @@
 
 use std::borrow::Cow;
 
-/// The character that marks a segment which `object_store` would reject. It is a noncharacter, which Unicode reserves for
-/// internal use.
+/// A marker for path segments that `object_store` would reject, such as `..`. Inserting the marker makes the segment parse.
+/// Unicode reserves this code point for internal use.
 const MARK: char = '\u{fdd0}';
 
-/// Returns `url` without its marks, or `None` if it has no mark. Control characters that were replaced are not restored.
+/// Returns the original form of `url` if its key is one that `object_store` cannot read, and `None` otherwise. Listings insert
+/// a marker character into such keys, and this removes the marker. Control characters that the listing replaced are not
+/// restored.
 pub fn unreadable_key(url: &str) -> Option<String> {
     url.contains(MARK).then(|| url.replace(MARK, ""))
 }

@@ -164,8 +164,8 @@ impl<K: Copy + Eq + Hash + FromStr> Options<K> {
                 None => {}
             }
         }
-        // The transport does both checks itself. The timeout of `object_store` would cut off a body that is still arriving, and
-        // its error for `http://` does not state the cause.
+        // Turn off two checks of `object_store`, which this crate's HTTP transport does instead. The library's timeout would
+        // cut off a body that is still arriving. Its rejection of `http://` URLs gives an error that does not state the cause.
         settings.options = settings.options.with_timeout_disabled().with_allow_http(true);
         if let Some(path) = self.extra(CA_BUNDLE).or(inherited_ca_bundle) {
             let pem = std::fs::read(path).and_then(flightcache_proto::saved::lines);

@@ -64,7 +64,7 @@ impl Pattern {
         &self.url
     }
 
-    /// Returns the freshness bound of the pattern's source.
+    /// Returns how stale cached data may be for the objects that match this pattern.
     pub fn freshness(&self) -> Freshness {
         self.source.freshness()
     }

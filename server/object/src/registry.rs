@@ -97,7 +97,8 @@ impl SourceRegistry {
         Ok(self.with_root(root, store, source.freshness, int96, window, tables))
     }
 
-    /// Sets the settings for undeclared roots, which enables [`SourceRegistry::with_undeclared`].
+    /// Sets the settings for opening locations that are not configured as sources. [`SourceRegistry::with_undeclared`] needs
+    /// these settings.
     #[must_use]
     pub fn with_defaults(self, defaults: SourceDefaults) -> Self {
         Self { defaults: Some(defaults), ..self }
@@ -208,7 +209,8 @@ impl SourceRegistry {
         let url = &*canonical(url);
         let kind = RequestUrl::parse(url)?.kind;
         let is_open = |url: &str| caller.may_read(url) && self.sources.iter().any(|source| url.starts_with(&source.root));
-        // Treat the URL as a directory if a source or a permission covers it only with a trailing slash.
+        // The user may have omitted a directory's trailing slash. For example, if `s3://lake/a` is not accessible but
+        // `s3://lake/a/` is, resolve the latter.
         if kind == UrlKind::Object && !is_open(url) && is_open(&format!("{url}/")) {
             return self.resolve(&format!("{url}/"), caller);
         }

@@ -69,7 +69,8 @@ impl Revalidation {
         &self.store
     }
 
-    /// Returns `freshness` extended by the stale window, which bounds the age of a value that is served during an outage.
+    /// Returns the maximum age of cached values while the object store is down. That is the normal maximum age, `freshness`,
+    /// plus the `stale_if_error` duration.
     pub fn extend(&self, freshness: Freshness) -> Freshness {
         match freshness {
             Freshness::Ttl(ttl) => Freshness::Ttl(ttl.saturating_add(self.window)),

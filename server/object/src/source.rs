@@ -26,7 +26,8 @@ pub struct Source {
     /// Whether the source sets its own `stale_if_error` window, which overrides the server's.
     pub(super) has_own_window: bool,
     pub(super) int96: Int96Unit,
-    /// The root and INT96 unit of each source nested within this source. Listings of this source also return their objects.
+    /// The root URL and the INT96 timestamp unit of each source that is nested inside this source. A listing of this source
+    /// also returns the objects of nested sources, and those objects keep their own unit.
     pub(super) int96_within: Vec<(String, Int96Unit)>,
     #[doc(hidden)]
     pub tables: super::TableOptions,

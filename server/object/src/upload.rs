@@ -51,7 +51,7 @@ const PUT_ID: &str = "flightcacheput";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfExists {
     Overwrite,
-    /// The commit fails with `Changed`.
+    /// If an object already exists at the key, the upload fails with the error kind `Changed`.
     Fail,
     /// The commit fails with `Changed` if the store supports conditional writes, and overwrites the object otherwise. Use this
     /// if any existing object would contain the same rows, so that overwriting it is harmless.

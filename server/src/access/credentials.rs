@@ -64,10 +64,10 @@ mod tests {
         for value in [
             "Bearer se:cret==",
             "bearer se:cret==",
-            // user:se:cret==
+            // The base64 text decodes to `user:se:cret==`, whose password contains a colon.
             "Basic dXNlcjpzZTpjcmV0PT0=",
             "Basic dXNlcjpzZTpjcmV0PT0",
-            // :se:cret==
+            // The base64 text decodes to `:se:cret==`, which has an empty user name.
             "BASIC OnNlOmNyZXQ9PQ==",
         ] {
             assert_eq!(bearer(&[value]), Ok(Some("se:cret==".to_owned())), "{value}");
@@ -85,11 +85,11 @@ mod tests {
             &["hush"],
             &["Digest hush"],
             &["Basic hush"],
-            // hush
+            // The base64 text decodes to `hush`, which lacks the colon between user name and password.
             &["Basic aHVzaA=="],
-            // user:
+            // The base64 text decodes to `user:`, which has an empty password.
             &["Basic dXNlcjo="],
-            // user:hush hush
+            // The base64 text decodes to `user:hush hush`, whose password contains a space.
             &["Basic dXNlcjpodXNoIGh1c2g="],
         ] {
             let error = bearer(values).unwrap_err();

@@ -33,7 +33,8 @@ use super::credentials::unauthenticated;
 const LEEWAY_SECONDS: u64 = 30;
 /// Minimum time between two fetches of the issuer's keys.
 const FETCH_INTERVAL: Duration = Duration::from_mins(1);
-/// Replaces [`FETCH_INTERVAL`] while there are no keys at all, since every user is locked out then.
+/// Minimum time between two fetches of the token issuer's public keys while no key is cached. It is shorter than the usual
+/// [`FETCH_INTERVAL`], because no user's token can be verified without keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of verified tokens that are cached to avoid checking their signatures again.

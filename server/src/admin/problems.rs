@@ -13,12 +13,12 @@ const MAX_AMBIGUOUS_NAMES: usize = 200;
 
 #[derive(Serialize)]
 pub(super) struct Problem {
-    /// `missing_tables`, `ambiguous_name`, `unreadable`, or the code of a warning.
+    /// The kind of problem: `missing_tables`, `ambiguous_name`, `unreadable`, or the code of a warning.
     code: &'static str,
     table: Option<String>,
     message: String,
-    /// When a request last encountered the problem. It is `None` for a discovery problem, which lasts until a search no longer
-    /// finds it.
+    /// When a request last encountered the problem, in milliseconds since 1970. It is `None` if table discovery found the
+    /// problem. Such a problem is listed for as long as discovery keeps finding it.
     at_ms: Option<u64>,
 }
 

@@ -36,7 +36,8 @@ pub(super) async fn check(settings: &Settings, access: &AccessSettings) -> Findi
     if expires_at <= UnixTime::now().as_secs() {
         causes.push(format!("it expired at {expiry}; renew it"));
     } else if let Some(ca) = access.ca.as_deref().filter(|_| settings.cluster.is_some()) {
-        // Outside a cluster, the `ca` is for clients' certificates only.
+        // Verify the server's certificate against `ca`, as other cluster nodes will. A standalone server skips this check,
+        // because it uses `ca` only to verify clients.
         causes.extend(check_chain(path, ca).err().map(|error| error.message));
     }
     if let Some(host) = announced_host(settings) {

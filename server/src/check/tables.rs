@@ -72,7 +72,8 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
         if ViewDefinition::is_view(text) {
             findings.problems.push(format!("warm rule {}: {:?} is a view: name one of its tables", rule.name, rule.table));
         }
-        // Other names are skipped, because they may refer to tables that were created with SQL.
+        // Check only tables that are given as a URL or are in an external catalog. Any other name may refer to a table that was
+        // created with SQL, which this check cannot see.
         let is_known = |url: &str| url.contains("://") || engine.catalog().tables().catalogs().parse(url).is_some();
         if TableDefinition::parse(text).is_ok_and(|table| is_known(table.url()) && !is_skipped(table.url())) {
             let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(text) };

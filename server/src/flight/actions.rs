@@ -231,8 +231,9 @@ async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, 
         sql.engine().catalog().tables().names().discover(caller).await;
     }
     let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().catalog().sources_info(caller) };
-    // The Python client, including released versions, sends a wait of 1 ms after it fails to resolve a table name. That name
-    // may belong to a table that listings omit, so include such tables too.
+    // A wait of exactly 1 ms means that the Python client, in any release, has just failed to resolve a table name. Some tables
+    // can be queried but are normally left out of listings. Add these tables, because the client may be looking for one of
+    // them.
     if request.catalog_wait_ms == 1 {
         sources.tables.extend(sql.engine().catalog().tables().names().unlisted(caller));
     }

@@ -258,7 +258,7 @@ impl ListViewExtent {
 /// How precisely the encoded size of view arrays is computed.
 #[derive(Clone, Copy)]
 pub(super) enum Measure {
-    /// Computes an upper bound, which is faster.
+    /// Computes an upper bound on the size, which is faster than computing the exact size.
     AtMost,
     /// Computes the exact size.
     Exactly,

@@ -152,7 +152,8 @@ impl Encoder {
             none => {
                 let schema = &self.format.schema;
                 let mut stream = StreamEncoder::try_new_with_options(schema, self.format.options.clone()).map_err(failed)?;
-                // `arrow-ipc` emits the schema with the first batch. It has already been sent, so discard it with an empty batch.
+                // `arrow-ipc` emits the schema together with the first batch, but the client already has the schema. Encode an
+                // empty batch first, and discard that output.
                 stream.encode(&RecordBatch::new_empty(Arc::clone(schema))).map_err(failed)?;
                 none.insert(stream)
             }

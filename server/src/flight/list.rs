@@ -44,7 +44,8 @@ fn sources_and_tables(sql: &Sql, caller: &Caller) -> EntryPages {
         let split = sql.engine().catalog().tables().names().split_schema(&name, caller);
         table_entry(split.map_or_else(|| name.clone(), |(schema, table)| format!("{schema}.{table}")), location)
     };
-    // Omit the tables in a role's own schema, because they are listed under `scratch://`.
+    // Omit the tables in a role's private schema. They are temporary datasets, and appear in the listing of `scratch://`
+    // instead.
     let in_public = sql.table_names(caller).into_iter().filter(|name| caller.split_schema(name).is_none());
     let own: Vec<ListEntry> = in_public.map(named).collect();
     let catalogs = sql.external_catalogs(caller);

@@ -36,7 +36,8 @@ pub(crate) struct RequestBudget {
     /// Number of bytes reserved. The parent's lock is acquired while this lock is held, never the other way round.
     used: Mutex<usize>,
     capacity: usize,
-    /// Number of bytes that can be reserved before `parent` is charged.
+    /// Number of bytes that this budget can grant by itself. Any bytes beyond these must also be reserved from the `parent`
+    /// budget.
     own: usize,
     parent: Option<Arc<RequestBudget>>,
 }

@@ -181,8 +181,9 @@ pub(super) fn endpoint(engine: &Engine, map: &SlotMap, ticket: Bytes, slot: Slot
     // Omit nodes that cannot read all of this node's sources, because a client does not try another location after a failure.
     let owners = map.owners(slot).filter(|owner| !is_here && engine.cluster().has_own_sources(&owner.id));
     let mut locations: Vec<_> = owners.filter_map(|owner| owner.uri.clone()).map(|uri| Location { uri }).collect();
-    // Clients behind a load balancer cannot reach individual nodes, so also offer to reuse the current connection. An empty
-    // location list has the same meaning, and is left empty because older clients understand it too.
+    // Clients behind a load balancer cannot reach individual nodes, so add the special location that means "reuse the current
+    // connection". If there are no other locations, keep the list empty: an empty list also means "reuse the current
+    // connection", and older clients understand it.
     if !locations.is_empty() {
         locations.push(Location { uri: REUSE_CONNECTION.to_owned() });
     }

@@ -136,7 +136,8 @@ impl SessionCookie {
             let message = "ADBC would lose a setting that is sent as an update: run it as a query, or set the session option";
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
-        // ADBC was offered a cookie when it connected, so a request without one means that cookies are disabled.
+        // Session settings need a cookie. Every ADBC client receives a cookie when it connects. If the client did not send that
+        // cookie back, it has cookies disabled, so reject the setting.
         let has_zone = matches!(&settings.0, Open(Some(zone)) if &**zone != "UTC");
         if self.is_adbc && self.sent.is_none() && (has_zone || settings.1) {
             let name = if has_zone { "TimeZone" } else { "dialect" };
@@ -144,7 +145,8 @@ impl SessionCookie {
             return Err(Error::invalid(format!("invalid value for {name}: a session needs cookies. {advice}")));
         }
         let is_closed = matches!(self.sent_settings, (Open(Some(_)), _) | (Open(None), true)) && matches!(settings.0, Lost(_));
-        // ADBC may store the cookie of an action on another thread, after it has sent its next requests.
+        // ADBC may save the new cookie from a `DoAction` response on another thread. Its next requests can therefore still
+        // carry the old cookie.
         let may_be_late = self.is_adbc && self.method == Method::DoAction && is_changed && matches!(settings.0, Open(_));
         if let Some(sent) = self.sent.as_deref().filter(|_| is_dropped || may_be_late || is_closed) {
             superseded.lock().put(check(sent, &self.caller), settings.clone());

@@ -14,17 +14,18 @@ use super::message::GATHER_BYTES;
 
 /// Values up to this length are stored in their view, longer ones in a buffer.
 const MAX_INLINE_BYTES: u32 = 12;
-/// If a view array's data buffers are at most this many times as large as its views, the buffers are assumed to contain no
-/// values of other arrays.
+/// Threshold for detecting a string view array that is a small slice of a larger array. If the data buffers are more than this
+/// many times as large as the views, the buffers may mostly hold values outside the slice.
 const MAX_HELD_SHARE: usize = 4;
 /// Maximum size of a buffer for copied values, which equals the limit for messages with several rows. A longer value gets its own
 /// buffer.
 const MAX_COPIED_BYTES: usize = 2 << 20;
 
-/// How many unreferenced bytes a message may include in order to avoid a copy.
+/// How much unused data a message may contain. Sending a whole buffer avoids a copy, but also sends bytes that no row refers
+/// to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slack {
-    /// Up to half of the bytes sent may be unreferenced.
+    /// Up to half of the bytes sent may be unused, meaning that no row refers to them.
     Half,
     None,
 }
@@ -134,7 +135,8 @@ pub(super) fn rebase(
                 return Some(0);
             }
             if slack.allows(extent.range(), extent.shown) {
-                // Messages copy small buffers anyway, so the range is copied as a whole.
+                // Copy the whole byte range at once. Sharing it would save nothing, because small buffers are copied anyway
+                // when a message is built.
                 let (index, to) = copies.add(&buffer[extent.start..extent.end]);
                 return Some(shift(old, extent.start, index, to));
             }
@@ -192,9 +194,11 @@ pub(super) fn rebased_bytes(views: &ScalarBuffer<u128>, buffers: &[Buffer], null
     size_of_val::<[u128]>(views) + extents.iter().map(sent).sum::<usize>()
 }
 
-/// Returns a cheap upper bound on [`rebased_bytes`], the size of a view array in a message. The bound normally uses the size of
-/// the data buffers. If the buffers mostly hold other rows' values, it uses twice the length of this array's values, since at
-/// most half of the bytes sent are unreferenced.
+/// Returns a cheap upper bound on [`rebased_bytes`], the size of a view array in a message.
+///
+/// Normally, the bound is the size of the views plus the size of the data buffers. That is far too high for a small slice of a
+/// large array. For a slice, twice the length of its values is used in place of the buffers' size, because a message never has
+/// more unused bytes than used bytes.
 pub(super) fn rebased_bytes_at_most(views: &ScalarBuffer<u128>, buffers: &[Buffer]) -> usize {
     let (held, shown) = (bytes_of(buffers), size_of_val::<[u128]>(views));
     if held <= MAX_HELD_SHARE * shown {

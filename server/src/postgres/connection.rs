@@ -51,8 +51,9 @@ pub(super) struct Connection {
     pub(super) writer: Writer,
     pub(super) budget: Arc<RequestBudget>,
     pub(super) statements: HashMap<String, Statement>,
-    /// The descriptions of recent unnamed statements, keyed by the hashes of their text and of their parameter types.
-    /// asyncpg describes such a statement once, and then parses it again for each run.
+    /// The result columns that the client was sent for recent unnamed statements. The key is the hash of the SQL text and the
+    /// hash of the parameter types. This is needed for asyncpg, which sends `Describe` only once but `Parse` before each
+    /// execution.
     pub(super) unnamed_views: LruCache<(u128, u128), SharedView>,
     /// The name of the portal that the last `Bind` created. It is cleared by any message that does not concern that portal.
     last_bound: Option<String>,
@@ -186,8 +187,8 @@ impl Connection {
         ) {
             self.session.receive();
         }
-        // Buffered responses to `Bind` can be replaced by an error only while later messages concern the same portal. Any other
-        // message makes them final.
+        // Find the portal that this message refers to. The response to the last `Bind` may still be buffered, so that an error
+        // can replace it. That replacement is allowed only until a message arrives that is not about the bound portal.
         let portal = match &request {
             Request::Describe(target) if target.target_type != STATEMENT => Some(target.name.as_deref().unwrap_or_default()),
             Request::Execute(execute) => Some(execute.name.as_deref().unwrap_or_default()),

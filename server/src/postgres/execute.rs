@@ -38,7 +38,8 @@ pub(super) struct Portal {
     snapshots: Option<Snapshots>,
     /// Whether the transaction that created this portal is still open.
     is_new: bool,
-    /// Number of rows that a suspended `FETCH` has yet to send. The portal of the `FETCH` and its cursor share the same `Arc`.
+    /// Number of rows that a suspended `FETCH` has yet to send. The `FETCH` and the cursor that it reads hold the same `Arc`,
+    /// so comparing the pointers shows whether the cursor has moved on since.
     unsent: Option<Arc<u64>>,
     _bytes: RequestBytes,
 }
@@ -297,7 +298,8 @@ impl Connection {
         let count = match (portal.unsent.take(), cursor.unsent.take()) {
             (Some(own), Some(last)) if Arc::ptr_eq(&own, &last) => *own,
             (Some(_), _) => return Err(Failure::new("55000", "the cursor has moved past the rows of this FETCH")),
-            // In PostgreSQL, a cursor moves by the whole count of a `FETCH`, however few of its rows the client takes.
+            // First skip any rows that the client left unread in its previous `FETCH`. In PostgreSQL, `FETCH 100` advances the
+            // cursor by 100 rows even if the client reads only 10.
             (None, abandoned) => {
                 rows.skip(abandoned.map_or(0, |unsent| *unsent), &mut self.writer).await?;
                 count.unwrap_or(u64::MAX)

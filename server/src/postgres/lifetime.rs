@@ -21,7 +21,8 @@ pub(super) struct Lifetime {
     deadline: watch::Sender<Option<Instant>>,
     /// When the client was last told that the connection is ready.
     idle_since: Instant,
-    /// Whether a cursor is being read, or has been read and its client has yet to close it and end the transaction.
+    /// Whether the client is working with a cursor. This stays true after the last row, until the client closes the cursor and
+    /// ends the transaction.
     is_reading: bool,
 }
 

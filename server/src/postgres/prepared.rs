@@ -42,8 +42,8 @@ pub(super) struct Prepared {
     /// For each parameter, whether the client has left its type to the server.
     pub(super) is_inferred: Arc<[bool]>,
     pub(super) view: SharedView,
-    /// Whether the client has sent `Describe` for the statement itself. Its portals must then match that description, even if
-    /// they are described too.
+    /// Whether the client has sent `Describe` for this prepared statement, as opposed to one of its portals. If so, every
+    /// execution must return the columns in that response, even if the client also describes the portal.
     pub(super) is_described: bool,
 }
 
@@ -73,8 +73,10 @@ impl Prepared {
         self.view().description.as_ref().map(|(description, _)| description.clone())
     }
 
-    /// Fails if the last execution with these values had a type mismatch after `BindComplete`. This repeats the error at `Bind`,
-    /// which is the only point at which postgres.js prepares a statement again.
+    /// Fails a `Bind` if the previous execution with the same parameter values failed because its column types had changed.
+    ///
+    /// This applies only if the earlier error was sent after `BindComplete`. The driver postgres.js prepares a statement again
+    /// only if `Bind` itself fails, so the error is repeated here.
     pub(super) fn check_bind(&self, sql: &str) -> Result<()> {
         match self.view().late_failure.take_if(|hash| *hash == xxh3_128(sql.as_bytes())) {
             Some(_) => Err(Failure::outdated()),
@@ -183,8 +185,8 @@ impl Connection {
             if self.widened_entry(statement)?.is_some() {
                 return Err(Failure::outdated());
             }
-            // Ignore planning errors. If a statement cannot be planned without its parameter values, no client can have a
-            // description of it.
+            // Plan the statement to learn which result columns the client was told to expect. A planning error can be ignored:
+            // the client's `Describe` would have failed too, so the client expects no particular columns.
             if statement.description().is_none()
                 && let Ok(Some(description)) = self.planned_description(statement).await
             {
@@ -195,10 +197,11 @@ impl Connection {
         Ok(statement.description())
     }
 
-    /// Widens a portal's column types before they are described to the client, so that they also fit earlier executions of the
-    /// statement that failed with a type mismatch.
+    /// Widens a portal's column types before they are described to the client. If earlier executions of the statement failed
+    /// with a type mismatch, the wider types fit their results too.
     ///
-    /// A client that sends `Describe` for every portal never has such a mismatch, so its types are not widened.
+    /// This does nothing on a connection that has had no mismatch. A client that sends `Describe` for every portal never has a
+    /// mismatch.
     pub(super) async fn widen_for_later_runs(&mut self, statement: &Prepared, rows: &mut Rows) -> Result<()> {
         if self.has_had_mismatch
             && self.widened_entry(statement)?.is_some()

@@ -52,7 +52,7 @@ pub(super) struct Settings {
     /// The values set at login. `RESET` restores these, or else the defaults.
     at_login: Arc<Values>,
     of_session: Arc<Values>,
-    /// The values that last only until the transaction ends.
+    /// The setting values that last only until the transaction ends, as with `SET LOCAL`.
     local: Arc<Values>,
 }
 

@@ -49,7 +49,8 @@ impl Request {
         if self.is_due() { self.renew().map(drop) } else { Ok(()) }
     }
 
-    /// Waits for `work`, and drops it if the caller loses a right meanwhile. Work that is ready at once sets no timer.
+    /// Awaits `work` while periodically rechecking the caller's access rights. If a required right is revoked, this cancels
+    /// `work` and fails. No timer is created if `work` completes on its first poll.
     pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
         let mut work = pin!(work);
         let mut timer = pin!(None);
@@ -90,8 +91,8 @@ impl Request {
                 let Some(message) = self.during(next).await? else { break };
                 let message = message.inspect_err(|error| self.audit_denial(error))?;
                 if number == 1 {
-                    // Write the audit line that precedes the rows, unless the stream ends with this message. A finished stream
-                    // has already written its final audit line.
+                    // Before the first rows are sent, write an audit line saying that the read has started. Skip this line if
+                    // the stream has no further message, because the stream has then already written its final audit line.
                     ahead = messages.next().now_or_never();
                     if !matches!(ahead, Some(None)) {
                         self.announce();
@@ -111,7 +112,8 @@ impl Request {
 
     fn check_needs(&self, renewed: &Caller) -> Result<()> {
         let needs = self.caller.trail(|trail| trail.needs.clone()).unwrap_or_default();
-        // The request fails if the caller has lost any role, because a view that it reads may filter rows with `has_role`.
+        // Check that the caller still has all of its roles. A view can filter rows with `has_role`, so a request that reads a
+        // view must fail if any role was revoked.
         let has_roles = self.caller.role_names().all(|role| renewed.role_names().any(|kept| kept == role));
         let lost = needs.iter().find(|(owner, need)| match owner {
             Some(owner) => !has_roles || renewed.as_owner(owner).is_none_or(|owner| !self.may_read(need, &owner)),

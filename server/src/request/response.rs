@@ -28,7 +28,8 @@ pub(crate) struct Response {
     batches: Mutex<BoxStream<'static, Result<RecordBatch>>>,
     request: Request,
     text: String,
-    /// The error to report if this response is dropped. It is cleared when planning succeeds.
+    /// The error to report when this response is dropped. It starts as a cancellation, and becomes `None` once the statement
+    /// has been planned successfully.
     failure: Option<Error>,
     report: Option<AnswerReport>,
     span: Option<RequestSpan>,
@@ -136,8 +137,8 @@ impl Drop for Response {
         let Some(error) = self.failure.take() else { return };
         let Request { requests, caller, .. } = &self.request;
         count_failure(requests.sql.engine().metrics(), "sql", &error);
-        // Audit the failure even if a failed write has already been audited, because the write's audit line does not include
-        // the SQL statement.
+        // A failed write may already have an audit line, but that line lacks the SQL text. Clear the flag, so that a second
+        // line with the SQL text is written.
         caller.trail(|trail| trail.has_failure_line = trail.refusal.is_some());
         self.request.audit_failure(&error);
         self.ended(Some(error.kind));

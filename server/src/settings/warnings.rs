@@ -39,7 +39,7 @@ const DURATIONS: [&str; 12] = [
     "scratch_repair_delay",
 ];
 
-/// The settings' values as they were written, by key.
+/// The original text of each setting's value before parsing, keyed by the setting's name.
 #[derive(Default)]
 pub(super) struct Written(BTreeMap<String, String>);
 

@@ -249,7 +249,8 @@ async fn nothing_and_too_much_are_as_they_are_elsewhere() {
 /// object has the maximum.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_extreme_hides_no_rows_from_another() {
-    // Each partition has more rows than a batch, so the aggregate sees some before the last object is opened.
+    // Give each partition more than one batch of rows. The aggregate then receives its first batch before the scan opens the
+    // last object.
     let mut objects: Vec<_> = (0..20).map(|at| rows(at * ROWS)).collect();
     // Objects are read in the order of their names, so `9.parquet` is the last.
     objects.swap(9, 19);

@@ -97,7 +97,7 @@ const EXPECTED: [(Cached, [Option<bool>; CAUSES.len()]); 13] = [
     (Cached::Format,       [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, NEW,  NEW,  OLD]),
     (Cached::Identity,     [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   NEW,  NEW,  NEW,  OLD]),
     (Cached::CatalogTable, [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, NEW,  NEW,  OLD]),
-    // A poll of one table must not cost a listing of the whole catalog.
+    // Checking one table for changes must not invalidate the cached list of all tables in the catalog.
     (Cached::CatalogList,  [OLD,    NEW,    NEW,  NEW,  None, None,  None,  NEW,   None, OLD,  NEW,  OLD]),
     // Discovered tables are cached for a whole source, and are invalidated only by `Demand::Check` and `Demand::Drop`.
     (Cached::Discovered,   [NEW,    NEW,    NEW,  NEW,  NEW,  NEW,   NEW,   NEW,   None, OLD,  OLD,  OLD]),
@@ -217,8 +217,8 @@ async fn check(size: usize) {
     let lake = Box::pin(Lake::start(size)).await;
     for (cached, row) in EXPECTED {
         let causes = |expected| CAUSES.into_iter().zip(row).filter(move |(_, cell)| *cell == expected).map(|(cause, _)| cause);
-        // Events that must not invalidate the cache need no table of their own. They are tested on the first table, before the
-        // event that does invalidate it.
+        // These events must leave the cache unchanged, so they can all be tested on one table. The loop runs them on its first
+        // table, before it triggers an event that invalidates the cache.
         let mut harmless = causes(OLD);
         let mut reusable = None;
         for cause in causes(NEW) {

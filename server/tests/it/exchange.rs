@@ -677,8 +677,8 @@ async fn rows_of_views_take_what_they_show() {
     }
 }
 
-/// The client must split its queued requests into messages that the server accepts. The test queues and drops all requests from
-/// one task, so they would otherwise end up in one message.
+/// The client must split a long queue of requests into messages within the server's size limit. The test queues and drops all
+/// requests from one task, so that the client finds them all waiting at once.
 #[tokio::test]
 async fn no_message_is_more_than_the_server_takes() {
     let cache = Cache::start().await;

@@ -250,7 +250,8 @@ async fn who_finds_an_answer_too_old_does_not_wait_for_those_that_do_not() {
 async fn under_always_nobody_but_the_store_is_asked() {
     let two = FooterPair::new(Freshness::Always, 40_000).await;
     assert_eq!((rows(&two.get().await), two.asked()), (40_000, (1, 0)));
-    // A request for a version that the caller has already confirmed may use a peer's footer without a request to the store.
+    // A request that names a specific object version needs no revalidation. It may take the Parquet footer from a peer without
+    // contacting the store.
     let version = two.get().await.version().unwrap().to_string();
     let here = footers();
     two.asked();
@@ -279,7 +280,8 @@ async fn what_was_forgotten_is_not_told_again() {
             advance(Duration::from_secs(1)).await;
             assert_eq!((rows(&two.get().await), two.asked()), (50_000, (1, 1)), "{freshness}");
         }
-        // A peer's footer is accepted if only other objects were invalidated, or if the peer confirmed it after the invalidation.
+        // A Parquet footer from a peer is still accepted in two cases. First, the invalidation was for a different object.
+        // Second, the peer revalidated the footer with the store after the invalidation.
         let two = FooterPair::new(freshness, 40_000).await;
         two.here.invalidate("s3://lake/another.parquet");
         assert_eq!((rows(&two.get().await), two.asked()), (40_000, (0, 1)), "{freshness}");
@@ -325,7 +327,7 @@ async fn what_a_listing_says_is_current_may_be_told_however_old_it_is() {
     assert_eq!((get(&version).await, two.asked()), (40_000, (0, 0)), "a request goes by its listing, however long it takes");
     let unlisted = two.here.get(&two.object, None, |_| two.told(Duration::ZERO, |told| told), &Arc::default()).await.unwrap();
     assert_eq!((rows(&unlisted), two.asked()), (40_000, (1, 0)), "for others the listing is as old as the bound");
-    // A peer's footer is not used if the listing names another version.
+    // The peer's cached footer must not be used if the store's listing reports a different version of the object.
     two.here.invalidate(URL);
     assert_eq!((get(&Version::ETag("\"another\"".into())).await, two.asked()), (40_000, (1, 1)));
 }
@@ -370,8 +372,8 @@ async fn every_bit_of_a_footer_may_be_wrong() {
             });
             PeerFooter { tail: flipped.collect(), ..told }
         };
-        // No checksum reveals the flipped bit at this level.
-        // The footer is either accepted, or fails to parse and is read from the store.
+        // The footer from the peer has no checksum, so the flipped bit may go unnoticed. If the footer fails to parse, it is
+        // read from the store instead. The request must succeed in both cases.
         let here = footers();
         let of_peers = |_: PeerFooterQuery| two.told(Duration::ZERO, flip);
         let got = here.get(&two.object, None, of_peers, &Arc::new(ScanMeter::default())).await;

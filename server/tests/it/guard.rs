@@ -155,8 +155,8 @@ async fn a_busy_filter_holds_up_no_other_scan_and_ends_with_its_client() {
 #[tokio::test(flavor = "multi_thread")]
 async fn levenshtein_is_computed_in_slices_or_refused() {
     let lake = Lake::start().await;
-    // The Levenshtein distance between two runs of the same letter is the difference of their lengths. At these lengths, the
-    // function is evaluated two rows at a time.
+    // The distances are 0, 1 and 2, because the strings differ only in length. The strings are so long that the server
+    // evaluates only two rows at a time, so three rows test the splitting.
     let sliced = "SELECT string_agg(CAST(levenshtein(repeat('a', 2400 + value), repeat('a', 2400)) AS VARCHAR), '' ORDER BY value) \
         FROM range(0, 3)";
     assert!(text(&mut lake.client(), sliced).await.contains("| 012 "));

@@ -158,8 +158,8 @@ async fn a_value_of_64_mib_arrives() {
     let rows = table(Arc::new(StringArray::from(texts(ROWS, 64 << 20))));
     let cache = serve(&rows, Compression::SNAPPY).await;
     check_routes(&cache.server, &rows).await;
-    // With only the large row in the row group, the mean row size is too large for sending column chunks in their cached
-    // encoding.
+    // Test a row group that holds only the large row. Its average row size is so large that the server must send Arrow batches,
+    // although the client requests encoded column chunks.
     let alone = rows.slice(LARGE, 1);
     cache.store.put("alone.parquet", parquet(&alone, Compression::SNAPPY, 1)).await;
     let scan = cache.client.scan("s3://lake/alone.parquet").transfer(Transfer::Chunks);
@@ -169,8 +169,8 @@ async fn a_value_of_64_mib_arrives() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_rows_pass_between_servers() {
-    // The large row exceeds a stream's flow control window and the memory of a partial aggregate. The table has many rows,
-    // because a statement over few rows is not distributed across nodes.
+    // One row has 33 MiB. That is more than a stream's flow control window, and more than a partial aggregate may hold in
+    // memory. The other rows are needed because a statement over few rows would run on only one node.
     let rows = table(Arc::new(StringArray::from(texts(40_000, 33 << 20))));
     let file = parquet(&rows, Compression::UNCOMPRESSED, 4_000);
     for (name, sql_one_node) in [("large-rows-owners", ByteSize::gib(1)), ("large-rows-stages", ByteSize::b(1))] {
@@ -178,7 +178,8 @@ async fn large_rows_pass_between_servers() {
         three.store.put("large.parquet", file.clone()).await;
         until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(3))).await;
         for server in &three.servers {
-            // The two clusters differ only in how they run statements.
+            // Test plain scans on only one of the two clusters. The clusters differ only in how they run SQL, which does not
+            // affect scans.
             if sql_one_node > ByteSize::b(1) {
                 assert_rows(&plain(server, "").await, &rows, "scan");
                 assert_rows(&plain(server, r#", "rows": [77]"#).await, &rows.slice(LARGE, 1), "rows");

@@ -30,7 +30,8 @@ async fn accounted_bytes_stay_bounded_under_churn() {
             let stats = engine.stats();
             highest.0 = highest.0.max(stats.resident_bytes);
             highest.1 = highest.1.max(stats.resident_bytes + stats.in_flight_bytes + stats.streaming_bytes);
-            // The total has some slack, because a reader's bytes are counted a moment before room is made for them.
+            // Allow the total to exceed the memory limit slightly. A reader's memory is counted first, and entries are evicted
+            // to make room for it a moment later.
             assert!(highest.0 <= 6 << 20 && highest.1 <= 34 << 20, "{highest:?}");
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }

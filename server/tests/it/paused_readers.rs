@@ -112,7 +112,8 @@ async fn who_takes_nothing_for_long_is_ended() {
     let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
     let ticket = arrow_flight::Ticket { ticket: format!("{{\"url\": \"{}\"}}", url(0)).into() };
     let mut stream = FlightServiceClient::new(channel).do_get(ticket).await.unwrap().into_inner();
-    // Read only two messages. The idle timeout starts with the second message, so it could expire before a third is read.
+    // Read only two messages. The server starts its timeout for idle readers at the second message, so reading a third message
+    // could fail.
     for _ in 0..2 {
         assert!(stream.message().await.unwrap().is_some());
     }

@@ -226,8 +226,8 @@ async fn nobody_waits_for_the_memory_of_another_server() {
     store.put("u.parquet", file(0, 250_000, 250_000, 2)).await;
     let owner = Owner::over(&small, store).await;
     let user = Client::connect(&owner.uri()).await.unwrap();
-    // Open the larger object second. The server expects an object to be about as large as the previous object. If the guess is
-    // right, it reads the whole object along with the footer, which takes memory.
+    // Open the small object first. The server guesses an object's size from the previous object. If the guess is large enough,
+    // it reads the whole object along with the footer, which would use up memory here.
     user.info(URL).await.unwrap();
     user.info("s3://lake/u.parquet").await.unwrap();
     owner.hold().await;
@@ -288,7 +288,8 @@ async fn what_is_read_by_a_wrong_footer_is_nothing_to_the_right_one() {
     let owner = Owner::of(node("wrong-footer", &[]), compressed()).await;
     drop(owner.server.engine().info(URL, &Caller::everybody()).await.unwrap());
     let asking = NonOwner::new(&settings(), owner.uri()).await;
-    // This scan is planned with the wrong footer from the peer, and runs only after the server has detected that error.
+    // The peer supplies a wrong Parquet footer, and this scan is planned with it. The scan runs last, after another scan has
+    // revealed that the footer is wrong.
     let late = asking.plan(ScanRequest::new(URL)).await.unwrap();
     let passing = asking.plan(ScanRequest { populate: Populate::Never, ..ScanRequest::new(URL) }).await.unwrap();
     for plan in [passing, late] {

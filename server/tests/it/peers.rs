@@ -519,8 +519,8 @@ async fn a_pull_ends_when_its_node_is_lost() {
     let uri = format!("grpc+tcp://{}", mute.local_addr().unwrap());
     let second = start(&Settings { advertise: Some(uri), ..node("lost", &[&first]) }, &store).await;
     let map = converged(&[&first, &second]).await;
-    // Pick an object whose first two row groups have different owners.
-    // The first server owns the footer, so it need not wait for it.
+    // Pick an object name for which the first server owns row group 0 and the second server owns row group 1. The first server
+    // must own the footer too, so that reading the footer does not wait for the second server.
     let is_own = |name: &str, part| map.owner(Slot::of(&format!("s3://lake/{name}"), part)).id == first.cluster().node_id();
     let is_shared =
         |name: &String| is_own(name, Part::Footer) && is_own(name, Part::RowGroup(0)) && !is_own(name, Part::RowGroup(1));

@@ -62,8 +62,8 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
     let writers = [
         (usual(), 50),
         (usual().set_writer_version(WriterVersion::PARQUET_2_0), 50),
-        // Pages are twice as long as estimated, so each column is read again with a range four times as long.
-        // A third read would fetch the whole column.
+        // These Parquet pages are twice as large as the server estimates, so its first read of each column is too short. The
+        // second read is four times as long, and must be enough. A third read would fetch the whole column.
         (
             usual().set_dictionary_enabled(false).set_data_page_size_limit(2 << 20).set_data_page_row_count_limit(ROWS as usize),
             75,
@@ -88,8 +88,8 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
                 assert_eq!(first(limit).await, table.slice(0, limit as usize));
             }
             assert_eq!(cache.store.take_reads(), []);
-            // Caching only a column's first pages does not count as resident, so only short columns, which were read whole, are
-            // reported. An eviction removes the cached first pages too.
+            // `info` reports a column as cached only if the whole column is cached. The scans read only the first pages of long
+            // columns, so only short columns are reported. Evicting the object must remove those first pages too.
             let infos = cache.server.engine().info(URL, &Caller::everybody()).await.unwrap();
             // Compare compressed bytes, because the bytes in memory depend on whether the columns have been encoded yet.
             let columns = infos.try_collect::<Vec<_>>().await.unwrap().remove(0).columns;
@@ -165,8 +165,8 @@ async fn previews_of_long_values_have_fewer_rows() {
         limited(5).await;
         let resident = cache.settled().await.resident_bytes;
         assert!(resident < 32 << 20, "{resident} bytes of previews");
-        // This limit is within the number of leading rows that the server usually caches. But fewer rows were cached here,
-        // because the values are long.
+        // A scan with a small limit normally caches enough leading rows to serve a limit of 100 too. These values are long, so
+        // fewer rows were cached. The scan must still return all 100 rows.
         limited(100).await;
         cache.client.evict(URL).await.unwrap();
     }

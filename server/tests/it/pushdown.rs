@@ -62,8 +62,8 @@ fn table() -> RecordBatch {
     let lists =
         ListArray::from_iter_primitive::<Int64Type, _, _>((0..ROWS).map(|row| Some((0..row % 4).map(Some).collect::<Vec<_>>())));
     let codes: DictionaryArray<Int32Type> = (0..ROWS).map(|row| (!null(row)).then(|| words[(row / 100 % 5) as usize])).collect();
-    // The fields of a NULL struct are NULL too, because `get_field` exposes the values under a NULL, which
-    // Parquet does not store.
+    // Where the struct is NULL, make its fields NULL too. `get_field` returns a field's value even in a NULL struct, but
+    // Parquet does not store that value. The results in memory and from Parquet would otherwise differ.
     let is_point = |row: i64| row % 5 != 2;
     let x: ArrayRef = Arc::new((0..ROWS).map(|row| maybe(row, row % 11).filter(|_| is_point(row))).collect::<Int64Array>());
     let y = (0..ROWS).map(|row| is_point(row).then(|| words[(row % 5) as usize]));
@@ -96,8 +96,8 @@ fn filters() -> impl Strategy<Value = String> {
         literal("text", vec!["'row 7'", "'row 2999'", "'row'", "'s'"]),
         literal("price", vec!["0", "12.34", "29.99", "100"]),
         literal("day", vec!["DATE '2023-12-09'", "DATE '2024-06-01'", "DATE '2030-01-01'"]),
-        // The literals have no offsets, because plain DataFusion, the oracle, treats even a literal with an offset as a local
-        // time in the column's zone.
+        // Use no UTC offsets in these literals. The expected results come from plain DataFusion, which treats even a literal
+        // with an offset as a local time in the column's zone.
         literal("at", vec!["TIMESTAMP '1970-01-01T10:00:00'", "TIMESTAMP '1970-01-02T19:00:00'"]),
     ];
     let comparison = (side.clone(), op, any::<bool>()).prop_map(|((column, value), op, swapped)| {

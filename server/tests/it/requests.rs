@@ -15,7 +15,8 @@ const URL: &str = "s3://lake/t.parquet";
 async fn two_hundred_clients_of_a_cold_object_cost_what_one_costs() {
     let cache = Cache::start().await;
     cache.store.put("t.parquet", file(0, 40_000, 10_000, 4)).await;
-    // The copy is in another directory, so that the size of one object does not affect how the other is read.
+    // Put the copy in another directory. The server predicts an object's size from its neighbours, and that would change the
+    // number of reads.
     cache.store.put("one/t.parquet", file(0, 40_000, 10_000, 4)).await;
     cache.values("s3://lake/one/t.parquet", "c0").await.unwrap();
     let alone = cache.store.take_reads().len();
@@ -51,9 +52,9 @@ async fn small_objects_are_read_whole_once_their_directory_is_known() {
         cache.values(&url, "c0").await.unwrap();
         reads.push(cache.store.take_reads().len());
     }
-    // A small object takes 1 read if it is fetched whole, and otherwise 5 (the footer and four row groups). The large object
-    // takes 61 reads (its tail and its row groups). The server expects small objects until it has read as many large objects as
-    // small ones.
+    // A small object takes 1 read if the server expects it to be small and fetches it whole. Otherwise it takes 5 reads: the
+    // footer and four row groups. The large object always takes 61 reads. The server expects a small object as long as it has
+    // read more small objects than large ones.
     assert_eq!(reads, [5, 1, 61, 1, 61, 61, 5]);
     let values = cache.values("s3://lake/b.parquet", "c3").await.unwrap();
     assert_eq!((values.len(), cache.store.take_reads().len()), (40_000, 4), "what came whole is not kept beyond its first use");
@@ -110,7 +111,7 @@ async fn most_of_a_large_answer_is_not_copied_by_the_client() {
     let whole = shared(client.scan(URL)).await;
     drop(client);
     assert_eq!(whole.len(), 30);
-    // A body that the connection reads to an unaligned address is copied as well.
+    // Not every batch can avoid a copy: a message body that arrives at an unaligned address has to be copied.
     let count = whole.iter().filter(|shared| **shared).count();
     assert!(count >= 20, "{count} of 30 bodies stayed where they came");
     assert_eq!(shared(cache.client.scan(URL).columns(["c0"]).limit(8_192)).await, [false], "small ones are copied");

@@ -207,7 +207,7 @@ async fn files_that_drifted_are_adapted_as_natively() {
         let columns = columns.into_iter().map(|(name, column)| (name, column, true));
         sessions.cache.store.put(key, written(&RecordBatch::try_from_iter_with_nullable(columns).unwrap())).await;
     }
-    // The directory name `k=7` must not become a value of the table's column `k`, which is not a partition column.
+    // The column `k` is an ordinary column, not a partition column. It must not get the value 7 from the directory name `k=7`.
     let fields = [("id", DataType::Int64), ("name", DataType::Utf8View), ("more", DataType::Float64), ("k", DataType::Int64)];
     let schema = Schema::new(fields.map(|(name, data_type)| Field::new(name, data_type, true)).to_vec());
     sessions.register("d", "s3://lake/d/", ParquetReadOptions::default().schema(&schema)).await;

@@ -242,7 +242,8 @@ async fn what_all_nodes_read_is_told() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_merge_sorted_rows_without_waiting_for_each_other() {
-    // With this memory, little more than one message is buffered between two nodes, while each partition has a megabyte.
+    // Use so little SQL memory that the buffer between two nodes holds barely more than one message. Each partition has a
+    // megabyte of rows, so the buffers fill up.
     let three = spread_with("sorted", |settings| Settings { sql_memory: ByteSize::mib(16), ..spreading(settings) }).await;
     for statement in SORTED {
         let before = tasks(&three);
@@ -442,7 +443,8 @@ async fn a_node_that_drains_finishes_its_tasks() {
     // Expect five reads of the draining node's output: both peers read both join inputs, and the coordinating node reads the
     // counts.
     let asked = until("all have asked for its rows", || engine.metrics().stage_reads.get() == 5);
-    // Wait for less than a minute. After a minute, the peers would request the rows even if the node were not draining.
+    // The peers must request a draining node's rows immediately. They would request the rows after a minute in any case, so
+    // this timeout must be shorter than a minute.
     tokio::time::timeout(Duration::from_secs(45), asked).await.expect("a node that drains is asked at once");
     let release = async {
         until("it takes no new calls", || std::net::TcpStream::connect(address).is_err()).await;

@@ -66,8 +66,8 @@ async fn many_files_are_read_in_few_requests() {
     let before = plans();
     let sum = "SELECT sum(c0 * part) FROM 's3://lake/t/' WHERE c0 >= 25 AND c0 < 975";
     assert_eq!(numbers(&cache, sum).await, [ids().sum::<i64>()]);
-    // The bound on the number of scan plans allows for two lookups of the table, and for one or two groups of consecutive files
-    // per partition.
+    // Check that scans are not planned once per file. The limit allows two plans for looking up the table, and one or two plans
+    // for each partition, which plans consecutive files together.
     let partitions = std::thread::available_parallelism().unwrap().get() as u64;
     assert!(plans() - before <= 3 + partitions, "{} plans", plans() - before);
     let rows = "SELECT c0 FROM 's3://lake/t/' WHERE c0 >= 25 AND c0 < 975 AND part = 1 ORDER BY c0";

@@ -10,12 +10,12 @@ use crate::{Share, lock};
 
 /// The memory limit of all jobs together, in bytes, while no [`Allowance`] exists.
 const DEFAULT_LIMIT_BYTES: usize = 512 << 20;
-/// Maximum size of a small job, in bytes. Small jobs may together exceed the limit by [`SMALL_JOBS_BYTES`], so they neither wait
-/// nor fail because of a large job.
+/// A job counts as small if it uses at most this many bytes. Small jobs may together exceed the global memory limit by
+/// [`SMALL_JOBS_BYTES`]. A large job that fills the limit therefore cannot make small jobs wait or fail.
 const SMALL_JOB_BYTES: usize = 8 << 20;
 const SMALL_JOBS_BYTES: usize = 64 << 20;
-/// The fraction of the global memory limit, in eighths, that one user's jobs may allocate without reserving it from another
-/// budget. The result is raised to at least `MIN_OWNER_BYTES`. The rest stays available to other users, even if this user's
+/// One user's jobs may allocate this many eighths of the global memory limit, or `MIN_OWNER_BYTES` if that is more. Memory that
+/// the jobs have reserved from another budget does not count. The remainder stays available to other users, even if this user's
 /// jobs get stuck.
 const OWNER_EIGHTHS: usize = 5;
 const MIN_OWNER_BYTES: usize = 512 << 20;
@@ -25,7 +25,8 @@ const MIN_OWNER_HEADROOM_BYTES: usize = 64 << 20;
 /// Maximum time that an allocation waits for stopped jobs to free their memory. `WAIT_STEP` is the polling interval.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 const WAIT_STEP: Duration = Duration::from_millis(2);
-/// Flag bit in an account's byte count. It is set once the account's bytes no longer count in the total.
+/// Flag bit in a job's byte counter that marks its memory account as closed. The bytes of a closed account no longer count
+/// towards the total of all jobs.
 const CLOSED: usize = 1 << (usize::BITS - 1);
 
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -223,7 +224,8 @@ impl Account {
             return false;
         }
         let limit = owner_limit_bytes();
-        // Query operators often reserve memory before they allocate it, so growth within the unused reservation does not count.
+        // Query operators often reserve memory before they allocate it. This limit applies only to unreserved memory, so
+        // subtract the bytes that the job has reserved but not yet allocated.
         let growth = growth.saturating_sub(self.declared_bytes.load(Relaxed).saturating_sub(self.bytes()));
         allocated_bytes() + growth <= limit
             || self.make_room(growth, limit, |account| (account.owner == self.owner).then(|| account.undeclared_bytes()))

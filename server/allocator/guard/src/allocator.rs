@@ -16,7 +16,8 @@ use crate::{Guard, exempt, initializer, pause, scheduler};
 const LARGE_BLOCKS_GROWTH: usize = 4 << 20;
 const PLAIN_BLOCKS_GROWTH: usize = 8 << 20;
 const ALL_BLOCKS_GROWTH: usize = 32 << 20;
-/// Minimum size of an inner node of a `BTreeMap`, in bytes. An insertion cannot safely unwind from the allocation of such a node.
+/// Minimum size of an inner node of a `BTreeMap`, in bytes. Failing an allocation of this size or more is risky: if the
+/// allocation is such a node, the map's insertion cannot unwind safely.
 const MIN_TREE_NODE_BYTES: usize = 120;
 
 /// Total bytes that a stopped job may still allocate inside `Once` and `LazyLock` initializers, including bytes that it frees
@@ -195,8 +196,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Accounted<A> {
         let mut old_charge = blocks::untrack(block);
         let old_layout = old_charge.as_ref().and_then(|_| tracked(layout)).unwrap_or(layout);
         let admission = self.admit(new_layout, layout.size(), old_charge.as_ref().map_or(0, Charge::bytes));
-        // Release the old block's charge first, so that a reallocation counts only its growth. The new pages beyond the copied
-        // data are not resident yet.
+        // Subtract the old block from the job's memory usage first, so that the two blocks are not counted together. Both
+        // blocks may exist briefly, but the unwritten part of the new block uses no physical memory yet.
         if let (Admission::Tracked(_), Some(charge)) = (&admission, &mut old_charge) {
             charge.release();
         }

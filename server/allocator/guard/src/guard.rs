@@ -144,7 +144,8 @@ impl Guard {
             (Some(made), None) => Ok(made),
             (_, cause) => {
                 let cause = cause.unwrap_or(Stop::Panicked);
-                // The allocator can mark the job as stopped, but cannot wake the tasks that wait for the stop.
+                // Call `stop` even if the allocator has already marked the job as stopped. The allocator cannot wake the tasks
+                // that wait for the job to stop, and this call does.
                 self.stop(cause);
                 Err(cause)
             }

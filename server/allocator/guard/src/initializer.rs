@@ -34,8 +34,9 @@ fn markers() -> &'static [usize] {
     MARKERS.get_or_init(|| {
         let mut markers = Vec::new();
         black_box(Once::new()).call_once(|| markers = return_addresses());
-        // Keep the return addresses that `call_once` added to the stack. This code itself runs in an initializer, so the wanted
-        // addresses occur in both traces. Therefore remove only one occurrence for each address of the outer trace.
+        // `markers` is a stack trace from inside `call_once`. Subtract a trace from outside, which leaves the addresses that
+        // `call_once` added. Remove only one occurrence of each address: this code itself runs inside a `OnceLock`, so the
+        // outside trace also contains the wanted addresses once.
         for outside in return_addresses() {
             markers.iter().position(|&inside| inside == outside).map(|at| markers.swap_remove(at));
         }

@@ -19,8 +19,8 @@ use crate::armed::with_armed;
 use crate::initializer;
 use crate::kernel::{self, ThreadClock};
 
-/// CPU time that a thread must spend without calling the allocator before it may sleep in the signal handler. This is far longer
-/// than any lock is held.
+/// CPU time that a thread must spend without calling the allocator before the signal handler may put the thread to sleep. No
+/// lock is held for nearly this long, so the thread will not sleep while holding a lock.
 pub(crate) const QUIET: Duration = Duration::from_millis(5);
 /// Duration of one sleep, which is a little less than a tick of the watchdog.
 const PAUSE: Duration = Duration::from_micros(24_500);
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_micros(24_500);
 thread_local! {
     /// Whether the thread has called the allocator since the last signal.
     static HAS_CALLED_ALLOCATOR: AtomicBool = const { AtomicBool::new(true) };
-    /// The thread's CPU time, in microseconds, at the last signal that followed a call to the allocator.
+    /// The thread's CPU time, in microseconds, when the signal handler last found that the thread had called the allocator.
     static QUIET_SINCE_US: AtomicU64 = const { AtomicU64::new(0) };
     static IS_DUE: AtomicBool = const { AtomicBool::new(false) };
 }

@@ -15,7 +15,7 @@ pub(crate) struct Progress {
 #[derive(Debug)]
 struct Poll {
     clock: ThreadClock,
-    /// The clock's reading when the job's memory last reached a new minimum.
+    /// The thread's CPU time when the stopped job's memory usage last fell to a new minimum.
     since: Option<Duration>,
 }
 
@@ -37,8 +37,10 @@ impl Progress {
         self.stopped_at.map_or(Duration::ZERO, |stopped_at| now.saturating_duration_since(stopped_at))
     }
 
-    /// Records that the stopped job holds `bytes`. Returns the most CPU time that any one poll has used while the job freed no
-    /// memory.
+    /// Measures whether a stopped job is stuck. `bytes` is the memory that the job holds now.
+    ///
+    /// Each running poll of the job has a CPU timer, which restarts whenever `bytes` reaches a new minimum. Returns the highest
+    /// reading of these timers.
     pub(crate) fn look(&mut self, now: Instant, bytes: usize, read: impl Fn(ThreadClock) -> Duration) -> Duration {
         self.stopped_at.get_or_insert(now);
         if self.lowest_bytes.is_none_or(|lowest| bytes < lowest) {

@@ -177,7 +177,7 @@ pub(crate) fn trim(now: Instant) -> bool {
     let mut idle = lock(&IDLE);
     let mut surplus = idle.len().saturating_sub(KEPT_RUNTIMES);
     let is_needless = |(workers, since): &mut (Workers, Instant)| {
-        // A library may have left a cleanup task on the runtime, which must finish first.
+        // Shut down only runtimes without live tasks, because a library may still be running a cleanup task there.
         let ends =
             (workers.is_demoted() || surplus > 0 && now - *since >= MAX_IDLE) && workers.runtime.metrics().num_alive_tasks() == 0;
         surplus = surplus.saturating_sub(usize::from(ends));

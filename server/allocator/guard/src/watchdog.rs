@@ -65,7 +65,7 @@ fn watch() {
     }
 }
 
-/// The last line of defence, which stops one job at a time while the process exceeds its limit on resident memory.
+/// Enforces the process's limit on resident memory. While the process is over the limit, this stops one job at a time.
 #[derive(Default)]
 pub(crate) struct ResidentGuard {
     next_stop_at: Option<Instant>,

@@ -44,11 +44,13 @@ fn a_slot_that_moved_twice_came_from_both() {
         });
         owners.collect::<Vec<_>>()
     };
-    // If the previous owner has been running for long, it has the hot data, so it is the only node listed.
+    // A node that has owned a slot for a long time has all of the slot's hot data. The list of previous owners therefore has
+    // only that node.
     for (previous, earlier) in chains((2..7).map(|node| since(node, 0)).collect()) {
         assert_eq!(previous, earlier[..1]);
     }
-    // If the previous owner joined just before this node, the owner before it is listed too.
+    // Node 6 joined only recently, and may have little data cached. For slots that node 6 owned, the list of previous owners
+    // also includes the owner before node 6.
     let newcomer = uuid(6).to_string();
     for (previous, earlier) in chains((2..6).map(|node| since(node, 0)).chain([since(6, 19)]).collect()) {
         assert_eq!(previous, earlier[..if earlier[0].id == newcomer { 2 } else { 1 }]);
@@ -133,7 +135,8 @@ fn a_slot_that_is_new_here_came_from_its_owner() {
     for &(slot, from) in &mine {
         assert_eq!(uuid(from.unwrap()).to_string(), seen.map.owner(slot).id);
     }
-    // A node that becomes active without first seeing the other nodes' slot map derives the same previous owners.
+    // Repeat the join, but let the node become active as soon as it sees the other nodes. It must compute the same previous
+    // owner for each slot.
     let at_once = follow(&alone, &View::new([member(ME), member(2), member(3)]), now);
     assert_eq!(previous(&at_once, now), mine);
 

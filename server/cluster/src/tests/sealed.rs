@@ -111,7 +111,8 @@ async fn a_datagram_counts_once() {
     let (length, _) = tap.recv_from(&mut buffer).await.unwrap();
     let recorded = &buffer[..length];
     tap.send_to(recorded, node.address()).await.unwrap();
-    // The first replay of the datagram gets a response, which can only be decrypted with the secret.
+    // The node has not seen the recorded datagram before, so it responds. The response is encrypted, and is useless without the
+    // cluster secret.
     let mut answer = vec![0; 65_507];
     loop {
         let (_, from) = tap.recv_from(&mut answer).await.unwrap();

@@ -86,8 +86,8 @@ pub(super) fn find(settings: &AwsSettings) -> Result<RenewedKeys, String> {
 
     let mut variables = settings.variables.clone();
     for (key, name) in CHAIN_VARIABLES {
-        // Pass only the role from the environment to the provider chain. A role that is configured on the source is assumed
-        // afterwards, using the credentials from the chain.
+        // If the source configures its own IAM role, do not pass that role to the AWS credential chain. The chain gets only the
+        // role from the environment. The source's role is assumed later, with the credentials that the chain returns.
         let value = if key == Key::RoleArn && role.is_some() { options.inherited(key) } else { options.get(key) };
         match value {
             Some(value) => variables.insert(name.to_owned(), value.to_owned()),
@@ -108,7 +108,8 @@ pub(super) fn find(settings: &AwsSettings) -> Result<RenewedKeys, String> {
     if let Some(profile) = options.extra(PROFILE) {
         variables.insert("AWS_PROFILE".to_owned(), profile.to_owned());
     } else if has_keys || has_own_issuer || has_web_identity && !variables.contains_key("AWS_PROFILE") {
-        // Hide the profile files, because the chain would otherwise prefer the default profile.
+        // Hide the AWS profile files. The SDK's credential chain would otherwise prefer the default profile to the credentials
+        // that are configured here.
         variables.remove("AWS_PROFILE");
         variables
             .extend(["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name.to_owned(), "/dev/null".to_owned())));

@@ -73,7 +73,7 @@ struct RenewalState {
 }
 
 impl RenewalState {
-    /// Makes the next request wait for a renewal.
+    /// Marks the credentials as expired, so that the next request waits for new credentials.
     fn expire(&mut self) {
         self.renew_at = Instant::now();
         self.usable_until = self.renew_at;

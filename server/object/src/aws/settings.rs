@@ -50,7 +50,8 @@ impl AwsSettings {
         // A profile file that cannot be parsed is reported later, when credentials are looked up in it.
         let profiles = uses_profile.then(|| profiles(&variables, own_profile.clone()).ok()).flatten();
         let of_profile = |name: &str| profiles.as_ref().and_then(|profiles| profiles.get(name));
-        // A profile that the source names counts as one of its options, so that profile overrides the environment variables.
+        // The order of precedence is: the source's own options, an AWS profile that the source names, environment variables,
+        // and last a profile that the source does not name.
         let choose = |keys: [Key; 2], of_profile: Option<&str>| {
             let own = keys.iter().find_map(|key| options.own(*key)).or(of_profile.filter(|_| own_profile.is_some()));
             own.or_else(|| keys.iter().find_map(|key| options.inherited(*key))).or(of_profile).map(str::to_owned)

@@ -42,15 +42,15 @@ const MAP_STEP_BYTES: usize = 128 << 10;
 /// A reader that waits for ranges of an object.
 struct RangeWaiter<T> {
     who: T,
-    /// Number of parts that the reader's ranges were split into at request boundaries.
+    /// Total number of parts that this reader waits for. A byte range has one part for each store request that it spans.
     parts: usize,
-    /// The parts that have arrived so far.
+    /// The parts of the requested byte ranges that have arrived so far.
     read: Vec<RangePart>,
 }
 
 /// The part of a range that one request reads.
 struct RangePart {
-    /// The index of the waiter, and the index of the range among that waiter's ranges.
+    /// Identifies the requested byte range that this part belongs to, as (index of the reader, index of that reader's range).
     of: (usize, usize),
     range: Range<u64>,
     /// This part's slice of the whole range's buffer. It is filled as bytes arrive.

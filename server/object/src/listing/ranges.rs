@@ -21,14 +21,14 @@ use super::splits::Outlook;
 pub(super) const MAX_RANGES: usize = 32;
 /// Number of open ranges at which the listing stops spending requests on finding more split points.
 const ENOUGH_RANGES: usize = 8;
-/// Key ranges are split further only while at most one range has been wasted per this many listed pages. A range is wasted if
-/// it turns out to be empty, or to start at the same key as another range.
+/// Limits wasted requests in a parallel listing, which splits the keys into ranges. A range is wasted if it is empty, or starts
+/// at the same key as another range. Splitting pauses while there is more than one wasted range per this many pages.
 const PAGES_PER_WASTED_RANGE: usize = 4;
 
 /// The keys returned by one round of concurrent list requests.
 pub(super) struct Round {
     pub(super) objects: Vec<ObjectMeta>,
-    /// The key up to which all keys have been found. `None` in the last round.
+    /// How far the listing has progressed: all keys up to this key have been returned. `None` once the listing is complete.
     pub(super) passed: Option<String>,
 }
 
@@ -104,7 +104,8 @@ pub(super) fn rounds<'a>(
 struct RangeListing {
     /// The ranges, in key order.
     ranges: Vec<KeyRange>,
-    /// The identity of the first object of each range, except for the first range.
+    /// The path and size of the first object in each key range, except the first range. A range ends when its listing reaches
+    /// the first object of another range.
     firsts: HashSet<(Path, u64)>,
     pages: usize,
     unsplit_pages: usize,
@@ -123,7 +124,8 @@ impl RangeListing {
     /// Processes one response for each range. Returns the listed objects, without those that belong to a later range.
     fn take(&mut self, responses: Vec<Option<Response>>) -> object_store::Result<Vec<ObjectMeta>> {
         let mut ranges: Vec<_> = std::mem::take(&mut self.ranges).into_iter().zip(responses).collect();
-        // Go through the ranges in reverse, so that if two ranges have the same first key, the later range continues.
+        // If two key ranges begin with the same key, only the range that is visited first stays open. That must be the later
+        // range, so visit the ranges in reverse.
         ranges.reverse();
         ranges.retain_mut(|(range, response)| {
             let Some((page, _)) = response.as_ref().filter(|_| range.is_new) else { return true };
@@ -133,7 +135,8 @@ impl RangeListing {
                 self.wasted_ranges += 1;
                 range.is_open = false;
             }
-            // Drop a range without a first key, because its start cannot be recognized. The preceding range covers its keys.
+            // Discard a key range that returned no first key. The preceding range stops only at such a key, so it now continues
+            // and lists any keys of the discarded range.
             first.is_some()
         });
         let mut found = Vec::new();
@@ -166,7 +169,8 @@ impl RangeListing {
             let end = self.ranges.get(at + 1).and_then(|next| next.after.clone());
             let range = &mut self.ranges[at];
             if range.is_open && room > 0 {
-                // The end of the keys is unknown, so the number of guessed split points grows with the pages read so far.
+                // The total number of keys is unknown, so a guessed split point may lie past the last key. Allow only one guess
+                // for every two pages listed so far.
                 let guesses = if has_enough && end.is_some() { 0 } else { self.pages / 2 };
                 let parts = range.outlook.split(end.as_deref(), room, guesses);
                 room -= parts.len();

@@ -11,13 +11,14 @@
 use object_store::ObjectMeta;
 use object_store::list::PaginatedListResult;
 
-/// Target size of each key range when a listing is split, in quarters of a listing page. The target is just under four pages,
-/// because whatever a range's last page returns beyond the range's end is wasted.
+/// Target size of each key range in a parallel listing, in quarters of a page: 15 means 3.75 pages. A range of slightly more
+/// than four pages would need a fifth request, whose result would be mostly wasted.
 const PART_QUARTERS: usize = 15;
-/// Number of listing pages within one directory after which a key range is considered worth splitting.
+/// A listing considers splitting a key range into parallel requests after it has read this many pages within one directory.
 const LONG_PAGES: usize = 3;
-/// Subdirectories are listed to find split points only if a page of keys spans at most this many directories. With more
-/// directories, one page of directory names would not reach the next split point.
+/// A parallel listing can choose its split points from a list of subdirectories. It does so only if one page of keys spans at
+/// most this many directories. With smaller directories, a whole page of directory names would cover too few keys to reach the
+/// next split point.
 const MAX_DIRECTORIES_PER_PAGE: usize = 200;
 /// The digit sets for interpreting names as numbers, each in ascending order. The first set that covers the names is used.
 const ALPHABETS: [&[u8]; 5] = [
@@ -27,8 +28,9 @@ const ALPHABETS: [&[u8]; 5] = [
     b"0123456789abcdefghijklmnopqrstuvwxyz",
     b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz",
 ];
-/// To extrapolate split points, part of each key is read as a number. That number has at most this many digits before the first
-/// position at which the keys of a page differ, followed by `CHANGING_DIGITS` digits. The total fits in 128 bits.
+/// A listing predicts later file names by reading part of each name as a number. It finds the first position at which the names
+/// of a page differ. The number has up to this many digits before that position, and `CHANGING_DIGITS` digits from that
+/// position on. Such a number fits in 128 bits.
 const LEADING_DIGITS: usize = 12;
 const CHANGING_DIGITS: usize = 4;
 
@@ -47,7 +49,7 @@ pub(super) struct Outlook {
     has_more: bool,
     /// Moving average of the number of directories at `level` that begin in one page, multiplied by four.
     quarters_per_page: usize,
-    /// Number of consecutive pages in which no directory at `level` began.
+    /// Number of consecutive listing pages that stayed within one directory at depth `level`.
     long_pages: usize,
     /// Whether the last page has subdirectories that are worth listing with a delimiter, to find split points.
     has_subdirectories: bool,
@@ -98,16 +100,17 @@ impl Outlook {
         self.numbers = Numbers::of(page);
     }
 
-    /// Splits off up to `room` new key ranges that start before `end`. At most `guesses` of them start at a key that is
-    /// extrapolated from numbered file names.
+    /// Splits the unlisted rest of this key range, so that it can be listed in parallel. Returns at most `room` new ranges,
+    /// which all start before `end`. If the start keys have to be guessed from numbered file names, at most `guesses` ranges
+    /// are returned.
     pub(super) fn split(&mut self, end: Option<&str>, room: usize, guesses: usize) -> Vec<Self> {
         let is_before_end = |key: &String| end.is_none_or(|end| key.as_str() < end);
         let known = self.directories.len();
         self.directories.retain(is_before_end);
         self.has_more &= self.directories.len() == known;
         let step = (self.quarters_per_page * PART_QUARTERS / 16).max(self.directories.len().div_ceil(room)).max(1);
-        // Leave the current directory to this range. Do not split near the end either, because a final range of less than half
-        // the usual size is not worth a request.
+        // Start a new key range at every `step`-th directory after the current directory. Ignore the last `step / 2`
+        // directories, because a range that started there would be too small to be worth a request.
         let usable = &self.directories[..self.directories.len().saturating_sub(step / 2)];
         let mut starts: Vec<String> = usable.iter().skip(step - 1).step_by(step).cloned().collect();
         let is_by_number = starts.is_empty() && self.long_pages >= LONG_PAGES && !self.has_subdirectories;
@@ -141,7 +144,8 @@ impl Outlook {
     }
 }
 
-/// The keys of a page, as a common prefix and a number.
+/// The keys of a listing page, each read as a shared prefix followed by a number, such as `part-` and 2000. This is used to
+/// predict later keys.
 #[derive(Clone)]
 struct Numbers {
     prefix: String,

@@ -25,13 +25,16 @@ const MAX_URL_BYTES: usize = 2 << 10;
 /// The kind of invalidation that a change requires for values that were cached before the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Demand {
-    /// Listings and table metadata must be checked again. They may still be served during an outage.
+    /// Cached listings and table metadata must be revalidated before their next use. If the object store is down, they may
+    /// still be served.
     Poll,
-    /// Like `Poll`, but the versions of objects and the discovered tables must be checked again too.
+    /// Cached listings, table metadata, object versions and discovered tables must all be revalidated before their next use. If
+    /// the object store is down, they may still be served.
     Check,
-    /// Listings and table metadata must not be used again, not even during an outage.
+    /// Cached listings and table metadata must never be used again, even if the object store is down.
     Relist,
-    /// Like `Relist`, but it also applies to the versions of objects and to the discovered tables.
+    /// Cached listings, table metadata, object versions and discovered tables must never be used again, even if the object
+    /// store is down.
     Drop,
 }
 

@@ -32,7 +32,7 @@ pub enum Subject {
     Listing(Arc<str>),
     /// A key of the cache of Iceberg and Delta metadata.
     Metadata(Arc<str>),
-    /// The versions that a scan was planned on.
+    /// The versions of the objects that a planned scan will read.
     Plan(Arc<str>),
     /// A table of a catalog.
     Table(Arc<str>),
@@ -42,8 +42,8 @@ pub enum Subject {
 pub enum Outcome<T> {
     /// The store or catalog responded: with a value, or with an error other than `Unavailable`.
     Responded(Result<T>),
-    /// The store or catalog failed, is late, or is known to be down. A request without a cached value can await the future for
-    /// the result.
+    /// The store or catalog has failed, has not responded in time, or is known to be down. The future yields the eventual
+    /// result, for a request that has no cached value to fall back on.
     Unavailable(BoxFuture<'static, Result<T>>),
 }
 
@@ -67,7 +67,8 @@ struct OriginState {
 #[derive(Debug)]
 struct Background {
     began_at: Instant,
-    /// The value of [`OriginState::responses`] when this revalidation began.
+    /// How many responses the store or catalog had sent when this revalidation began. If [`OriginState::responses`] still has
+    /// this value, no revalidation has had a response since.
     responses: u64,
     is_probe: bool,
 }
@@ -76,7 +77,7 @@ struct Background {
 struct Attempt {
     origin: Arc<Origin>,
     responses: u64,
-    /// The subject of the revalidation if it runs in the background, and `None` otherwise.
+    /// Identifies the cached value that is being revalidated. It is `None` unless the revalidation runs in the background.
     subject: Option<Subject>,
 }
 
@@ -139,8 +140,10 @@ impl Origin {
 }
 
 impl OriginState {
-    /// Returns whether the store or catalog should be treated as down when revalidating `subject`. An overdue revalidation of
-    /// another value is ignored if any request has had a response since, because a large listing may simply be slow.
+    /// Returns whether the store or catalog counts as down when revalidating the cached value `subject`.
+    ///
+    /// An overdue request normally indicates an outage. But a large listing may simply be slow. An overdue request for a
+    /// different value is therefore ignored if the store has sent any response since that request began.
     fn is_down(&self, subject: &Subject, now: Instant) -> bool {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.duration_since(at) < QUIET);
         let is_silent = |(other, running): (&Subject, &Background)| {

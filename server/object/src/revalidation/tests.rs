@@ -145,8 +145,8 @@ async fn two_seconds_bound_all_waits_of_a_request() {
     assert_eq!(began_at.elapsed().as_secs(), PATIENCE.as_secs());
     assert_eq!(served.iter().filter(|served| **served == FRESH).count(), 64);
     assert_eq!(store.in_flight(), MAX_BACKGROUND);
-    // The store is not considered down, so a new request still waits for a fresh value. So does the next request that reuses
-    // the same meter.
+    // The store does not count as down, so a new request waits for a fresh value instead of taking the stale one. A new request
+    // that reuses the old `meter` must wait too.
     assert_eq!(store.request(5_000).await, (FRESH, 0));
     meter.begin_request();
     assert_eq!(store.serve(5_000, Some(STALE), &meter).await, Ok(FRESH));

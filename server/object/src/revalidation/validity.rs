@@ -37,7 +37,8 @@ impl Observed {
         }
     }
 
-    /// Returns the time of the latest change after which the value must not even be served during an outage.
+    /// Returns when the cached value for `url` was last invalidated completely. A value that was fetched before this time must
+    /// not be served, even if the object store is down.
     pub fn dropped_at(self, log: &ChangeLog, url: &str) -> Option<Instant> {
         match self {
             Self::Version => log.covering(url, &[Demand::Drop]),

@@ -88,7 +88,7 @@ struct Outage {
 
 pub(super) enum Turn {
     Send(Ticket),
-    /// Another request probed the store while this request waited, and the probe failed.
+    /// While this request waited, another request was sent to test whether the store has recovered. That test failed.
     ProbeFailed(Failure),
 }
 
@@ -173,8 +173,8 @@ impl Admission {
                         let probe_at = if has_failed { outage.next_probe_at } else { outage.next_untried_probe_at };
                         if now >= probe_at {
                             if now > outage.next_probe_at + self.deadline {
-                                // The store has not been probed for a long time, so the old outage may have ended. Restart its
-                                // clock.
+                                // No request has tested the store for a long time, so it may have recovered in between. Treat
+                                // the outage as starting now.
                                 outage.since = now;
                             }
                             outage.probe_interval = MAX_PROBE_INTERVAL.min(outage.probe_interval * 2);
@@ -199,7 +199,8 @@ impl Admission {
                 }
             } else {
                 changed.await;
-                // The queue of a throttled store keeps moving, so waiting in it counts as progress and extends the deadline.
+                // Restart the request's timeout if the store is not failing. The request is then only queued because the store
+                // throttles, and its turn will come.
                 if is_first_attempt && self.state().failures_in_a_row == 0 {
                     progress.advance();
                 }

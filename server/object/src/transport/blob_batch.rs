@@ -48,7 +48,8 @@ fn deletes_of(batch: &HttpRequest) -> Option<Vec<HttpRequest>> {
     let delete = |part: &str| {
         let mut lines = part.split("\r\n").take_while(|line| !line.is_empty());
         let path = lines.next()?.split(' ').next()?;
-        // If the endpoint ends in a slash, a part's path omits the endpoint's path, which has to be restored.
+        // If the endpoint URL ends in a slash, the path of each delete request in the batch lacks the endpoint's path prefix.
+        // Find the length of the missing prefix, in order to prepend it.
         let before =
             (0..container.len()).find(|&at| container.get(at..).is_some_and(|rest| path.starts_with(&format!("{rest}/"))))?;
         let request = http::Request::delete(format!("{}://{}{}{path}", uri.scheme()?, uri.authority()?, &container[..before]));

@@ -39,8 +39,8 @@ pub struct Failure {
     pub(crate) has_invalid_credentials: bool,
     /// The response's error code, such as `AccessDenied`.
     pub(crate) code: String,
-    /// The store's own error text, if the failure reports a missing object. A failed listing shows this text with different
-    /// advice.
+    /// The store's original error text, if the failure is "object not found". If the request was a listing, the error is
+    /// rebuilt from this text with advice that suits a listing.
     pub(crate) of_missing_object: Option<String>,
 }
 

@@ -22,7 +22,8 @@ struct ProgressState {
     bounds: Option<(usize, Duration)>,
 }
 
-/// A guard that releases a read's permit when the read ends, even if a probe that the read started is still running.
+/// Releases a read's concurrency permit on drop. The read may have started a background request that tests whether the store is
+/// up, and that request must not keep the permit.
 pub(crate) struct PermitGuard(Progress);
 
 impl Drop for PermitGuard {

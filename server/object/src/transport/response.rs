@@ -93,7 +93,8 @@ struct WatchedBody {
     progress: Progress,
     broken: Option<IntCounter>,
     timer: Pin<Box<Sleep>>,
-    /// Whether the idle timer is running. It starts only when the reader has to wait, so the reader's own pauses do not count.
+    /// Whether the idle timeout is running. It runs only while the consumer waits for data from the store, so a slow consumer
+    /// cannot trigger it.
     is_waiting: bool,
 }
 

@@ -146,8 +146,9 @@ impl<T: Send + Sync> CredentialProvider for BoundedCredentials<T> {
 }
 
 impl Cloud {
-    /// Returns the failure to report when a source gets no credentials. If no issuer is known to exist, an unresponsive
-    /// metadata service is not an outage: it means that this host is not a cloud instance.
+    /// Builds the error for a source that could not obtain credentials. `has_issuer` says whether a credential service is known
+    /// to exist. If it is false, this host is probably not a cloud instance, so the error reports missing credentials instead
+    /// of an outage.
     pub(crate) fn without_credentials(self, cause: Failure, has_issuer: bool) -> Failure {
         let Failure { kind, message, .. } = cause;
         // Name AWS instead of S3, because Glue and other catalogs use these credentials too.

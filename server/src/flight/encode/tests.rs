@@ -119,8 +119,8 @@ fn same(batches: &[RecordBatch], compression: Option<Compression>) {
     for frame in &frames {
         assert!(frame.len() + ENVELOPE_BYTES <= MAX_FRAME_BYTES, "{}", frame.len());
     }
-    // The size is compared with that of a copy encoded by arrow-rs. Skip the comparison if arrow-rs sends all child values of a
-    // list view, or if a type has zero width, because copying such an array loses its length.
+    // Check that the frames are not much larger than a copy encoded by arrow-rs. Two kinds of types cannot be checked. For a
+    // list view, arrow-rs sends all child values. For a type of zero width, the copy loses the array's length.
     let types = || batches[0].schema_ref().fields().iter().map(|field| field.data_type());
     if compression.is_none() && types().all(is_plain) && !types().any(has_no_width) {
         let (sent, copied) = (bytes(&frames[1..]), batches.iter().map(copied_bytes).sum::<usize>());

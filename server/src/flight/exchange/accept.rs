@@ -87,8 +87,8 @@ impl Exchange {
         Ok(())
     }
 
-    /// Writes an audit line for a new URL before its rows are sent. A line with totals is written after every `MAX_AUDITED_URLS`
-    /// URLs.
+    /// Writes an audit line the first time that `url` is requested, before any of its rows are sent. After every
+    /// `MAX_AUDITED_URLS` distinct URLs, this also writes a summary line with totals.
     fn note_url(&mut self, url: &str) {
         if self.urls.contains(url) {
             return;

@@ -139,7 +139,8 @@ impl AnswerQueue {
             let bytes = frame.len() as u64;
             self.meter.bytes.fetch_add(bytes, Ordering::Relaxed);
             self.metrics.served_bytes.inc_by(bytes);
-            // If there are several frames, they all belong to the same request.
+            // The first frame gets all request IDs (tags). A response has further frames only if it serves a single request, so
+            // they repeat that request's ID.
             let (tags, mut counts) = match all.take() {
                 Some(all) => all,
                 None => (first.into_iter().collect(), Vec::new()),

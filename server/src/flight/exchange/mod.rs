@@ -179,7 +179,8 @@ impl Exchange {
             if self.turn.is_multiple_of(SCANS_TURN) && self.poll_scans(cx) || self.poll_row_reads(cx) || self.poll_scans(cx) {
                 continue;
             }
-            // A request may have been refused or cancelled at once.
+            // Loop again if more requests may be waiting, or if a response is ready. A request that was just rejected or
+            // cancelled has its response immediately.
             if may_be_more || self.answers.is_ready() {
                 continue;
             }
@@ -216,8 +217,8 @@ impl Exchange {
             self.bytes.resize(self.requests.unread_bytes() + outstanding * REQUEST_BYTES + rows * size_of::<u64>())?;
             let may_take = outstanding < MAX_OUTSTANDING
                 && rows < MAX_OUTSTANDING_ROWS
-                // Unparsed input alone cannot reach this limit and stall the stream, because it holds at most one message plus
-                // the rest of the last network read.
+                // Unparsed input counts towards this limit, and would stall the stream forever if it reached the limit alone.
+                // That cannot happen: it is at most one message plus one network read.
                 && self.request_budget.used() < MAX_OUTSTANDING_BYTES;
             if self.is_stopping || !may_take {
                 return Ok(false);
@@ -322,7 +323,8 @@ impl Exchange {
     /// Makes progress on scans. Returns whether a message is ready to send.
     fn poll_scans(&mut self, cx: &mut Context<'_>) -> bool {
         loop {
-            // If a message has both row reads and scans, the row reads determine the stream's schema.
+            // Start the queued scans. If the stream's schema is not set yet, let any waiting reads by row number run first, so
+            // that they determine the schema.
             while self.may_start(self.scans.running(), MAX_SCANS)
                 && !(self.row_reads.is_any_waiting() && self.answers.awaits_schema())
             {
@@ -353,8 +355,8 @@ impl Exchange {
         // The caller's rights may have changed while the scan was queued.
         let ticket = self.request.next(AUDITED_AS).and_then(|request| Ok((request, source.into_ticket(&bytes)?)));
         match ticket {
-            // Reject a tag (request ID) that is already in use. Reads by row number that fall back to a scan have not had this
-            // check yet.
+            // Reject the request if its ID (`tag`) belongs to a running scan. Ordinary scans were checked on arrival, but a
+            // read by row number that was converted to a scan was not.
             Ok(_) if self.scans.is_running(tag) => {
                 self.answers.fail(vec![tag], &Error::invalid(format!("exchange: tag {tag} belongs to a scan under way")));
             }

@@ -32,7 +32,8 @@ impl AnnouncedSchemas {
         self.known.is_empty()
     }
 
-    /// Returns the number of a batch's schema. For a new schema, it also adds an announcement to `ready`.
+    /// Returns the ID by which responses refer to the schema of `rows`. If the client does not know the schema yet, this also
+    /// appends a message with the schema and its ID to `ready`.
     pub(super) fn number(&mut self, rows: &RecordBatch, form: ExchangeFormat, ready: &mut VecDeque<Message>) -> Result<u32> {
         let schema = rows.schema_ref();
         let same = || self.known.iter().position(|(known, _)| Arc::ptr_eq(known, schema));

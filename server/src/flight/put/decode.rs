@@ -24,7 +24,8 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use super::super::request_memory::RequestBytes;
 use super::messages::{PutBudget, too_large};
 
-/// Maximum size of an IPC header, counting each part once for every reference to it.
+/// Maximum size of an Arrow IPC header, in bytes. A header can refer to the same data several times, and the data then counts
+/// once per reference.
 const MAX_HEADER_BYTES: usize = 64 << 20;
 /// Maximum length of an array whose values occupy less than one bit each, as in a null or run-end encoded array.
 const MAX_FREE_VALUES: usize = 1 << 24;

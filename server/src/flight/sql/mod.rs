@@ -107,8 +107,9 @@ pub(super) async fn info(
     let types = accepted.types;
     let Planned { schema, announced, handle, is_write } = plan(sql, &descriptor.cmd, types, true, caller, meter).await?;
     let announced = announced.encode_to_vec();
-    // Store the session settings in the ticket, except for a `SET` from a client that has no session yet. This response gives
-    // that client a session cookie, and the `SET` should apply to the new session when it runs.
+    // Store the session settings in the ticket, so that the statement later runs with them. The exception is a `SET` from a
+    // client without a session. This response creates a session for that client, and the `SET` must change that session instead
+    // of a copy in the ticket.
     let session = (caller.session().is_some() || is_write || !schema.fields().is_empty()).then(|| {
         let settings = settings_text(caller.time_zone().ok().flatten().as_deref(), caller.postgres().is_some());
         TicketSession { settings: Some(settings) }.encode_to_vec()

@@ -126,7 +126,8 @@ impl Lake {
                     self.upload(&format!("{}/k={}/{at}.parquet", case.folder, 1 + 2 * (at % 50)), other.clone()).await;
                 }
             }
-            // All cases share the catalog and the source, so the nodes still have the state of the previous case.
+            // Refresh the table first. All test cases use the same catalog and source, so the nodes still have metadata cached
+            // from the previous case.
             Cached::CatalogTable | Cached::CatalogList | Cached::Discovered => {
                 self.nodes[0].1.refresh(&case.table).await.unwrap();
             }

@@ -96,8 +96,8 @@ async fn constants_outside_the_file_and_conversions_are_part_of_the_key() {
         let columns = format!("(amount {amount}, missing BIGINT) PARTITIONED BY (month {month})");
         pair.compare(&format!("CREATE EXTERNAL TABLE {name} {columns} STORED AS PARQUET LOCATION 's3://lake/sales/'")).await;
     }
-    // All cases read the same file, but must not share cached results. They group by a numeric partition value, a text
-    // partition value, or a missing column. The last case reads `amount` as a double.
+    // Each case is a table and a grouping column. All tables read the same file, but the cases must not share cached results.
+    // They differ in the type of `month`, in the type of `amount`, or by grouping on a column that the file lacks.
     let cases = [("numbers", "month"), ("texts", "month"), ("numbers", "missing"), ("doubles", "month")];
     each_has_its_own_states(&pair, cases.map(|(table, key)| format!("SELECT {key}, sum(amount / 2) FROM {table} GROUP BY 1")))
         .await;
@@ -203,7 +203,8 @@ async fn an_error_in_rows_that_a_join_removes_fails_no_later_run() {
     pair.store
         .put("sales.parquet", parquet([("shop", Arc::new((0..2_000).map(|row| row * 7 % 100).collect::<Int64Array>()))]))
         .await;
-    // Shop 0, which would divide by zero, is not open. The open shops are few enough for their keys to be pushed into the scan.
+    // Both subqueries would divide by zero for shop 0, but the join with the open shops removes that shop. Only two shops are
+    // open, so their ids are pushed into the scan as a filter.
     for per_shop in [
         "SELECT shop, sum(100 / shop) AS total FROM 's3://lake/sales.parquet' GROUP BY shop",
         "SELECT shop, count(*) AS total FROM 's3://lake/sales.parquet' WHERE 100 % shop = 1 GROUP BY shop",

@@ -143,8 +143,8 @@ impl Directory {
             }
         }
         segments.sort_unstable();
-        // Start numbering above every record number in use. Each segment number corresponds to a range of 2^32 record numbers,
-        // which is more than a process ever assigns.
+        // New records need higher numbers than any existing or invalidated record. Numbering starts at `next_segment << 32`.
+        // That is high enough, because no earlier process has assigned as many as 2^32 numbers.
         let after_forgotten = forgotten.end().div_ceil(1 << 32).min(u32::MAX.into()) as u32;
         let next_segment = segments.last().map_or(0, |(number, _)| number + 1).max(after_forgotten);
         let next_record = u64::from(next_segment) << 32;
@@ -444,7 +444,8 @@ impl Directory {
     /// Writes all pending tombstones to the device, so that invalidated records do not reappear after a restart.
     pub(super) async fn write_tombstones(&self) -> Result<()> {
         let late = |_| self.may_return(&format!("nothing was written within {FORGET_TIMEOUT:?}"));
-        // Wait for concurrent writers first, because they may be writing this caller's tombstones too.
+        // Take the lock before checking for pending tombstones. Another task may be writing this caller's tombstones right now,
+        // and this call must not return until they are on disk.
         let writing = timeout(FORGET_TIMEOUT, Arc::clone(&self.writing_tombstones).lock_owned()).await.map_err(late)?;
         let tombstones = self.unwritten().clone();
         let count = tombstones.len();

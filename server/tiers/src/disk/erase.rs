@@ -50,11 +50,11 @@ pub(super) fn write_applied(files: &Files, applied: Vec<u64>) {
     }
 }
 
-/// Overwrites with zeros the invalidated records of a segment whose URLs match. Also zeroes the records that the
-/// segment's index omits, because their URLs are unknown. `end` is the position at which the segment's records end.
+/// Overwrites invalidated records in one segment file with zeros, if `matches` accepts their URLs. Records that are missing
+/// from the file's index have unknown URLs, so they are always zeroed. `end` is the file offset at which the records end.
 ///
-/// Returns `false` and writes nothing if the segment has bytes to erase but no live record, because removing it is then
-/// cheaper.
+/// If there is something to erase and the file has no valid record left, deleting the file is cheaper. In that case, this
+/// writes nothing and returns `false`.
 pub(super) fn zero_dead(
     state: &DirectoryState,
     number: u32,
@@ -65,8 +65,8 @@ pub(super) fn zero_dead(
     let is_live = |record: &Record| state.index().live(number, record).is_some();
     let kept = records.iter().filter(|record| !matches(&record.key.object.url) || is_live(record));
     let file = state.files.open_to_write(&segment::name(number))?;
-    // A segment of an earlier release has no checksum tables, so an invalidated record may begin where a table is
-    // expected.
+    // Check whether large records in this file are followed by a checksum table. Files from earlier releases have no such
+    // tables. In those files, the bytes after a large record may belong to another record that has to be erased.
     let mut magic = [0; 8];
     if let Some(large) = records.iter().find(|record| blocks::table_bytes(record.bytes) > 0 && is_live(record)) {
         state.files.read(&file, &mut magic, large.position + large.bytes)?;
@@ -92,8 +92,8 @@ pub(super) fn zero_dead(
 
 #[doc(hidden)]
 impl DiskCache {
-    /// Blocks all reads until [`Self::release`] is called. A starting node must first learn what was erased while it
-    /// was down.
+    /// Blocks all reads from the disk cache until [`Self::release`] is called. This gives a starting node time to learn which
+    /// cached data users asked to wipe while the node was down.
     pub fn hold(&self) {
         self.held.send_replace(Some(Instant::now() + HOLD_PATIENCE));
     }
@@ -113,8 +113,8 @@ impl DiskCache {
         timeout_at(deadline, self.held.subscribe().wait_for(Option::is_none)).await.is_ok()
     }
 
-    /// Returns whether the erasure `id` was applied to all cache files before the last restart. Returns `None` if there were no
-    /// cache files at startup.
+    /// Returns whether the request `id` to wipe cached data was applied to all cache files before the last restart. Returns
+    /// `None` if there were no cache files at startup.
     pub fn was_erased(&self, id: u64) -> Option<bool> {
         let known = self.directories.iter().filter_map(|directory| directory.erased_before.as_ref());
         known.map(|applied| applied.contains(&id)).reduce(|a, b| a && b)

@@ -18,7 +18,7 @@ pub(super) struct Health(Mutex<HealthState>);
 #[derive(Debug, Default)]
 struct HealthState {
     failures: u32,
-    /// When operations may be retried. Set from a suspension until the next success.
+    /// When disk operations may be tried again after repeated failures. It is reset to `None` by the next success.
     retry_at: Option<Instant>,
     /// Duration of the most recent suspension.
     pause: Duration,

@@ -233,8 +233,8 @@ impl Index {
             let RecordKey { object, part } = &record.key;
             let Some(written) = open.0.get(&object.url).filter(|written| written.id == *object) else { continue };
             let stored = self.finished.object_in(segment, object);
-            // Always track the object, even if its record was removed from the index after a failed read. The record is still
-            // in the file.
+            // The record may have been removed from the index after a failed read, and then it is not added back. Its object is
+            // tracked regardless, because the record's bytes are still in the file.
             if let Some(location) = written.records.get(part).filter(|location| location.position == record.position) {
                 stored.records.insert(*part, *location);
             }

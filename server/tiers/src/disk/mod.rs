@@ -137,13 +137,13 @@ pub struct RecordKey {
 /// The reason for writing a record, which selects the admission rules that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteReason {
-    /// The data was just loaded.
+    /// The data was just loaded after a cache miss.
     Loaded,
-    /// A second request used the data in memory.
+    /// The data was cached in memory, and a second request has used it.
     Reused,
     /// The data has been re-encoded in a better format, and should replace the existing record on disk.
     Improved,
-    /// The process is shutting down, so the write limit does not apply.
+    /// The data is being saved to disk because the process is shutting down. The limit on the write rate does not apply.
     Leaving,
 }
 
@@ -376,9 +376,11 @@ impl DiskCache {
         (forgotten, known.into_iter().chain(written).chain([missing]).collect())
     }
 
-    /// Invalidates objects in memory, and then in the disk's indexes. Iterating over memory may take a second, so no
-    /// lock of the disk is held for that. No object escapes between the two steps: its records cannot be read from disk
-    /// meanwhile, and any record written meanwhile is in the indexes by the second step.
+    /// Invalidates objects in two steps: first in the memory cache, and then in the disk cache's indexes.
+    ///
+    /// The first step may take a second, so it holds none of the disk cache's locks. That is safe for two reasons. Disk reads
+    /// of the objects are treated as misses until both steps are done. And if a record is written during the first step, the
+    /// second step removes it.
     fn forget_known<T>(
         &self,
         urls: Option<&[&str]>,

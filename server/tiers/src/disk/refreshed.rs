@@ -51,7 +51,8 @@ impl DiskCache {
         self.directories.iter().flat_map(|directory| &directory.refreshed_before)
     }
 
-    /// Replaces the stored URLs. `urls` is called under the lock that orders the writes. A failure is logged.
+    /// Saves the list of URLs that users have refreshed to disk, replacing the previous list. `urls` returns the list, and is
+    /// called under the lock that serializes these writes. A failure is only logged.
     pub async fn store_refreshed(&self, urls: &(dyn Fn() -> Vec<String> + Sync)) {
         futures::future::join_all(self.directories.iter().map(|directory| directory.write_refreshed(urls))).await;
     }

@@ -536,7 +536,8 @@ async fn a_disk_that_hangs_keeps_nobody_waiting() {
     files.fault = Some(Arc::new(move |_| hang.lock().unwrap().recv().or(Ok(()))));
     let opened = open_within(Duration::from_millis(10), files, CAPACITY, &budget(), &memory(), &metrics());
     assert_eq!(opened.err().map(|error| error.kind), Some(ErrorKind::Unavailable));
-    // A directory that finishes opening after the timeout is unlocked again.
+    // Let the timed-out attempt finish opening the directory. It must then release the directory's lock, so that a new attempt
+    // succeeds.
     drop(release);
     open(directory.path(), CAPACITY).await;
 }
@@ -551,7 +552,8 @@ async fn what_was_forgotten_in_vain_is_forgotten_the_next_time() {
     is_full.store(true, Ordering::Relaxed);
     forget_all(&cache).await.unwrap_err();
     is_full.store(false, Ordering::Relaxed);
-    // No record matches any more, but this call must still write the tombstones that failed before.
+    // The failed call removed the records from the index, but could not record their invalidation on disk. This second call
+    // finds no records, and must still complete that disk write.
     forget_all(&cache).await.unwrap();
     let copy = copy_of(directory.path());
     assert_eq!(read(&*open(copy.path(), CAPACITY).await, &key(1, 1, 0)).await, None);
@@ -583,7 +585,8 @@ async fn a_better_form_is_found_before_its_segment_is_finished() {
     write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Loaded);
     cache.flush().await;
     write(&cache, &key(0, 0, 0), vec![2; 10], WriteReason::Improved);
-    // Records are written in order.
+    // Write another record as a marker. Records are written in order, so once the marker is readable, the previous write is
+    // done too.
     write(&cache, &key(0, 0, 1), vec![3; 10], WriteReason::Loaded);
     while read(&cache, &key(0, 0, 1)).await.is_none() {
         tokio::task::yield_now().await;

@@ -27,7 +27,7 @@ const MIN_COMPACTED_BYTES: u64 = 1 << 20;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Tombstone {
     pub(super) url: Arc<str>,
-    /// Records with a number below this value are invalidated.
+    /// The object's records are invalid if their sequence numbers are below this value.
     pub(super) before: u64,
     /// The version of the object whose records stay valid, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::memory::DiskAdmission;
 
-/// The least recently used `1 / STALE_DIVISOR` of the segments count as stale. When a segment is evicted, a record in it is
-/// preserved if it was read more recently than any stale segment was used.
+/// Determines which records survive when their segment file is evicted. Take the least recently used `1 / STALE_DIVISOR` of all
+/// segments. A record survives if it was read more recently than all of those segments were used.
 const STALE_DIVISOR: usize = 8;
 /// Maximum number of segments that one round of eviction skips because most of their records are in memory.
 pub(crate) const MAX_SPARED: usize = 4;
@@ -42,8 +42,10 @@ impl SegmentUses {
         Self { admission, segments: HashMap::new(), order: BTreeMap::new() }
     }
 
-    /// Records a load from the store, and returns whether to write the chunk. That is the case if the disk `has_room`,
-    /// or if the chunk's previous load was later than the last use of the coldest segment.
+    /// Records that a chunk was loaded from the object store, and returns whether to write the chunk to disk.
+    ///
+    /// If the disk `has_room`, the chunk is always written. Otherwise, writing would evict the least recently used segment. The
+    /// chunk is then written only if its previous load is more recent than that segment's last use.
     pub(crate) fn admits(&mut self, key_hash: u64, bytes: u64, has_room: bool) -> bool {
         let victim_used_at = self.order.first_key_value().map_or(0, |((used_at, _), _)| *used_at);
         let loaded_at = self.admission.note_load(key_hash, bytes);

@@ -146,8 +146,8 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
             written += u64::from(budget.take(1_000));
         }
-        // The daily limit allows 30 records. One more is written, because a record of any size may take a bucket's last
-        // bytes.
+        // The daily limit allows 30 records. The 31st is written too, because a write may overdraw the token bucket as long as
+        // the bucket is not empty.
         assert_eq!(written, 31);
     }
 }

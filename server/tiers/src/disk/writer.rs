@@ -242,7 +242,8 @@ impl Writer {
             merged?;
             self.finish();
             empty.map_or(Ok(()), |empty| self.remove(empty, Some(&[])))?;
-            // The old segment could not be removed, so leave it to eviction.
+            // If the old segment is still indexed, deleting its file failed. Stop compacting, and let normal eviction remove
+            // the file later.
             if self.directory.index().has_segment(number) {
                 break;
             }
@@ -306,8 +307,9 @@ impl Writer {
         removed
     }
 
-    /// Chooses the segments to evict to make room for the next segment, and copies their useful records into `open`.
-    /// The copies fill at most half of `open`, or three quarters for pinned records.
+    /// Chooses which old segment files to evict, so that the disk has room for the next segment. Their records that are pinned,
+    /// recently read or in memory are copied into `open`, the segment being written. The copies may fill half of `open`. Copies
+    /// of pinned records may fill three quarters.
     fn copy_outgoing(&self, open: &mut OpenSegment, first_bytes: u64) -> io::Result<()> {
         let mut left = self.directory.index().segment_bytes() + open.room + self.directory.room.segment_bytes();
         if left <= self.directory.room.capacity_bytes() {
@@ -367,7 +369,8 @@ impl Writer {
         }
         let most = (open.room / 2).min(open.room.saturating_sub(first_bytes));
         for (number, bytes) in small.into_iter().take(MAX_OUTGOING) {
-            // Allow twice the segment's size, because an open segment overestimates the size of its index.
+            // Merge this small segment only if twice its size fits. The margin is needed because the target segment
+            // overestimates the index space of each record that is added to it.
             if open.segment.size() + 2 * bytes <= most {
                 self.merge(open, number)?;
             }

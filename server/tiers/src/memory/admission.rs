@@ -12,15 +12,16 @@ use super::policy::Segment;
 /// the cache.
 const LOOP_USES: u8 = 2;
 
-/// The admission decision for one use of a key.
+/// The cache's decision after one access to a key: whether the key is worth caching, and worth protecting from eviction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Use {
     pub(super) history: History,
     /// Whether the key's previous use was by a different request.
     pub(super) is_reuse: bool,
-    /// Whether the key qualifies for the protected segment.
+    /// Whether the key qualifies for the LRU's protected segment, which shields reused entries from eviction.
     pub(super) is_deserving: bool,
-    /// Whether caching the key is so unlikely to pay off that it should not even displace an entry on probation.
+    /// Whether the key is so unlikely to be reused in time that nothing should be evicted for it, not even an entry that was
+    /// used only once.
     pub(super) is_futile: bool,
 }
 
@@ -38,17 +39,17 @@ impl Memory {
     }
 }
 
-/// Applies the admission rules to the uses of one cache's keys.
+/// Decides, on each access to a key, whether the key is worth caching and worth protecting from eviction.
 #[derive(Clone, Copy)]
 pub(super) struct Judge<'a> {
     pub(super) memory: &'a Memory,
-    /// Whether every reuse qualifies a key for the protected segment.
+    /// Whether any second use of a key protects the key from eviction, however long ago its first use was.
     pub(super) is_lenient: bool,
 }
 
 impl Judge<'_> {
-    /// Decides whether a use of a key qualifies the key for protection or admission. `resident` is the key's segment,
-    /// or `None` if the key has just been loaded. The caller may hold a partition's lock.
+    /// Decides, for one access to a key, whether the key is worth caching and worth protecting from eviction. `resident` is the
+    /// LRU segment that holds the key, or `None` if the key has just been loaded. The caller may hold a partition's lock.
     pub(super) fn judge(self, before: Option<History>, resident: Option<Segment>, request: u64, weight_bytes: u64) -> Use {
         let Self { memory, is_lenient } = self;
         let mut history = History::after(before, request, memory.tick(weight_bytes));
@@ -63,8 +64,8 @@ impl Judge<'_> {
             let protected_bytes = memory.protected_bytes.load(Ordering::Acquire).saturating_add(weight_bytes);
             protected_bytes as f64 <= memory.budget.unpinned_capacity() as f64 * share
         };
-        // Prefetching slightly reorders the accesses of a repeated scan. To tolerate that, this key displaces the eviction
-        // candidate only if the candidate has been idle 1.5 times as long.
+        // This key displaces a cached entry only if that entry has been idle for 1.5 times as long as this key was. Without the
+        // margin, the keys of a repeated scan would displace each other, because prefetching slightly changes their order.
         let margin = history.tick.saturating_sub(before.tick) / 2;
         let outranks = |segment: Segment, rank: u64| {
             memory.coldest(segment).is_none_or(|(victim, _)| victim.rank.saturating_add(margin) < rank)

@@ -40,7 +40,8 @@ pub struct Cache<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync +
     pub(super) counters: Counters,
     /// Bytes of the resident entries in each segment. The counts change under the lock of the entry's partition.
     bytes: [AtomicU64; 2],
-    /// The divisor that was passed to [`Cache::sheltered`], or 0 if the cache has no reserved share of the memory.
+    /// New entries of this cache are evicted last as long as they take at most `1 / shelter_divisor` of the capacity. 0 turns
+    /// this priority off. See [`Cache::sheltered`].
     shelter_divisor: u64,
 }
 
@@ -181,7 +182,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         removed.is_some()
     }
 
-    /// Ensures that the next load of `key` is admitted, even if earlier loads were rejected as part of a looping scan.
+    /// Ensures that `key` is cached the next time it is loaded. The cache normally rejects keys that belong to a repeated scan
+    /// of more data than fits.
     #[doc(hidden)]
     pub fn expect(&self, key: &K) {
         self.with_partition(key, |partition| partition.ghosts.forgive(key));
@@ -192,8 +194,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     #[doc(hidden)]
     pub fn may_grow(&self, key: &K, bytes: u64) -> bool {
         let capacity_bytes = self.memory.capacity_bytes();
-        // Require more free space than the small gap that an eviction leaves. If entries could grow into that gap each time,
-        // they would gradually push out more and more other entries.
+        // Require a sixteenth of the capacity to stay free. Even a full cache has a little free space after each eviction. If
+        // entries could grow into that space, they would gradually push out more and more other entries.
         let has_room = self.memory.usage().resident.saturating_add(bytes) <= capacity_bytes - capacity_bytes / 16;
         bytes == 0 || has_room || self.is_hot(key)
     }
@@ -315,7 +317,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         self.shelter_divisor > 0
     }
 
-    /// Returns the admission rules for this cache.
+    /// Returns the rules that decide which keys this cache stores and protects from eviction.
     pub(super) fn judge(&self) -> Judge<'_> {
         Judge { memory: &self.memory, is_lenient: self.is_sheltered() }
     }

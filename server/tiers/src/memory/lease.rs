@@ -42,7 +42,8 @@ impl<T: Send> Revoke for LeaseCell<T> {
 }
 
 impl<T> Lease<T> {
-    /// Stores `value` until the reader's next batch.
+    /// Stores a reader's state until the reader requests its next batch. The state may be dropped in the meantime if memory
+    /// runs short.
     pub fn put(&self, value: T) {
         let old = self.cell.0.lock().unwrap_or_else(PoisonError::into_inner).replace((value, Instant::now()));
         drop(old);
@@ -63,7 +64,7 @@ pub(super) struct LeaseRegistry {
 #[derive(Default)]
 struct LeaseList {
     leases: Vec<Weak<dyn Revoke>>,
-    /// The length of `leases` at which dropped leases are next removed from the list.
+    /// When `leases` grows to this length, its dead weak references are removed.
     crowded: usize,
 }
 
@@ -96,7 +97,8 @@ impl LeaseRegistry {
         let Some(until) = Instant::now().checked_sub(PAUSE) else { return false };
         let mut paused: Vec<_> = leases.iter().filter_map(|lease| Some((lease.since()?, lease))).collect();
         paused.sort_by_key(|(since, _)| *since);
-        // Leases that have since been taken, or were just refilled, are skipped.
+        // Free the state of the reader that has been paused longest. `revoke` returns false for a reader that has resumed or
+        // has paused only briefly, and the next reader is tried.
         paused.into_iter().any(|(_, lease)| lease.revoke(until))
     }
 }

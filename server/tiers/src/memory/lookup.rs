@@ -171,7 +171,8 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     /// only to evict.
     fn admit(&self, key: &K, entry: &Pinned<V>, request: u64, is_own: impl Fn(&InFlightLoad<V, E>) -> bool) {
         let bytes = entry.weight_bytes();
-        // Admission is decided only once, against the entries that are cached before any is evicted for the new entry.
+        // Remember the decision whether to cache the new entry. The loop may evict entries to make room, and those evictions
+        // must not change the decision.
         let mut judged = None;
         loop {
             let admission = self.with_partition(key, |partition| {

@@ -67,7 +67,8 @@ struct CachedEntry<V> {
 }
 
 impl<V> CachedEntry<V> {
-    /// Records a use. Returns the segment in which the entry now belongs, and the result of the lookup.
+    /// Records an access to this cache entry. Returns the LRU segment in which the entry now belongs, and the result of the
+    /// lookup.
     fn record(&mut self, segment: Segment, request: u64, judge: Judge<'_>) -> (Segment, FoundEntry<V>) {
         let used = judge.judge(Some(self.history), Some(segment), request, self.entry.weight_bytes());
         self.history = used.history;

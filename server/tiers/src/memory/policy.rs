@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 /// The segment of the segmented LRU that holds an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Segment {
-    /// Holds new entries, and entries whose reuse has not qualified them for protection.
+    /// The LRU segment for new entries. An entry stays here until its reuse qualifies it for the `Protected` segment.
     Probation,
-    /// Holds entries that a second request has used, and that qualified for protection.
+    /// The LRU segment that shields reused entries from eviction. An entry can qualify once a second request has used it.
     Protected,
 }
 
@@ -15,7 +15,8 @@ impl Segment {
     pub(super) const ALL: [Self; 2] = [Self::Probation, Self::Protected];
 }
 
-/// The state of the two segments, from which a policy chooses the segment to evict from.
+/// The state of the two LRU segments, probation (new entries) and protected (reused entries). A policy uses it to choose the
+/// segment to evict from.
 #[derive(Clone, Copy, Debug)]
 pub struct EvictionCandidates {
     /// The logical time at which the coldest entry on probation was last used, or `None` if that segment is empty.
@@ -24,14 +25,14 @@ pub struct EvictionCandidates {
     pub protected: Option<u64>,
     /// Bytes of all protected entries.
     pub protected_bytes: u64,
-    /// The capacity in bytes that the two segments share.
+    /// The capacity in bytes that the LRU's probation and protected segments share.
     pub capacity_bytes: u64,
 }
 
 /// Decides which segment an entry is in, and which segment has the next victim.
 pub trait Policy: Send + Sync + std::fmt::Debug {
-    /// Returns the segment for a new entry. `is_returned` is set if another request used the key before and the key
-    /// qualifies for protection.
+    /// Returns the LRU segment for a newly inserted entry. `is_returned` means that another request used the key earlier, and
+    /// that this reuse qualifies the key for the protected segment.
     fn on_insert(&self, is_returned: bool) -> Segment;
 
     /// Returns the segment to which an entry moves from `segment` when another request reuses it.
@@ -40,9 +41,11 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// Returns the segment to evict from next, or `None` if both segments are empty.
     fn victim(&self, candidates: EvictionCandidates) -> Option<Segment>;
 
-    /// Returns the fraction of the capacity for the protected segment. Once that segment is full, an entry joins it only if the
-    /// entry is reused at shorter intervals than an existing member. `None` disables this admission control: every reuse
-    /// counts, every loaded entry is cached, and each segment is a plain LRU list.
+    /// Returns the fraction of the capacity for reused entries (the protected segment of the segmented LRU). Once this segment
+    /// is full, an entry may join only if it is reused at shorter intervals than an entry that is already there.
+    ///
+    /// `None` turns admission control off. Every reuse then qualifies an entry for protection, every loaded entry is cached,
+    /// and each segment is a plain LRU list.
     fn guarded_share(&self) -> Option<f64> {
         None
     }

@@ -110,7 +110,7 @@ impl Memory {
             loop {
                 // Subscribe before trying to reserve, so that no release between here and the await below is missed.
                 let released = self.budget.released.notified();
-                // The capacity may have shrunk meanwhile.
+                // Check again that the request can ever fit, because the capacity may have shrunk during the wait.
                 fits_ever()?;
                 self.unpin_beyond(self.budget.limit().saturating_sub(bytes));
                 if let Some(reservation) = self.try_reserve(bytes) {

@@ -41,22 +41,23 @@ const PERIOD: Duration = Duration::from_secs(40);
 pub struct ChunkUse {
     /// A hash of the chunk's key.
     pub hash: u64,
-    /// Bytes that a miss of the chunk reads from the store.
+    /// Bytes that are read from the object store if the column chunk is not cached.
     pub store_bytes: u64,
     /// Bytes that the chunk takes in memory when it is first loaded.
     pub loaded_bytes: u64,
-    /// Bytes that the chunk takes once it is encoded.
+    /// Bytes that the column chunk takes after it is converted from Parquet to the cache's own encoding.
     pub encoded_bytes: u64,
 }
 
 impl ChunkUse {
-    /// Returns whether the chunk is in the sample for a cache of `capacity_bytes`.
+    /// Returns whether this column chunk is included when a cache of `capacity_bytes` is simulated. The simulation uses only a
+    /// sample of the chunks.
     pub fn is_sampled(&self, capacity_bytes: u64) -> bool {
         self.scaled(capacity_bytes).is_some()
     }
 
-    /// Returns this use with its sizes divided by the sampling probability, or `None` if the chunk is not in the sample
-    /// for a cache of `capacity_bytes`.
+    /// Samples this chunk access for the simulation of a cache of `capacity_bytes`. Returns `None` if the chunk is not sampled.
+    /// Otherwise, returns the access with its sizes scaled up: a chunk that is sampled with probability 0.1 counts ten times.
     fn scaled(self, capacity_bytes: u64) -> Option<Self> {
         let factor = ((capacity_bytes / UNITS) as f64 / self.loaded_bytes.max(1) as f64).max(1.0);
         let times = |bytes: u64| (bytes as f64 * factor) as u64;
@@ -74,9 +75,11 @@ impl ChunkUse {
 /// cache. A negative value means fewer bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ExtraMisses {
-    /// Extra bytes when the memory's capacity is scaled and the disk keeps its real capacity.
+    /// For each simulated memory capacity, how many more bytes would have been read from the object store than with the real
+    /// capacity. The disk capacity is unchanged.
     pub memory: [f64; 6],
-    /// Extra bytes when the disk's capacity is scaled and the memory keeps its real capacity.
+    /// For each simulated disk capacity, how many more bytes would have been read from the object store than with the real
+    /// capacity. The memory capacity is unchanged.
     pub disk: [f64; 6],
 }
 
@@ -101,7 +104,7 @@ struct SizingState {
     capacity_bytes: u64,
     disk_bytes: u64,
     memories: [MemoryModel; 6],
-    /// One disk model for each scale. Empty if the node has no disk.
+    /// One simulated disk cache for each simulated capacity. Empty if the node has no disk.
     disks: Vec<DiskModel>,
     extra: ExtraMisses,
     /// Total size in the object store of all sampled chunk accesses, in bytes. `taken_bytes` is the part that was actually
@@ -113,20 +116,20 @@ struct SizingState {
 }
 
 impl Sizing {
-    /// Creates empty models for multiples of the capacity of `memory` and of `disk_bytes`, which is 0 if there is no
-    /// disk.
+    /// Creates empty simulated caches, whose sizes are multiples of the real capacities. `memory` supplies the real memory
+    /// capacity. `disk_bytes` is the real disk capacity, or 0 if there is no disk.
     pub fn new(memory: &Memory, disk_bytes: u64) -> Self {
         Self { state: Mutex::new(SizingState::new(memory, disk_bytes)) }
     }
 
-    /// Resets the models. Call this after the memory's capacity has changed.
+    /// Resets the simulated caches. Call this after the real cache's memory capacity has changed.
     pub fn restart(&self, memory: &Memory) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         *state = SizingState::new(memory, state.disk_bytes);
     }
 
-    /// Runs the models on a request's chunk uses. `other_bytes` is the real memory taken by entries that the models do
-    /// not see.
+    /// Replays a request's accesses to column chunks on the simulated caches. `other_bytes` is the memory that the real cache
+    /// spends on entries which are not simulated.
     pub fn record(&self, request: u64, uses: &[ChunkUse], other_bytes: u64) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let capacity_bytes = state.capacity_bytes;
@@ -152,7 +155,8 @@ impl Sizing {
         }
     }
 
-    /// Returns the estimated extra misses since the models were created or reset.
+    /// Estimates how many more bytes caches of other sizes would have read from the object store than the real cache did. The
+    /// estimate covers the time since the simulation was started or reset.
     pub fn extra_misses(&self) -> ExtraMisses {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let whole = |extra: [f64; 6]| extra.map(|bytes| bytes * state.offered_bytes / state.taken_bytes.max(1.0));
@@ -186,7 +190,8 @@ impl SizingState {
     fn take(&mut self, request: u64, used: ChunkUse) {
         let Some(in_memory) = used.scaled(self.capacity_bytes) else { return };
         let found = self.memories.each_ref().map(|model| find_or_load(model, request, in_memory));
-        // The sample for a disk that is larger than memory is a subset of the sample for memory.
+        // Sample again for the disk simulation. A larger capacity samples fewer chunks, and they are all among the chunks
+        // sampled for memory.
         let Some(used) = used.scaled(self.capacity_bytes.max(self.disk_bytes)) else { return };
         let mut on_disk = [false; 6];
         for (disk, is_there) in self.disks.iter_mut().zip(&mut on_disk) {

@@ -58,7 +58,7 @@ async fn a_loop_misses_what_neither_tier_holds() {
         sizing.extra_misses().disk
     };
     let (before, after) = (rounds(0..3), rounds(3..4));
-    // A disk fills only 30 of its 32 segments with data.
+    // The expected savings allow for overhead: a disk cache fills only 30 of its 32 segment files with data.
     for (at, fewer) in [(1, -120.0), (2, 0.0), (3, 160.0), (5, 160.0)] {
         assert!(((before[at] - after[at]) / MIB as f64 - fewer).abs() <= 12.0, "{at}: {before:?} {after:?}");
     }

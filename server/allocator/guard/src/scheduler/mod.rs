@@ -111,12 +111,12 @@ pub(crate) fn interrupt(share: &Share) {
 pub struct Core {
     ticket: Arc<Ticket>,
     payer: Payer,
-    /// The wall clock and the thread's clock when the work began.
+    /// The wall-clock time and the thread's CPU time when the work began.
     began: Option<(Instant, Duration)>,
 }
 
 impl Core {
-    /// Joins the queue.
+    /// Requests a CPU core by joining the scheduler's queue. The CPU time will be attributed to `payer`.
     pub fn request(payer: Payer) -> Self {
         let ticket = change(|queue| queue.push((*payer).as_ref()));
         Self { ticket, payer, began: None }
@@ -126,7 +126,7 @@ impl Core {
         self.ticket.is_granted()
     }
 
-    /// Waits for the core.
+    /// Waits until the scheduler grants the requested CPU core.
     pub async fn granted(self) -> Self {
         std::future::poll_fn(|cx| self.poll_granted(cx.waker())).await;
         self

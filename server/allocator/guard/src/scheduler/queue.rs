@@ -82,7 +82,8 @@ struct User {
     key: u64,
     weight: f64,
     time: f64,
-    /// The greatest virtual time (CPU time divided by weight) at which one of the user's priority classes got a core.
+    /// The virtual clock for fair queueing among this user's priority classes. A class's virtual time is its CPU time divided
+    /// by its weight. This clock is the highest virtual time that any class had when it was granted a core.
     clock: f64,
     lanes: [Lane; LANES.len()],
     /// Number of the user's work items that are waiting for a core or holding a core.

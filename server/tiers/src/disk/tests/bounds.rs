@@ -117,7 +117,8 @@ async fn directories_share_the_capacity_and_one_that_is_lost_leaves_the_others()
     }
     cache.flush().await;
     assert_eq!(cache.usage().records, 32);
-    // Invalidation fails, because the records of the missing directory could reappear with it.
+    // Invalidation must fail while one cache directory is unavailable. If that directory came back, its old records would be
+    // served again.
     forget_all(&cache).await.unwrap_err();
 }
 

@@ -44,7 +44,8 @@ async fn what_was_taken_for_damaged_is_forgotten_after_the_rest_of_its_object_is
         cache.flush().await;
     }
     assert_eq!(cache.read(&keys[1], |_| Err::<(), _>(Error::internal("damaged"))).await, None);
-    // A full disk evicts its oldest segment, which holds the object's other record.
+    // Simulate a full disk, so that the cache evicts its oldest segment file. That file holds the last indexed record of the
+    // object.
     is_full.store(true, Ordering::Relaxed);
     write(&cache, &key(1, 0, 0), vec![1; 10], WriteReason::Reused);
     cache.flush().await;

@@ -178,7 +178,8 @@ async fn the_budget_holds_under_concurrency() {
     stress(1, 500).await;
 }
 
-/// If requests hold one entry while they wait for another, the reserve must cover what all requests can hold together.
+/// Each request holds up to two entries while it waits for memory for a third. To avoid a deadlock, the spare memory must cover
+/// the entries that all requests can hold at the same time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_budget_holds_for_batches() {
     stress(3, 16 * 2 * 209 + 3 * 209).await;

@@ -75,7 +75,7 @@ fn a_hot_set_outlasts_tables_that_are_scanned_twice_and_a_loop() {
     assert_eq!(reader.rounds(0..25, 1), 25);
     reader.rounds(0..25, 3);
     assert_eq!(reader.rounds(20_000..20_150, 6), 75);
-    // The hot set stays cached even without further quick reuses.
+    // The 25 frequently used keys stay cached, even though large scans now run between their uses.
     for _ in 0..6 {
         assert_eq!(reader.rounds(0..25, 1), 25);
         reader.rounds(20_000..20_150, 2);
@@ -86,7 +86,8 @@ fn a_hot_set_outlasts_tables_that_are_scanned_twice_and_a_loop() {
 fn a_hot_set_that_is_not_used_any_more_goes() {
     let mut reader = Reader::new(100, 4);
     reader.rounds(0..50, 10);
-    // The extra protection that the hot keys have earned (three levels) expires once twelve times the capacity has been read.
+    // The 50 frequently used keys are protected from eviction, but only until twelve times the cache's capacity has been read
+    // without them. The new keys then fill the whole cache.
     assert_eq!(reader.rounds(1_000..1_200, 12), 100);
 }
 
