@@ -81,8 +81,8 @@ async fn run_on(options: &Options, files: Files, scale: f64) -> Result<(), Box<d
 
 /// Runs the demo and prints all its output. Returns the running server and the directory that holds its tables.
 async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, TempDir), Box<dyn std::error::Error>> {
-    // Reserve the default ports. Otherwise the system may assign them to a client of the replay, and block them for a minute
-    // afterwards.
+    // Reserve the server's default ports while the benchmark runs. Otherwise the operating system may use one for an outgoing
+    // connection, and the port would still be blocked when the demo server starts.
     let usual_ports = [Settings::default().listen, Settings::default().admin, POSTGRES].map(TcpListener::bind);
     replay_traces(options, files).await?;
     drop(usual_ports);

@@ -103,10 +103,11 @@ pub struct Side {
     pub mean_ms: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
-    /// Mean response time in milliseconds of *cold* requests, which are the first to read an object.
+    /// Mean response times in milliseconds, by kind of request. Each is `None` if there were no such requests.
     ///
-    /// `joined_ms` is the mean of the requests that were due while such a first request was in flight (on the slowest system of
-    /// the same round), and `repeat_ms` that of all later requests. Each is `None` if there were no such requests.
+    /// - `cold_ms`: requests that were the first to read an object.
+    /// - `joined_ms`: requests that arrived while that first read was still in flight on the slowest benchmarked system.
+    /// - `repeat_ms`: all later requests.
     #[serde(default)]
     pub cold_ms: Option<f64>,
     #[serde(default)]

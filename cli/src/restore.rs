@@ -23,8 +23,8 @@ pub(crate) async fn replay(client: &Client, steps: &[ScriptItem], target: &mut T
     let dependencies = Dependencies::of_all(&Settings::default().sql(), &texts)?;
     let mut order: Vec<_> = steps.iter().zip(&texts).zip(&dependencies).collect();
     if dependencies.iter().all(Option::is_some) {
-        // First create the tables whose location is a URL. Other tables may use one of these tables' names as their location,
-        // and the dump's alphabetical order ignores that dependency.
+        // A table's location is either a URL or the name of another table, which must then exist already. The dump is in
+        // alphabetical order, so move the tables that have a URL to the front.
         order.sort_by_key(|(_, dependencies)| dependencies.as_ref().is_some_and(|dependencies| !dependencies.is_at_url));
     }
     let mut restored = Restored::default();

@@ -97,7 +97,7 @@ pub(crate) fn cluster_stats(nodes: &[(Node, Result<WithSavings<Stats>>)]) -> Res
     let mut rows = table(&header.iter().map(String::as_str).collect::<Vec<_>>(), 1);
     let columns: Vec<_> = answered().map(|(_, stats)| figures(stats)).chain([figures(&all)]).collect();
     for (name, _) in figures(&all) {
-        // Not every node has a disk or scratch space.
+        // Show a dash if a node lacks this statistic, for example because the node has no disk cache.
         let values = columns.iter().map(|column| column.iter().find(|(own, _)| *own == name).map_or("–", |(_, value)| value));
         rows.add_row(std::iter::once(name).chain(values));
     }

@@ -95,8 +95,8 @@ fn scan(text: &str) -> (String, Vec<usize>) {
             here = if character == '\n' { Location::new(here.line + 1, 1) } else { Location::new(here.line, here.column + 1) };
         }
         let end = blanked.len() - characters.as_str().len();
-        // Take whitespace from the normalised text, and all other tokens from the original. A byte order mark was replaced by
-        // three spaces, whose offsets are not character boundaries in the original.
+        // Copy whitespace tokens from the normalised text, and all other tokens from the original text. Normalising turned each
+        // three-byte byte order mark into three spaces, so slicing the original at such a space would split a character.
         let original = text.get(begin..end).filter(|_| !matches!(token.token, Token::Whitespace(_)));
         plain.push_str(original.unwrap_or(&blanked[begin..end]));
         if matches!(token.token, Token::SemiColon | Token::Backslash) && plain[begin..].starts_with([';', '\\']) {

@@ -17,7 +17,7 @@ pub(crate) fn table(header: &[&str], numbers: usize) -> Table {
     let mut table = Table::new();
     table.load_preset(UTF8_HORIZONTAL_ONLY).set_content_arrangement(ContentArrangement::Dynamic).set_header(header.to_vec());
     if table.width().is_some_and(|width| width < MIN_WIDTH) {
-        // Such a small width means that the terminal does not know its size.
+        // A terminal that does not know its size reports a width below `MIN_WIDTH`. Use the default width in that case.
         table.set_width(DEFAULT_WIDTH);
     }
     // Draw no lines between rows.

@@ -130,11 +130,11 @@ impl Cache for Client {
     }
 }
 
-/// Reads one part of a scan (a share) from the servers that own its row groups. Rows are returned in scan order, and partial
+/// Reads `share`, one part of a scan, from the servers that own its row groups. Rows are returned in scan order, and partial
 /// aggregates in any order.
 ///
-/// A top-k request (`top`) is sent only to the owner of the first row group. That server queries each other owner at most once,
-/// and passes along the current top-k threshold.
+/// `top` is set for `ORDER BY … LIMIT`. In that case, only the owner of the first row group gets the request. That server
+/// queries each other owner at most once, and tells it the value that a row must beat to enter the result.
 fn read(
     client: Client,
     share: Share,

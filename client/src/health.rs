@@ -273,7 +273,8 @@ impl PeerHealthState {
         request: ProbeRequest,
         sent_at: Instant,
     ) -> Option<(Location, AuthorizedChannel)> {
-        // The node may have restarted meanwhile, and have a new record.
+        // Update the node's health record only if it still belongs to this probe. If the node has restarted since the probe was
+        // sent, its record has been replaced.
         let update = |change: &dyn Fn(&mut Record)| {
             self.records().get_mut(&location).filter(|record| record.sent_at == Some(sent_at)).map(change);
         };

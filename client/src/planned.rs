@@ -132,7 +132,8 @@ pub(crate) fn read(
                 if schema_of(&info)?.fields() != schema.fields() {
                     Err(overwritten(&request))?;
                 }
-                // Dropping `payloads` cancels the prefetched requests of the old plan, so they report no more statistics.
+                // Restart the scan with the new plan. This drops `payloads`, which cancels the old plan's requests before they
+                // can report any more statistics.
                 continue 'plan;
             }
             break;

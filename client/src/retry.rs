@@ -42,7 +42,8 @@ impl OutageDeadline {
         &self,
         step: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        // Boxing keeps the callers' futures small: they would otherwise contain two copies of the `step` future.
+        // Move `step` to the heap. Otherwise the returned future would reserve space for two copies of `step`, which would
+        // enlarge the future of every caller.
         let step = Box::pin(step);
         async move {
             let Some(failure) = &self.failure else { return step.await };
@@ -77,7 +78,8 @@ fn stated_kind(status: &Status) -> Option<ErrorKind> {
     ErrorKind::ALL.into_iter().find(|kind| kind.as_str() == stated)
 }
 
-/// Waits before attempt `attempt` (the second is 2): up to 200 ms, doubling, and 800 ms at most, with full jitter.
+/// Sleeps for a random time before a retry. `attempt` counts from 1. The maximum sleep is 200 ms before attempt 2, 400 ms
+/// before attempt 3, and 800 ms before any later attempt.
 pub(crate) async fn back_off(attempt: u32) {
     let bound_ms = 50_u64 << attempt.min(4);
     tokio::time::sleep(Duration::from_millis(rand::random_range(0..bound_ms))).await;

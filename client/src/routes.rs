@@ -63,7 +63,8 @@ pub struct Routes {
     contact: AtomicUsize,
     /// The client's configured zone, or else the zone of the first server that reported one.
     zone: OnceLock<String>,
-    /// A random number, which spreads clients over the nodes of their zone.
+    /// A random number that selects which node of its availability zone this client contacts first, so that clients do not all
+    /// pick the same node.
     first_in_zone: usize,
     health: Arc<PeerHealth>,
     pub(crate) hedges: Hedger,
@@ -86,7 +87,8 @@ pub(crate) struct Owners {
     /// Version of the slot map from which these servers were taken. `None` if they are fallback servers rather than the slot's
     /// owners.
     pub(crate) epoch: Option<u64>,
-    /// Whether the cluster has other nodes, which may own the slot once this map is out of date.
+    /// Whether the cluster has more than one node. If so, another node may take over the hash slot when its current owners
+    /// fail.
     pub(crate) are_of_many: bool,
 }
 
@@ -213,10 +215,11 @@ impl Routes {
         self.refresh().await
     }
 
-    /// Fetches the slot map from a server that has reported a slot as moved, unless a map newer than `epoch` has arrived
-    /// meanwhile.
+    /// Fetches a new routing table (slot map) from `server`, after that server has reported that data has moved. Does nothing
+    /// if the cached map is already newer than version `epoch`.
     ///
-    /// The fetch has a timeout, and its failure is shared with the waiting callers, because they all wait for the same lock.
+    /// Concurrent callers queue behind one lock. To keep their wait short, the fetch has a timeout, and its failure also fails
+    /// the callers that are queued for the same server.
     pub(crate) async fn follow(&self, server: &Connection, epoch: Option<u64>) -> Result<()> {
         let asked_at = Instant::now();
         let mut failed = self.refreshing.lock().await;
@@ -287,8 +290,9 @@ impl Routes {
         let told = self.read_map(&body).map_err(|e| Error::internal(format!("the server's slot map cannot be read: {e}")))?;
         let mut cached = lock(&self.map);
         let newest = match cached.take() {
-            // Keep the cached map if its version (epoch) is higher, unless it lists an unreachable server. Such a map may come
-            // from a node that was cut off from the cluster, and the remaining servers might never reach its version.
+            // Keep the cached routing map if it has a higher version (epoch) than the fetched map. Make an exception if the
+            // cached map lists an unreachable server. That map may come from a node that was cut off from the cluster, and
+            // keeping it could block all later updates.
             Some(known) if known.map.epoch() > told.map.epoch() && !known.names_suspect => {
                 CachedMap { is_stale: false, expires_at: known.expires_at.map(|_| Instant::now() + ZONE_RECHECK), ..known }
             }
@@ -435,8 +439,10 @@ impl Routes {
         }
     }
 
-    /// Waits for a server's response without a timeout. Fails if the server is silent and the other servers have removed it from
-    /// their slot map, because a stopped server reports no error itself.
+    /// Waits for the response `answer` from `server`, without a timeout.
+    ///
+    /// A frozen server sends neither a response nor an error. To avoid waiting forever, this method fails once `server` is
+    /// unresponsive and the other servers have removed it from the cluster.
     pub(crate) async fn unless_lost<T>(&self, server: &Connection, answer: impl Future<Output = Result<T>>) -> Result<T> {
         self.unless_lost_while(server, || true, answer).await
     }

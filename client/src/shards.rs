@@ -108,8 +108,8 @@ pub struct ShardState {
 struct Progress {
     /// Number of batches that have been delivered.
     batches: u64,
-    /// The position at which a resumed read starts to refill its shuffle buffer. `run` is the index of one of the shard's row
-    /// ranges, and `row` is an offset into the rows read from that range.
+    /// The position at which reading resumes: the first row of the current shuffle buffer. A shard consists of several row
+    /// ranges. `run` is the index of a range, and `row` is the number of rows to skip in that range's output.
     run: usize,
     row: u64,
 }

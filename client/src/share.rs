@@ -28,8 +28,8 @@ use crate::receive::{self, AnswerStream, Frame, Payload, Transfer};
 use crate::retry::{MAX_ATTEMPTS, OutageDeadline, back_off};
 use crate::routes::Owners;
 
-/// Number of a scan's parts that are read concurrently for each node. If one node owns many of the next parts, the other nodes
-/// can then work on later parts.
+/// A scan is split into parts, and the client reads this many parts at a time per cluster node. Reading ahead keeps the other
+/// nodes busy when several consecutive parts belong to one node.
 const SHARES_AN_OWNER: usize = 3;
 /// Minimum and maximum total number of a scan's parts that are read concurrently.
 const SHARES_AT_A_TIME: std::ops::RangeInclusive<usize> = 4..=12;
@@ -222,8 +222,8 @@ pub(crate) fn read(
                     }
                     versions = stats.map_or(versions, |stats| stats.versions);
                     if passed_over >= known {
-                        // The fingerprint of the object versions can change during a response, because the server may switch to
-                        // a newer version of an object that it has not started to send.
+                        // Record the latest hash of the files' versions. It can change during a response: if a file is
+                        // overwritten before the server starts to send it, the server may send the new version.
                         delivered.versions = versions;
                     } else if matches!(payload, Payload::Batch(_)) && versions != delivered.versions {
                         break overwritten().into();
@@ -247,7 +247,8 @@ pub(crate) fn read(
             let may_retry = delivered.may_resume(&share) && is_passing;
             let is_unavailable = error.kind == ErrorKind::Unavailable;
             let lacks_store = is_unavailable && error.is_stated;
-            // Waiting helps if a server is gone, because the cluster reassigns its slots. It does not help if the store is down.
+            // Decide whether to keep retrying. If a server has died, another node will soon take over its data, so waiting
+            // helps. If the object store is down, waiting does not help.
             let is_patient =
                 owners.as_ref().map_or(true, |owners| owners.are_of_many) && since.elapsed() < PATIENCE && !lacks_store;
             match (&at, error.kind) {
@@ -271,7 +272,7 @@ pub(crate) fn read(
                 Err(error)?;
                 return;
             }
-            // A retry at another server needs no back-off.
+            // Check whether the retry can go to another server. If so, it is sent at once, without a back-off delay.
             let has_other = owners.is_ok_and(|owners| owners.are_of_many) && avoid.is_none();
             avoid = at.filter(|_| is_unavailable);
             attempt += 1;
@@ -300,8 +301,8 @@ async fn open(
     if share.needs_preferred_owner {
         candidates.truncate(1);
     }
-    // Always send the epoch header for a routed request. It makes the server read the data itself instead of forwarding the
-    // request to the owning nodes.
+    // Without an epoch (routing table version) header, the server would forward the request to the nodes that own the data. The
+    // client has already chosen this server, so send the placeholder `NO_EPOCH` if there is no real epoch.
     let epoch = epoch.or(share.slot.map(|_| NO_EPOCH));
     let begin = |connection: &Connection| {
         let (connection, ticket) = (connection.clone(), share.ticket.clone());

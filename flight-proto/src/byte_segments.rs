@@ -34,8 +34,8 @@ impl ByteSegments {
         if from.checked_add(len)? <= bytes.len() {
             return Some(bytes.slice(from..from + len));
         }
-        // Page headers are requested with a generous length that can run past the end of a small chunk. Allocate nothing in that
-        // case.
+        // Return before allocating if the range extends past the available bytes. This is common, because a Parquet page header
+        // has an unknown length, so callers request more bytes than they need.
         if self.parts.last().is_some_and(|(start, bytes)| start + (bytes.len() as u64) < range.end) {
             return None;
         }

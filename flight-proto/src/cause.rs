@@ -76,7 +76,7 @@ causes! {
     Timeout,
     /// The server's memory watchdog stopped a job because it used too much memory.
     JobMemory,
-    /// An operator was refused memory, and a plan that spills may succeed.
+    /// A query operator ran out of memory. The query may succeed with another plan that spills to disk.
     OperatorMemory,
     /// The server dropped a response whose reader had paused. A scan can resume.
     IdleReader,

@@ -23,8 +23,8 @@ pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 pub const MAX_REQUESTS: usize = 4_096;
 /// Maximum number of `RowTemplate`s (prepared requests for reading rows by number) that one stream may have open at a time.
 pub const MAX_TEMPLATES: usize = 4_096;
-/// Maximum number of length-delimited protobuf entries in one message: its templates, row reads and scans, and the two id lists
-/// `cancel` and `close`.
+/// Maximum number of length-delimited protobuf fields in one message. Each template, group of row reads and scan is one field.
+/// The id lists `cancel` and `close` add two more fields.
 const MAX_ENTRIES: usize = MAX_TEMPLATES + 2 * MAX_REQUESTS + 2;
 /// Upper bound on the encoded overhead of a request, in bytes: its tags, counts, numbers and lengths.
 const ENVELOPE_BYTES: usize = 64;
@@ -426,7 +426,8 @@ mod tests {
 
     #[test]
     fn a_message_of_empty_entries_is_refused() {
-        // Each empty template takes two bytes.
+        // The bytes `[0x0a, 0]` encode one empty template in protobuf, so a message of the maximum size holds millions of
+        // templates.
         let refused =
             |entries: usize| ExchangeRequests::parse(ExchangeFormat::Protobuf, &[0x0a, 0].repeat(entries)).unwrap_err().message;
         assert!(refused(MAX_MESSAGE_BYTES / 2).contains("at most"));

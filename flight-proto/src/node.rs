@@ -36,9 +36,11 @@ impl NodeState {
         Self::ALL.into_iter().find(|state| state.as_str() == name)
     }
 
-    /// Returns the state that a node must have to own slots, given the states of all nodes. This is normally `Active`. Slots
-    /// always need an owner, so if no node is active it is `Draining`, and if no node is draining either, the state of some
-    /// other node. Returns `None` if there are no nodes.
+    /// Given the states of all nodes, returns the state that qualifies a node to own hash slots. Returns `None` if there are no
+    /// nodes.
+    ///
+    /// The result is normally `Active`. Slots need an owner even if no node is active, so the fallbacks are `Draining`,
+    /// `Joining` and `Left`, in this order.
     pub fn that_owns(states: impl Iterator<Item = Self>) -> Option<Self> {
         let preferred = [Self::Active, Self::Draining, Self::Joining, Self::Left];
         states.min_by_key(|state| preferred.iter().position(|owning| owning == state))

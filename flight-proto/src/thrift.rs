@@ -104,7 +104,7 @@ fn skip(rest: &mut &[u8], kind: u8, depth: u32) -> Option<()> {
         _ if LISTS.contains(&kind) => {
             let head = byte(rest)?;
             let size = if head >> 4 == 15 { varint(rest)? } else { u64::from(head >> 4) };
-            // Every element takes a byte at least.
+            // Each list element takes at least one byte, so a list cannot have more elements than there are bytes left.
             if size > rest.len() as u64 {
                 return None;
             }

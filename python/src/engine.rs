@@ -43,13 +43,13 @@ use crate::writes::{Place, Refresh, WriteRouter};
 
 /// How long a statement that lists tables waits for the server's catalogs.
 const CATALOG_WAIT: Duration = Duration::from_secs(30);
-/// How long the server may wait for table listings when a statement names an unknown table. The value only has to be nonzero,
-/// which makes the server search its sources for new tables if discovery is enabled.
+/// How long the server may wait for table listings when a statement names an unknown table. The length does not matter, but it
+/// must not be zero. Any nonzero wait makes the server search for new tables, if table discovery is enabled.
 const DISCOVERY_WAIT: Duration = Duration::from_millis(1);
 
 tokio::task_local! {
-    /// Set while a statement opens the tables that it refers to. Outside of that, tables are only listed, and an unreadable table
-    /// is not an error.
+    /// A task-local flag that is set while a statement opens the tables that it names. An unreadable table is an error only
+    /// while the flag is set. Without the flag, tables are merely being listed.
     static IS_NAMED: ();
 }
 
@@ -156,7 +156,8 @@ impl Engine {
         }
     }
 
-    /// Records a write. From then on, each statement reopens the registered tables, because a write may change their schemas.
+    /// Records that this session has written data. A write may change a table's schema, so every later statement reopens the
+    /// registered tables to get their current schemas.
     pub(crate) fn note_write(&self) {
         self.tables.has_written.store(true, Ordering::Relaxed);
     }
@@ -224,7 +225,8 @@ impl Engine {
                 in_catalogs.add_listed(text);
             }
             if matches!(&statement, Statement::Statement(sql) if matches!(**sql, Sql::ShowColumns { .. })) {
-                // `SHOW COLUMNS` queries the information schema for the name exactly as it is written, so that spelling is added.
+                // `SHOW COLUMNS` looks up the table's name case-sensitively in `information_schema`. To accept a name in
+                // another letter case, also register the table under the name that the user wrote.
                 for name in named.iter().filter(|name| name.schema() != Some(INFORMATION_SCHEMA)) {
                     if let Some(text) = text_among(&own, name.table())? {
                         own.insert(name.table().to_owned(), text);
@@ -243,8 +245,8 @@ impl Engine {
         })?;
         let mut plan = flightcache_pipeline::with_distinct_calls(plan, |_| false)?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;
-        // The query of `CREATE TABLE AS` is run here. `DataFusion` would analyse and optimise it twice, and then mix up the
-        // columns that each pass has added.
+        // For `CREATE TABLE AS`, run the query here and give `DataFusion` only the resulting rows. `DataFusion` would otherwise
+        // optimise the query twice, and confuse the helper columns that the two passes add.
         if let LogicalPlan::Ddl(DdlStatement::CreateMemoryTable(table)) = &mut plan
             && (table.or_replace || !self.session.table_exist(table.name.clone())?)
         {
@@ -298,8 +300,8 @@ pub(crate) fn execute_plan(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContex
     Ok(Box::pin(RecordBatchStreamAdapter::new(schema, start.flatten_stream())))
 }
 
-/// Returns whether a statement needs the names of all tables. Other `SHOW` statements also refer to the information schema, but
-/// do not need the names.
+/// Returns whether a statement needs the names of all tables. This is true for `SHOW TABLES` and for queries of
+/// `information_schema`, but not for other `SHOW` statements.
 fn lists_tables(statement: &Statement, named: &[TableReference]) -> bool {
     matches!(statement, Statement::Statement(sql) if matches!(**sql, Sql::Query(_) | Sql::ShowTables { .. }))
         && named.iter().any(|name| name.schema() == Some(INFORMATION_SCHEMA))

@@ -91,7 +91,8 @@ impl LocalServer {
     async fn connect(&self) -> io::Result<UnixStream> {
         let directory = self.directory();
         let stream = connect_socket(&directory.join("socket")).await?;
-        // The owner is checked because, below a folder such as /tmp, any user can recreate a directory that was removed.
+        // Check that the server runs as the expected user. If the socket's directory in /tmp was removed, another user could
+        // have recreated it to impersonate the server.
         if stream.peer_cred()?.uid() != self.launcher.uid {
             return Err(io::Error::other(format!("the server in {} belongs to another user", directory.display())));
         }

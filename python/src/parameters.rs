@@ -48,9 +48,9 @@ impl Parameters {
         flightcache_dialect::parameters::check_value_count(&text.tokens().map_err(ParserError::from)?, &values)?;
         let (state, plan) = query.into_parts();
         let bound = flightcache_dialect::parameters::bind(plan.clone(), Some(&values))?;
-        // If some parameters are `None`, use the placeholders' inferred types only if a `None` stands for a nested type, such
-        // as a list. The server always uses the inferred types, but doing so here would change result types compared with
-        // earlier releases.
+        // `bound.plan` gives each parameter the type inferred for its placeholder, as the server does. Earlier releases left a
+        // `None` parameter untyped, and typing it could change the result's types. So fall back to untyped binding if any
+        // parameter is `None`, unless a `None` stands for a nested type such as a list.
         let is_none = |name: &str| values.get_placeholders_with_values(name).is_ok_and(|sent| sent.value == ScalarValue::Null);
         let nones: Vec<_> = bound.inferred.fields().iter().filter(|place| is_none(place.name())).collect();
         let is_typed = nones.is_empty() || nones.iter().any(|place| place.data_type().is_nested());

@@ -127,7 +127,8 @@ impl Rows {
     }
 
     pub(crate) fn of_query(query: DataFrame) -> Self {
-        // The analyzer determines some result types. Its errors are ignored here, because reading the stream reports them.
+        // Run DataFusion's analyzer to get the result's schema, because analysis can change column types. Ignore any analysis
+        // error here. The same error is reported when the rows are read.
         let (state, plan) = query.clone().into_parts();
         let analyzed = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {});
         let schema = answer_schema(analyzed.as_ref().unwrap_or_else(|_| query.logical_plan()));
@@ -213,7 +214,8 @@ impl Rows {
     /// Reads them all as a ``pyarrow.Table``.
     fn to_arrow<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         let pyarrow = py.import("pyarrow")?;
-        // The opened stream's schema is used, because its nullability may differ from that of the planned schema.
+        // Take the schema from the opened stream. The schema that was computed during planning may disagree on which columns
+        // are nullable.
         let batches = Bound::new(py, self.open(py)?)?;
         let schema = pyarrow.call_method1("schema", (&batches,))?;
         pyarrow.getattr("Table")?.call_method1("from_batches", (batches, schema))

@@ -179,8 +179,8 @@ pub(crate) fn hold_threads() {
         }
         lock(&HOLDS).push(released);
         arrived.wait(deadline.saturating_duration_since(Instant::now()));
-        // If the pool started a new thread for the pause task, its existing threads are still busy. Give them time to finish
-        // before submitting the next task.
+        // Each submitted task should pause one existing thread. If the pool started a new thread instead, the existing threads
+        // are still busy. Give them time to finish before submitting the next task.
         if threads.load(Ordering::SeqCst) > known_threads {
             std::thread::sleep(Duration::from_millis(10));
         }

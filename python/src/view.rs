@@ -1,7 +1,8 @@
 //! Exposes a view on the server as a table of `Cache.sql`. The table is one stream in the view's order, with an unknown row
 //! count.
 //!
-//! A `CachedTable` treats its row count as exact, so using one would require counting the view's rows for each statement.
+//! Ordinary tables use `CachedTable`, which requires an exact row count. That type does not suit a view, because each statement
+//! would first have to run the view to count its rows.
 
 use std::sync::Arc;
 
@@ -122,7 +123,8 @@ impl PartitionStream for ViewScan {
             let scan = predicate.into_iter().fold(client.scan(text).columns(columns), flightcache::ScanBuilder::predicate);
             limit.into_iter().fold(scan, |scan, rows| scan.limit(rows as u64)).send().await
         };
-        // In a session with a time zone, the server labels timestamps with that zone, so columns are cast to the planned types.
+        // Cast each batch to the schema that the query plan expects. The types can differ, because the server labels timestamp
+        // columns with the session's time zone.
         let conform = move |batch: flightcache::Result<RecordBatch>| {
             let batch = batch.map_err(to_datafusion)?;
             let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| cast(column, field.data_type()));

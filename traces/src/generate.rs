@@ -70,8 +70,8 @@ pub fn scan_mix(load: RequestLoad, hot: HotObjects, scans: SequentialScans) -> R
         return Err(Error::parameter("scans: the share must be 0 to 1, length and objects at least 1"));
     }
     let mut hot = hot.sampler()?;
-    // The probability of starting a scan when none is running, chosen so that on average `share` of the requests belong to
-    // scans.
+    // Outside a scan, each request starts a new scan with this probability. The formula makes scans account for the fraction
+    // `share` of all requests, on average.
     let start = share / (length as f64 * (1.0 - share) + share);
     let (mut left, mut next) = (0, 0);
     Ok(load.trace(load.gaps()?, move |random: &mut StdRng| {

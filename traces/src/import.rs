@@ -116,8 +116,8 @@ impl LibCacheSim {
         let columns = self.columns();
         let named = LIB_CACHE_SIM_NAMES.find(&row.cells);
         let has_numbers = columns.numbers_in(&row.cells) > 0;
-        // `has_header` applies only to line 1. If that line was empty and the first row with content has numbers, that row is
-        // data.
+        // A row that contains numbers is a header only if the user set `has_header` and the row is on line 1. A row without
+        // numbers is a header if the user set `has_header`, or if it has known column names.
         let is_header = if has_numbers { self.has_header && row.line == 1 } else { self.has_header || named.is_some() };
         match named {
             _ if !is_header => Ok(None),
@@ -243,7 +243,8 @@ impl Format {
         let number = |column, expected| Readings::of(text(column)?).ok_or(Problem::Field { column, expected });
         let time = number(columns.time, self.time_unit)?;
         let id = if columns.size.is_some() { text(columns.object)? } else { "" };
-        // A line break means that two stray quotes have joined rows.
+        // Reject an empty id, and an id that contains a line break. A line break appears when two stray quotes make the CSV
+        // parser read several rows as one cell.
         if (columns.size.is_some() && id.is_empty()) || id.contains('\n') {
             return Err(Problem::Field { column: columns.object, expected: "an object id" });
         }

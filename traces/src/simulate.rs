@@ -106,8 +106,10 @@ pub fn footprint_bytes(trace: &Trace) -> u64 {
 struct Items {
     /// The key of the item for each access, in the order of the trace.
     keys: Vec<ItemKey>,
-    /// The size in bytes of each item, indexed by key. A trace can record several sizes for one item, because the cache
-    /// re-encodes chunks. This is the largest size recorded from the item's last cache hit onwards.
+    /// The size in bytes of each item, indexed by key.
+    ///
+    /// A trace may record different sizes for one item, because the cache re-encodes its data. Sizes from before the item's
+    /// last cache hit are ignored, and the largest remaining size is used.
     bytes: Vec<u64>,
 }
 

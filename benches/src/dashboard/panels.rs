@@ -149,8 +149,8 @@ pub(super) const PANELS: [Panel; 12] = [
 pub(super) struct Window {
     /// The end of the window, in microseconds since the Unix epoch. It is not aligned with any time bucket or file.
     pub(super) end_us: i64,
-    /// If set, adds the filter `bytes <> value`. Min/max statistics cannot eliminate that filter, so with a new value, no row
-    /// group has a cached result.
+    /// If set, adds the filter `bytes <> value` to the query. Using a new value each time defeats the server's result cache,
+    /// because min/max statistics cannot optimise this filter away.
     pub(super) without_bytes: Option<i64>,
 }
 

@@ -169,9 +169,11 @@ impl Run {
         self.take_turns(phase, &[requests.collect()], |_| true, times).await
     }
 
-    /// Makes every server convert all its cached chunks to the fast encoding. Chunks are encoded on their second read, and a
-    /// cached result avoids that read. Without this step, only the servers without result caching might encode the newest
-    /// chunks.
+    /// Makes every server convert all its cached column chunks to the fast encoding, so that the servers compete on equal
+    /// terms.
+    ///
+    /// A server converts a chunk when it reads the chunk a second time. A server that caches query results may never need that
+    /// second read, so this method forces it.
     async fn encode_chunks(&self) -> Result<()> {
         for side in self.sides.iter().filter(|side| side.is_server()) {
             side.use_chunks().await?;

@@ -161,7 +161,8 @@ pub(super) fn h2o(facts: u64) -> Vec<Table> {
     let many = facts / 100 + 1;
     let [small, medium] = [10, facts / 1_000 + 10];
     let dimension = |name, keys: u64| {
-        // The factor is a prime larger than any row count, so each key occurs exactly once.
+        // Shuffle the keys `0..keys`. The factor is a prime larger than `keys`, so multiplying by it modulo `keys` maps each
+        // row to a different key.
         let key = move |row: u64| row * 2_654_435_761 % keys;
         Table::new(name, keys, move |rows| {
             vec![("key", rows.integers(key)), ("label", rows.texts(|row| label(key(row)))), ("weight", rows.weights(30))]

@@ -145,7 +145,7 @@ fn requests_are_due_at_the_rate() {
     assert!((9_500..10_500).contains(&poisson(1).len()), "{}", poisson(1).len());
     assert!(poisson(1).is_sorted() && poisson(1) == poisson(1) && poisson(1) != poisson(2));
     assert_eq!(poisson(1)[0], Duration::ZERO);
-    // With exponential intervals, the fraction 1/e of them is longer than the mean.
+    // In a Poisson process, about 37 % (1/e) of the intervals are longer than the mean, which is 1 ms here.
     let long = poisson(1).windows(2).filter(|pair| pair[1] > pair[0] + Duration::from_millis(1)).count();
     assert!((3_300..4_100).contains(&long), "{long}");
 }

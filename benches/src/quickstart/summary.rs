@@ -70,7 +70,8 @@ pub(super) fn query(first: Duration, cached: Duration, repeated: Duration) -> St
 
 /// Returns instructions for trying out the running server.
 pub(super) fn invitation(report: &Path, flight: &str, page: &str, postgres: &str) -> String {
-    // The commands connect to this address by default.
+    // The `flightcache` commands connect to 127.0.0.1:50051 by default. For any other address, tell the user to set
+    // `FLIGHTCACHE_SERVER`.
     let server =
         if flight == "127.0.0.1:50051" { String::new() } else { format!("export FLIGHTCACHE_SERVER=grpc://{flight}\n  ") };
     format!(

@@ -102,7 +102,7 @@ impl Side for WholeFileSide {
 
 fn url(node: &str, path: &str, object: &str) -> Result<Url, AskError> {
     let mut url = Url::parse(&format!("{node}/{path}"))?;
-    // An `http` URL always has segments; they are encoded as they are added.
+    // `path_segments_mut` never fails for an `http` URL. It percent-encodes each segment that is added.
     if let Ok(mut segments) = url.path_segments_mut() {
         segments.extend(object.split('/'));
     }

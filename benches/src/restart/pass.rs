@@ -71,8 +71,8 @@ pub(super) fn hit_rate(steps: &[RequestGroup]) -> f64 {
 pub(super) fn recovered(before: &[RequestGroup], after: &[RequestGroup], share: f64) -> Option<Duration> {
     let hits = |at: usize| {
         let before = before[at % before.len()].hit_bytes();
-        // Cap the hits of each request group at their level before the restart, so that extra hits in one group cannot hide
-        // misses in another.
+        // A group of requests may get more cache hits after the restart than before. Ignore those extra hits, because in a sum
+        // they would hide the misses of another group.
         (before, after[at].hit_bytes().min(before))
     };
     let has_recovered = |end: usize| {

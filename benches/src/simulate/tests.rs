@@ -98,7 +98,7 @@ fn items_have_the_slots_of_their_row_groups() {
     assert_eq!(slots.len(), 4);
     assert_eq!((slots[0], slots[0]), (slots[1], slots[3]));
     assert_ne!(slots[0], slots[2]);
-    // Every item of the trace has a slot.
+    // Run a simulation to check that `SegmentedLru::slots` has an entry for every item of the trace.
     simulate(&trace, &mut SegmentedLru::new(2, 0.8, 16, &SegmentedLru::slots(&trace)));
 }
 

@@ -12,8 +12,9 @@ use super::SegmentedLru;
 pub enum DiskRule {
     /// Every chunk that is loaded from the store is written.
     Loaded,
-    /// A chunk is written to disk when a second request uses it in memory. It is also written if it is reloaded from the store
-    /// at a shorter interval than the disk's coldest segment is used.
+    /// Writes a chunk to disk only after it has been reused. There are two cases. Either a second request finds the chunk in
+    /// memory, or the chunk is loaded from the store again. The second case counts only if the previous load is more recent
+    /// than the last use of the disk's least recently used data.
     Reused,
     /// Like `Reused`, but other chunks are also written while the write rate is below a limit.
     ReusedOrSpare,
@@ -93,8 +94,8 @@ impl<'a> TwoTiers<'a> {
             DiskRule::ReusedOrRoom => self.disk.has_room(),
             DiskRule::Evicted => return false,
         };
-        // While the disk has free space, a chunk that was seen before is always admitted. Writing it evicts nothing, so it does
-        // not have to be hotter than the data already on disk.
+        // Normally, a chunk is written to disk only if it is hotter than the data that it would evict. While the disk has free
+        // space, nothing is evicted, so any chunk that was requested before is written.
         self.disk.admits(hashed(key), bytes, has_room || (!is_new && self.disk.has_room()))
     }
 

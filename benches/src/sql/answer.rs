@@ -61,11 +61,12 @@ impl QueryAnswer {
         self.with_numbers_of(expected)
     }
 
-    /// Makes nearly equal numbers compare as equal. A number is replaced by the corresponding text from `expected` if the two
-    /// have different types, and differ by less than one unit in the last digit of either.
+    /// Replaces each number that is nearly equal to its counterpart in `expected` with that counterpart, so that a later text
+    /// comparison succeeds. Two numbers are nearly equal if they have different types, and differ by less than one unit in the
+    /// last digit of either, such as 0.666 and 0.66667.
     ///
-    /// This is needed because `DataFusion` truncates quotients of decimals, the server rounds them to more places, and
-    /// `DuckDB` computes them in floating point.
+    /// This is needed because `DataFusion` truncates quotients of decimals, the server rounds them to more places, and `DuckDB`
+    /// computes them in floating point.
     pub(super) fn with_numbers_of(mut self, expected: &Self) -> Self {
         if self.columns.len() != expected.columns.len() {
             return self;

@@ -162,8 +162,8 @@ impl<'a> Rounds<'a> {
             if is_of_other_engine { answer.aligned_with(&expected.answer) } else { answer.with_numbers_of(&expected.answer) };
         let check = |expected: &Expected| answer.check(&expected.answer, expected.all.as_ref(), &expected.sorted_by);
         let checked = check(expected);
-        // The limit may have picked other rows among ties. Fetch the unlimited result only now, as it may have millions of
-        // rows.
+        // A mismatch may only mean that `LIMIT` broke ties differently. In that case, compare again with the result of the
+        // query without its `LIMIT`. That result may have millions of rows, so it is fetched only after a mismatch.
         let may_have_ties = expected.query.kind.is_none();
         let Some(sql) = expected.query.unlimited().filter(|_| may_have_ties && checked.is_err() && expected.all.is_none()) else {
             return Ok(checked);
@@ -208,12 +208,14 @@ pub(super) async fn expectation<'a>(
     query: &'a Query,
     answer: QueryAnswer,
 ) -> Result<Expected<'a>> {
-    // The generated queries of the `sweep` suite have a fully deterministic order, so every column must match row by row.
+    // Only generated queries have a `kind`. Their row order is fully deterministic, so treat the result as sorted by all
+    // columns, which makes the comparison check the position of every row.
     if query.kind.is_some() {
         let sorted_by = (0..answer.column_count()).collect();
         return Ok(Expected { query, answer, all: None, sorted_by });
     }
-    // The unlimited result has all rows that the limit may legitimately pick.
+    // Also run the query without its `LIMIT`. Engines may break ties differently, so their rows are checked against this full
+    // result.
     let all = match query.unlimited().filter(|_| reference.peer().is_none()) {
         Some(sql) => Some(reference.answer(&sql).await?),
         None => None,

@@ -133,7 +133,8 @@ fn entry_schema(table: &Table) -> Value {
 fn encode_entry(out: &mut Encoder, table: &Table, content: Content, snapshot_id: u64, file: &DataFile) {
     out.long(ADDED);
     out.optional(Some(snapshot_id), Encoder::count);
-    // Both sequence numbers are inherited from the manifest list.
+    // Write null for the entry's data sequence number and file sequence number. Iceberg readers then take both from the
+    // manifest list.
     out.optional(None, Encoder::count);
     out.optional(None, Encoder::count);
     out.long(content as i64);

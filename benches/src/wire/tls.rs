@@ -6,8 +6,8 @@ use flightcache::{Client, ConnectOptions};
 use flightcache_server::access::{AccessSettings, Role};
 use tempfile::TempDir;
 
-/// The bearer token with which the benchmark's clients authenticate. The server is configured with its digest, which is the
-/// constant below.
+/// The bearer token with which the benchmark's clients authenticate. The server is configured only with `DIGEST`, the token's
+/// SHA-256 hash.
 const SECRET: &str = "flightcache-bench";
 const DIGEST: &str = "sha256:ef176a31ea8dfaae9c2a627764418d089a1e5feab6fcbb50a4c7e0e4e71abd27";
 

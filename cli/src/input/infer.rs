@@ -109,8 +109,8 @@ impl NumberRange {
 /// Detects whether trailing zeros in a column's fractions are significant, as in the version numbers 1.1 and 1.10.
 #[derive(Default)]
 pub(super) struct TrailingZeros {
-    /// For each number seen, how many fractional digits its first occurrence had. The key is the integer part, and the fraction
-    /// in ten-thousandths.
+    /// Maps each distinct number to the count of fractional digits with which it was first written. The key is the integer part
+    /// and the fraction in ten-thousandths. For example, `1.10` maps `(1, 1000)` to 2.
     lengths: HashMap<(u16, u16), usize>,
     /// The first value that differs from an earlier value only in its trailing zeros.
     pub(super) twin: Example,
@@ -141,8 +141,8 @@ impl TrailingZeros {
         }
     }
 
-    /// Returns an example of a value whose trailing zero may be significant, such as `1.10`. There is one only if the column's
-    /// values differ in their number of fractional digits, because the zeros could otherwise be padding.
+    /// Returns a value whose trailing zero may be significant, such as the version number `1.10` in a column that also has
+    /// `1.2`. Returns `None` if the zeros could be mere padding, as in `1.10` and `1.25`.
     pub(super) fn doubtful(&self) -> Option<&Example> {
         (self.shortest? < self.longest_padded).then_some(&self.padded)
     }

@@ -113,7 +113,8 @@ impl Identity {
         head.headers.extend(told.clone().map(|told| (AUTHORIZATION, told)));
         let path = head.uri.path();
         if path == DO_EXCHANGE_PATH || path == DO_PUT_PATH || !path.starts_with(FLIGHT_PATH) {
-            // A streaming request cannot be replayed from here.
+            // The body of a streaming request is not buffered, so it cannot be resent with fresh credentials. Send it once,
+            // without a retry.
             return channel.call(Request::from_parts(head, body)).await;
         }
         let body = match body.collect().await {

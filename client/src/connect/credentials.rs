@@ -99,7 +99,8 @@ mod tests {
         write(&path, "").unwrap();
         assert_eq!(header(&file).unwrap(), "Bearer another");
 
-        // A token with the same length and modification time is noticed only after `expire`.
+        // Changes to the token file are detected by its length and modification time. If a rewrite changes neither, the old
+        // token stays cached until `expire` is called.
         write(&path, "1234567").unwrap();
         assert_eq!(header(&file).unwrap(), "Bearer 1234567");
         let written_at = path.metadata().unwrap().modified().unwrap();

@@ -74,7 +74,8 @@ async fn probe(authority: &Authority, port: u16) -> Listener {
     };
     let Some(hello) = client_hello(host(authority)) else { return Listener::Unknown };
     match greet(&addresses, &hello).await {
-        // An HTTP/2 server may reset the connection without a reply.
+        // A plain HTTP/2 server may answer a TLS greeting by just resetting the connection. So try again with the HTTP/2
+        // greeting.
         Listener::Unknown => greet(&addresses, HTTP2_PREFACE).await,
         listener => listener,
     }

@@ -93,7 +93,8 @@ pub(super) struct RequestBody {
     session: Arc<Session>,
     max_batch: Arc<AtomicUsize>,
     has_begun: bool,
-    /// Whether the body has yielded since the last message, so that other tasks could queue requests.
+    /// Whether this task has yielded to the scheduler since it sent the last message. Yielding lets other tasks add their
+    /// requests to the next message.
     has_yielded: bool,
 }
 
@@ -133,7 +134,8 @@ impl ExchangeState {
         let (mut taken, mut taken_bytes) = (0, 0);
         while taken < max_batch {
             let Some(next) = self.queued.front() else { break };
-            // A request without a waiter was cancelled before it was sent.
+            // If no caller waits for the response any more, the request was cancelled while it was queued, and need not be
+            // sent.
             let is_wanted = self.waiting.contains_key(&next.tag);
             if is_wanted {
                 let mut bytes = next.bytes;
@@ -141,8 +143,9 @@ impl ExchangeState {
                     && !self.open_templates.contains(&template.number())
                 {
                     bytes += template.encoded_bytes();
-                    // The server processes a message's new templates before the templates that it closes. So a template that is
-                    // being closed still counts against the limit on open templates.
+                    // The server limits the number of open templates (prepared requests). Within one message, it opens new
+                    // templates first and closes old ones afterwards. So the templates that are about to be closed still count
+                    // against the limit.
                     let closing = requests.close.len() + self.closed_templates.len();
                     if closing > 0 && self.open_templates.len() + closing >= MAX_TEMPLATES {
                         break;
@@ -182,7 +185,8 @@ impl ExchangeState {
                     reads.tags.push(tag);
                     reads.counts.push(rows.len() as u32);
                     reads.rows.extend_from_slice(&rows);
-                    // A plain drop of the template could lock the state, which is already locked.
+                    // Do not simply drop the template. Its `Drop` may take the session's lock, which is already held here, and
+                    // would deadlock.
                     self.release_template(template);
                 }
             }
@@ -193,7 +197,8 @@ impl ExchangeState {
     /// Drops a reference to a template. If that was the last reference, queues the template to be closed on the server.
     fn release_template(&mut self, template: RowTemplate) {
         let number = template.number();
-        // Clearing `exchange` disarms the template's `Drop`, which would lock the state again.
+        // The template's `Drop` would use its `exchange` field to take the session's lock, which is already held here. Clear
+        // that field to avoid a deadlock.
         if let Some(mut prepared) = Arc::into_inner(template.prepared) {
             prepared.exchange = std::sync::Weak::new();
             if self.open_templates.remove(&number) {
@@ -354,7 +359,8 @@ pub(super) async fn receive(session: Arc<Session>, mut answers: AnswerStream, ro
                 }
             }
             Ok(None) => break Error::new(ErrorKind::Unavailable, "the server ended the exchange"),
-            // The callers did not cancel their requests, so they get a retryable error.
+            // The shared stream was cancelled, but not by the callers that wait on it. Report `Unavailable` instead of
+            // `Cancelled`, so that they can retry.
             Err(error) if error.kind == ErrorKind::Cancelled => break Error { kind: ErrorKind::Unavailable, ..error },
             Err(error) => break error,
         }
@@ -372,7 +378,8 @@ impl Future for PendingReply {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = ready!(Pin::new(&mut self.reply).poll(cx));
         self.has_ended = true;
-        // A sender is normally dropped only after it has sent a reply.
+        // The channel fails only if its sender was dropped without a reply, which should not happen. Report that case as a
+        // retryable error.
         Poll::Ready(reply.unwrap_or_else(|_| Err(Error::new(ErrorKind::Unavailable, "the exchange ended"))))
     }
 }

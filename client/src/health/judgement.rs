@@ -24,21 +24,25 @@ const FACTOR: u32 = 5;
 /// Accumulated time for which a peer must be much slower than the others before requests avoid it. With the wait before the
 /// first probe, detection takes about 3 s.
 const MAX_LAG: Duration = Duration::from_millis(2_500);
-/// A peer accumulates lag while it is slow, and loses lag while it is fast. Until the peer is marked unhealthy, the rate of
-/// loss is divided by this number, so that repeated stalls add up.
+/// A peer's slowness score (lag) rises while the peer is slow, and falls while it is fast. For a peer that is not marked
+/// unhealthy yet, the score falls this many times more slowly than it rises. Repeated short stalls therefore add up.
 const DOUBT_DIVISOR: u32 = 2;
 /// A peer that is marked unhealthy again within this time after its recovery has relapsed, and takes longer to recover again.
 const RELAPSE_WITHIN: Duration = Duration::from_mins(2);
 /// Factor by which recovery is slowed down for a peer that became unhealthy again soon after its previous recovery.
 const RELAPSE_DIVISOR: u32 = 8;
-/// Time for which the result of a probe stays valid, and for which probes of a peer continue after a request has waited for it.
+/// Time for which the result of a health probe stays valid. A peer is also probed for this long after a request last waited for
+/// that peer.
 const FRESH: Duration = Duration::from_secs(3);
 /// Time without any response to a health probe after which a peer counts as unresponsive rather than slow.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// Number of other peers that are probed for comparison with a peer that seems slow.
 const REFERENCES: usize = 3;
-/// Pause between health probes of a peer that is becoming slow or is recovering. `REFERENCE_PAUSE` applies instead to a peer
-/// that serves as a latency baseline, and `WATCHED_PAUSE` to a peer that a request is waiting for.
+/// Pauses between the health probes of a peer:
+///
+/// - `LAGGING_PAUSE` if the peer is becoming slow or is recovering;
+/// - `REFERENCE_PAUSE` if the peer serves as a latency baseline for other peers;
+/// - `WATCHED_PAUSE` if a request is waiting for the peer.
 const LAGGING_PAUSE: Duration = Duration::from_millis(200);
 const REFERENCE_PAUSE: Duration = Duration::from_secs(1);
 const WATCHED_PAUSE: Duration = Duration::from_secs(2);
@@ -51,7 +55,8 @@ pub(super) struct Record {
     /// The cluster node at this address. `None` if the address belongs to no known node, such as the address of a load
     /// balancer.
     pub(super) node: Option<Node>,
-    /// Whether the node is in this process's zone, so that other peers are compared with it.
+    /// Whether the node is in the same availability zone as this process. Only such nodes serve as a latency baseline for
+    /// detecting slow peers.
     pub(super) is_sibling: bool,
     /// When a request last waited for the peer, or failed there.
     pub(super) watched_at: Option<Instant>,
@@ -202,8 +207,8 @@ pub(super) fn judge(records: &mut [&mut Record], now: Instant, elapsed: Duration
         }
         record.aside = sickness.map(|sickness| (sickness, record.aside.map_or(now, |(_, since)| since)));
     }
-    // While any peer looks slow, healthy peers are probed too, as a latency baseline. A peer that is already marked unhealthy
-    // needs no baseline until its own probe has ended.
+    // To decide whether a peer is slow, its latency is compared with that of healthy peers, so those must be probed too. Skip
+    // these extra probes if the suspect is already marked unhealthy and its own probe is still in flight.
     let needs_references = records.iter().any(|record| {
         record.pace(now).is_some() && record.is_outlier != Some(false) && (record.aside.is_none() || record.sent_at.is_none())
     });

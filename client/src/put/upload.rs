@@ -68,15 +68,15 @@ async fn call(channel: AuthorizedChannel, body: RequestBody) -> Result<Written> 
     let mut results = flight(channel).do_put(body).await.map_err(|e| from_status(&e))?.into_inner();
     let result = results.message().await.map_err(|e| from_status(&e))?;
     let result = result.ok_or_else(|| Error::internal("the server sent no acknowledgement"))?;
-    // Reading the trailers ends the stream without a reset.
+    // Read the response to its end. Dropping it before its trailers arrive would reset the HTTP/2 stream.
     drop(results.message().await);
     serde_json::from_slice(&result.app_metadata).map_err(|e| Error::internal(format!("the acknowledgement cannot be read: {e}")))
 }
 
-/// The request stream of one attempt.
+/// The request stream of one attempt to upload data.
 ///
-/// The transport may still poll the body after the attempt has ended. In that case `is_commit_sent` has been dropped, and the
-/// commit message is withheld, so that a put never commits without the caller's knowledge.
+/// The HTTP transport may keep polling this stream after the caller has given up the attempt. The stream then finds
+/// `is_commit_sent` dropped, and withholds the final commit message. So an upload never commits without the caller's knowledge.
 struct RequestBody {
     messages: mpsc::Receiver<FlightData>,
     is_commit_sent: Weak<AtomicBool>,
@@ -104,8 +104,8 @@ struct Replayable {
 }
 
 impl Replayable {
-    /// Sends all messages, starting with the first. Returns only if the input fails; otherwise the server's response reports how
-    /// the put ended.
+    /// Sends all messages of the upload to `sender`, starting with the first. This future completes only if reading the input
+    /// fails, and then returns that error. The caller learns of any other outcome from the server's response.
     async fn feed(&mut self, mut sender: mpsc::Sender<FlightData>) -> Error {
         for index in 0.. {
             let message = match self.get(index).await {

@@ -72,8 +72,8 @@ pub struct AnswerStream {
     /// Whether the request allowed the server to send encoded column chunks instead of Arrow batches.
     takes_chunks: bool,
     chunks: ChunkSetQueue,
-    /// An event that is held back to preserve order. It is delivered once the column chunks that arrived before it have been
-    /// read.
+    /// An event that arrived while earlier rows were still being decoded. To preserve the order of the stream, it is held here
+    /// until the caller has read those rows.
     ahead: Option<Result<StreamEvent>>,
     /// Statistics that came with chunks. They are delivered with the next decoded batch.
     stats: Option<ScanStats>,

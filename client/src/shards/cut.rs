@@ -77,10 +77,10 @@ pub(super) struct BatchSizes {
 }
 
 impl BatchSizes {
-    /// Returns the total number of rows in the first `batches` batches.
+    /// Returns the total number of rows in the first `batches` batches of this shard.
     ///
-    /// All shards have as many batches as the largest shard needs, so a smaller shard keeps a row for its last batch. For
-    /// example, 8 rows in three batches of at most 4 rows are split as 4, 3 and 1.
+    /// All shards of a scan must yield the same number of batches. A shard that would run out of rows early holds back one row
+    /// for its last batch. For example, 8 rows in three batches of at most 4 rows are split as 4, 3 and 1.
     pub(super) fn rows_of(self, batches: u64) -> u64 {
         let full = batches.saturating_mul(self.batch_rows);
         match self.rows_and_batches {

@@ -176,7 +176,8 @@ fn batches(
         let mut rows = pin!(rows.fuse());
         let mut rest = None;
         while all_batches.is_none_or(|all| progress.batches < all) {
-            // The buffer has the batches `first..end`, unless the shard ends before.
+            // The next shuffle buffer holds the batches with the numbers `first..end`. It holds fewer batches if the input runs
+            // out.
             let first = progress.batches - progress.batches % buffer_batches;
             let end = first + buffer_batches;
             let offset = |batch: u64| (sizes.rows_of(batch) - sizes.rows_of(first)) as usize;

@@ -37,7 +37,8 @@ pub(crate) const HIGH: u16 = SLOT_COUNT - 1;
 /// One step in the script of a `DoGet` response.
 #[derive(Clone)]
 pub(crate) enum Step {
-    /// As the first step: fails the call. Later: fails the stream.
+    /// Responds with this error. As the first step of a script, it rejects the call itself. As a later step, it ends the
+    /// response stream.
     Fail(Status),
     Frame(FlightData),
     /// Repeats the frame until the client drops the stream.

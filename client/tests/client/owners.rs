@@ -239,7 +239,8 @@ async fn where_nobody_answers_it_is_asked_again() {
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     low.answer_get("a", vec![broken()]);
-    // The request is retried more often than with a single server, because the cluster needs time to notice the failure.
+    // Fail five times, which would exhaust the retries for a single server. With a cluster, the client keeps retrying, to give
+    // the other nodes time to notice the failure.
     for _ in 0..5 {
         high.answer_get("a", vec![broken()]);
     }

@@ -29,7 +29,8 @@ pub(crate) struct Assembly<'a> {
     /// Number of rows that have not been appended yet.
     rows_left: usize,
     parts: Vec<ArrayRef>,
-    /// The buffers of the rows that follow the finished arrays in `parts`.
+    /// The values and validity bits of the array that is still being built. Its rows come after those of the finished arrays in
+    /// `parts`.
     open: Option<(Values, NullBufferBuilder)>,
 }
 

@@ -149,8 +149,8 @@ pub(crate) fn keep_flagged(words: &mut [u64], flags: &[u8]) {
     }
 }
 
-/// Overwrites `words` with a mask of the rows `candidates[i]` for which bit `i` of `found` is set. The first bit of `words`
-/// stands for row `first`.
+/// Overwrites the row bitmask `words` so that only the matching candidates are set. `candidates` holds row numbers, and bit `i`
+/// of `found` says whether `candidates[i]` matched. Bit 0 of `words` stands for row `first`.
 pub(crate) fn keep_found(words: &mut [u64], first: usize, candidates: &[u32], found: &[u64]) {
     words.fill(0);
     for at in positions(found, 0) {

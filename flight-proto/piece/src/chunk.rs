@@ -25,9 +25,10 @@ pub const PIECE_ROWS: usize = 64 << 10;
 const MAX_PIECE_BYTES: usize = 16 << 20;
 /// An array with at most this many rows is not split further, even if it exceeds `MAX_PIECE_BYTES`.
 const MIN_PIECE_ROWS: usize = 64;
-/// Average Parquet bytes per row from which a column chunk counts as wide. A wide chunk is encoded in smaller row ranges
-/// (pieces), each covering at most `WIDE_PIECE_BYTES` of Parquet. The disk cache reads whole pieces, so large pieces would make
-/// reads of a few rows expensive.
+/// A column chunk counts as wide if its rows average at least this many bytes in Parquet.
+///
+/// Chunks are encoded in row ranges (pieces), and reading one row from the disk cache reads its whole piece. To keep that
+/// cheap, each piece of a wide chunk covers at most `WIDE_PIECE_BYTES` of Parquet.
 const WIDE_ROW_BYTES: usize = 128;
 const WIDE_PIECE_BYTES: usize = 256 << 10;
 /// Maximum size of a decoded dictionary that a reader keeps between batches. A larger dictionary is decoded again for each batch.
@@ -79,7 +80,7 @@ impl PieceList {
         &self.starts
     }
 
-    /// Returns the pieces whose first row is in `rows`.
+    /// Returns the pieces (separately encoded row ranges of this column) that start within `rows`.
     #[must_use]
     pub fn between(&self, rows: Range<usize>) -> Self {
         let at = |row: usize| self.starts[..self.pieces.len()].partition_point(|&start| start < row);
@@ -311,8 +312,8 @@ impl Encoding {
     pub fn begin(chunk: &ParquetChunk, data_type: &DataType) -> Result<Self> {
         let reader = chunk.read(&Selection::all(chunk.rows()), PIECE_ROWS, data_type)?;
         let row_bytes = chunk.weight_bytes() / chunk.rows().max(1);
-        // Do not split a well-compressed dictionary chunk into small pieces, because each piece would store its own copy of the
-        // dictionary.
+        // A column with large values is normally encoded in small row ranges. Make an exception if a dictionary compresses the
+        // column well, because each range would store its own copy of the dictionary.
         let is_wide = row_bytes >= WIDE_ROW_BYTES && !(chunk.is_dictionary() && chunk.row_bytes() > 2 * row_bytes as u64);
         let piece_rows = if is_wide { 1 << (WIDE_PIECE_BYTES / row_bytes).max(1).ilog2() } else { PIECE_ROWS };
         Ok(Self { reader, rows: chunk.rows(), piece_rows, encoded_rows: 0, pieces: Vec::new(), plain_bytes: 0 })

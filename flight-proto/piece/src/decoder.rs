@@ -37,8 +37,8 @@ use crate::session::SESSION;
 /// Maximum number of rows that our kernels read, so that positions fit in 32 bits. Vortex decodes longer arrays, but the cache
 /// never creates such arrays.
 const MAX_ROWS: usize = 1 << 20;
-/// A selection is sparse if it has fewer than one in this many rows. Sparse selections of FSST-compressed strings are decoded
-/// by this crate's kernel instead of by Vortex, even if the result then needs a cast.
+/// A read counts as sparse if it selects fewer than `1 / SPARSE_SHARE` of the rows. For sparse reads of FSST-compressed
+/// strings, this crate's decoder is used instead of the Vortex library's, even if its output needs a cast.
 const SPARSE_SHARE: usize = 4;
 
 /// An encoded array, ready to be read.
@@ -93,7 +93,8 @@ impl Decoder {
         }
     }
 
-    /// Returns the numeric layout, if the array has such a layout and its type is `data_type`.
+    /// Returns the array's encoded numbers. Returns `None` if the array does not use a numeric encoding, or if its type is not
+    /// `data_type`.
     pub(crate) fn numbers(&self, data_type: &DataType) -> Option<&Numbers> {
         match &self.layout {
             ParsedEncoding::Numbers(numbers) if self.data_type == *data_type => Some(numbers),

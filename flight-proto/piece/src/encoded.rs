@@ -82,7 +82,8 @@ impl EncodedArray {
         if !is_encodable(array.data_type()) || plain_bytes < MIN_BYTES {
             return None;
         }
-        // Floats from measurements seldom compress, and finding that out hashes every value. So a sample is tried first.
+        // Floats seldom compress, and an attempt is costly because it hashes every value. So compress a sample first, and give
+        // up if the sample does not shrink enough.
         if let Some(rows) = SAMPLE_ROWS.into_iter().find(|rows| array.data_type().is_floating() && array.len() >= 4 * rows) {
             let sample = array.slice(array.len() / 2, rows);
             let bytes = copied_bytes(&sample);

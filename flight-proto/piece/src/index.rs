@@ -62,9 +62,11 @@ fn for_each_hash(values: &dyn Array, visit: &mut dyn FnMut(usize, u64)) -> Optio
 #[derive(Debug)]
 pub struct ChunkIndex {
     rows: usize,
-    /// Number of bits by which a hash is shifted right to leave its bucket number, followed by its 16-bit fingerprint.
+    /// Number of low bits of a hash that the index discards. Of the remaining bits, the lowest 16 are the fingerprint, and the
+    /// others are the bucket number.
     shift: u32,
-    /// Bucket `b` has the fingerprints from `buckets[b]` up to `buckets[b + 1]`, in ascending order.
+    /// The start of each hash bucket in `fingerprints`. Bucket `b` is `fingerprints[buckets[b]..buckets[b + 1]]`, which is
+    /// sorted.
     buckets: Box<[u32]>,
     fingerprints: Box<[u16]>,
     /// Offsets into `gaps`. The list of row blocks that contain the value with fingerprint number `f` is
@@ -147,8 +149,9 @@ impl ChunkIndex {
     }
 }
 
-/// Appends to `gaps` the delta-encoded numbers of the row blocks in `entries`. All entries have the same hash fingerprint, but
-/// may come from different values.
+/// Sorts and deduplicates the row block numbers in `entries`, and appends their differences to `gaps` as varints. For example,
+/// the blocks 3, 7, 7 and 8 are written as 3, 4 and 1. Sorting is needed because the entries may come from different values
+/// with the same hash fingerprint.
 fn write_blocks(entries: &mut [u64], gaps: &mut Vec<u8>) {
     entries.sort_unstable_by_key(|entry| entry & BLOCK_MASK);
     let mut last = 0;

@@ -24,7 +24,8 @@ pub struct KeySet {
     bounds: Option<(i64, i64)>,
     /// Key `k` is bit `k & 63` of word `(k >> 6) - first_word`.
     first_word: i64,
-    /// The bitmap. It ends with an extra word of zeros, which lookups read for all keys outside the bitmap.
+    /// The bitmap, followed by one extra word of zeros. A lookup of an out-of-range key reads that extra word, and so finds no
+    /// match.
     words: Vec<u64>,
 }
 

@@ -13,7 +13,8 @@
 //! Reading order: [`Selection`] (which rows), [`Chunk`], [`ParquetChunk`], [`EncodedArray`], `decoder.rs` (kernels for the encodings),
 //! `filter.rs`, [`PieceReader`] and [`Form`] (what aggregation computes on).
 
-// Only inlined code is compiled for the instructions that `vectorized` chooses.
+// This crate needs `#[inline(always)]`. The function `vectorized` compiles hot loops a second time with AVX2 enabled, which
+// works only for code that is inlined into it.
 #![allow(clippy::inline_always)]
 
 mod assembly;

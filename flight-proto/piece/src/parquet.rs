@@ -36,13 +36,14 @@ use crate::selection::Selection;
 const HEADER_WINDOW_BYTES: u64 = 64 << 10;
 /// Maximum number of bytes that one decoding step produces, unless a single row is larger.
 const MAX_STEP_BYTES: u64 = 64 << 20;
-/// Maximum number of decoding steps that are joined into one array, when long values limit each step to a few rows.
+/// Maximum number of separately decoded batches that are concatenated into one array. This matters for columns with long
+/// values, which are decoded only a few rows at a time.
 const MAX_STEPS: usize = 4;
-/// Assumed size in bytes of the longest value, when the metadata does not bound it. The assumption limits the rows decoded at a
-/// time, so that Arrow's 32-bit offsets do not overflow for any values that are small enough to send.
+/// Assumed size in bytes of a column's longest value, if the Parquet metadata gives no bound. A large assumption makes the
+/// reader decode few rows at a time, which keeps long values from overflowing Arrow's 32-bit offsets.
 const UNSURE_VALUE_BYTES: u64 = 128 << 10;
-/// Maximum total bytes of a column chunk's values for which the mean value size is used to size batches. In a larger chunk, the
-/// mean is unsafe, because a few values may hold most of the bytes.
+/// Maximum size of a column chunk, in bytes, for which all values are assumed to have about the mean size. In a larger chunk, a
+/// few huge values could make a batch far larger than the mean predicts.
 const SURE_CHUNK_BYTES: u64 = 1 << 30;
 /// Size of the trailer after Parquet's metadata, which holds the metadata's length and the four magic bytes.
 const TRAILER_BYTES: usize = 8;
@@ -102,8 +103,8 @@ impl ParquetChunk {
         Ok(Self { metadata: bytes.into(), pages, rows, row_bytes, is_dictionary, extent: Extent::All })
     }
 
-    /// Marks the chunk as holding only some of its pages: pages that `offsets` locates, or its first pages if `offsets` is
-    /// `None`. Only the rows of those pages may be read.
+    /// Marks the column chunk as incomplete: only some of its pages are in memory, and only their rows may be read. If
+    /// `offsets` is given, it is the page index that locates those pages. Otherwise they are the chunk's first pages.
     #[doc(hidden)]
     #[must_use]
     pub fn of_some_pages(self, offsets: Option<Arc<[OffsetIndexMetaData]>>) -> Self {
@@ -337,7 +338,8 @@ impl ChunkReader for Pages {
     type T = bytes::buf::Reader<Bytes>;
 
     fn get_read(&self, start: u64) -> ParquetResult<Self::T> {
-        // Pages are read through `get_bytes`; this serves page headers, which are short.
+        // The Parquet reader calls this method only for page headers, and uses `get_bytes` for page data. Headers are short, so
+        // it is enough to return a short range that begins at `start`.
         let tail = self.0.tail(start).ok_or_else(|| outside(start))?;
         if (tail.len() as u64) < HEADER_WINDOW_BYTES
             && let Some(joined) = (tail.len() as u64 + 1..=HEADER_WINDOW_BYTES)
@@ -451,7 +453,8 @@ fn row_bytes(group: &RowGroupMetaData) -> u64 {
     let rows = group.num_rows().unsigned_abs().max(1);
     let of_chunk = |chunk| {
         let width = Width::told_by(chunk, MAX_STEP_BYTES);
-        // With `DELTA_BYTE_ARRAY`, values that share prefixes may decode to many times their stored size.
+        // The mean value size is reliable unless the column uses `DELTA_BYTE_ARRAY` and the metadata omits its decoded size.
+        // That encoding stores shared prefixes only once, so values may decode to many times their stored size.
         let is_told =
             chunk.unencoded_byte_array_data_bytes().is_some() || !chunk.encodings_mask().is_set(Encoding::DELTA_BYTE_ARRAY);
         (if is_told { width.mean } else { width.most }).saturating_mul(values_a_row(chunk, rows))
@@ -487,8 +490,8 @@ struct Width {
 }
 
 impl Width {
-    /// Estimates the sizes from the metadata alone. If all values together fit in `step_bytes`, the longest value does not
-    /// matter, and the mean is used for it.
+    /// Estimates the mean and the maximum size of a column chunk's values from its Parquet metadata. The maximum only serves to
+    /// keep each decoding step within `step_bytes`. So if the whole chunk fits in one step, the mean is returned for both.
     fn told_by(chunk: &ColumnChunkMetaData, step_bytes: u64) -> Self {
         let fixed = |width| Self { mean: width, most: width };
         match chunk.column_type() {
@@ -507,9 +510,11 @@ impl Width {
         if stated.is_some_and(|bytes| bytes <= step_bytes) {
             return fixed(mean);
         }
-        // The longest value may far exceed the mean in three cases. A few bytes of a page may refer to any dictionary value. A
-        // very large total may be spread unevenly. Without a stated size, values that share prefixes may decode to many times
-        // their stored size.
+        // The longest value may be far larger than the estimated mean if:
+        //
+        // - the chunk has a dictionary, because a tiny code can stand for a long value;
+        // - the chunk is very large, because a few values may hold most of its bytes;
+        // - the chunk is prefix-compressed, and its metadata omits the decoded size.
         let is_unsure = chunk.dictionary_page_offset().is_some()
             || bytes > SURE_CHUNK_BYTES
             || (stated.is_none() && chunk.encodings_mask().is_set(Encoding::DELTA_BYTE_ARRAY));

@@ -135,8 +135,8 @@ impl Piece {
             return Err(failed(&"a row is out of range"));
         }
         let data_type = assembly.data_type();
-        // If the whole result is one contiguous range, skip the copy here. `compact` later shares the source buffer if the
-        // range covers most of it.
+        // If this range of rows makes up the entire output, it need not be copied here. `compact` decides later: it shares the
+        // source buffer if the range covers most of that buffer, and copies otherwise.
         let is_alone = matches!(rows, Rows::Range(_)) && assembly.is_empty() && assembly.rows_left() == rows.len();
         if array.data_type() == data_type && is_number(data_type) && !is_alone {
             assembly.copy_numbers(array, rows, None);

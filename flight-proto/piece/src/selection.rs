@@ -86,8 +86,8 @@ impl Selection {
         self.mask.as_ref().map(|mask| mask.slice(self.range.start, self.range.len()))
     }
 
-    /// Returns the selected rows in `rows`, relative to a piece that begins at row `first`. `rows` must lie in the selection's
-    /// range.
+    /// Returns the selected rows that lie in `rows`, renumbered so that row `first` becomes row 0. `rows` must lie within the
+    /// selection's range.
     pub(crate) fn rows_of_piece(&self, rows: Range<usize>, first: usize) -> Rows {
         let range = rows.start - first..rows.end - first;
         let Some(mask) = &self.mask else { return Rows::Range(range) };

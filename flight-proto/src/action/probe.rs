@@ -69,7 +69,7 @@ impl Sickness {
         }
     }
 
-    /// Returns whether this condition makes requests to the node slow. Under the other conditions, requests fail immediately.
+    /// Returns true if requests to a node with this health problem hang or are slow, and false if they fail immediately.
     pub const fn is_lag(self) -> bool {
         matches!(self, Self::Silent | Self::Slow)
     }

@@ -80,8 +80,8 @@ pub struct TableInfo {
     /// The columns, as an Arrow IPC message's metadata.
     #[serde(with = "crate::base64_bytes")]
     pub schema: Vec<u8>,
-    /// Whether the schema belongs to the table as a whole, rather than coming from a single object. If so, the ticket for each
-    /// part of a scan must carry the schema.
+    /// Whether the schema describes the whole table rather than a single file. A server cannot derive such a schema from a
+    /// subset of the files, so each request for a part of a scan must include it.
     pub spans_objects: bool,
     /// The table's objects, in row order.
     pub objects: Vec<TableObject>,
@@ -128,7 +128,8 @@ pub struct TableObject {
     /// The byte offset of each row group in the object, which is the offset of its first column's first page.
     #[serde(default)]
     pub offsets: Vec<u64>,
-    /// Number of columns in the object itself. If the table has only this object, they are the table's first columns.
+    /// Number of columns that are stored in this file. In a table that consists of only this file, these columns come first in
+    /// the schema.
     #[serde(default)]
     pub columns: u64,
     /// The sort order that the object's metadata declares.

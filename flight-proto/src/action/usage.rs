@@ -20,8 +20,8 @@ use super::StatementInfo;
 pub struct Usage {
     /// One row for each user and table.
     pub rows: Vec<UsageRow>,
-    /// The usage of requests that read a view through a grant. These rows are sent only between nodes. They could reveal data
-    /// that the view hides, so only users with the `manage` permission receive them, merged into `rows`.
+    /// The usage of requests by users who were granted access to a view. These statistics could reveal data that the view
+    /// hides, so this field is sent only between nodes. Users with the `manage` permission get its contents as part of `rows`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub concealed_rows: Vec<UsageRow>,
     /// The usage summed for each table, including tables that are cached but unused. Sorted by descending CPU time.

@@ -143,8 +143,9 @@ pub struct WarmFigures {
     pub pending_bytes: u64,
     /// Bytes that are not cached because they fit neither in memory nor on disk. The table's oldest data is left out first.
     pub unfit_bytes: u64,
-    /// How far the cache lags behind the table, in milliseconds. This is the age of the latest file listing for which loading
-    /// has finished, ignoring data that does not fit. `None` until the first listing is loaded.
+    /// How far the cache lags behind the table, in milliseconds. The server periodically lists the table's files, and then
+    /// loads as much of them as fits. This is the time since the latest listing whose loading has finished, or `None` if none
+    /// has finished.
     pub behind_ms: Option<u64>,
     /// The error of the rule's last run, if that run failed.
     pub error: Option<String>,

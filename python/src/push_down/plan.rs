@@ -63,8 +63,8 @@ pub(super) fn adapt(
     Optimizer::with_rules(vec![Arc::new(PushDownLimit::new())]).optimize(plan, state, |_, _| {})
 }
 
-/// Returns a scan of the table behind an [`ExactTable`]. That table treats filters as inexact, so they are also applied above the
-/// scan.
+/// Rewrites `scan` to read `table` directly, without its [`ExactTable`] wrapper. The unwrapped table may return rows that fail
+/// the scan's filters, so the returned plan applies the filters again after the scan.
 fn cached_scan(scan: TableScan, table: Arc<dyn TableProvider>) -> Result<LogicalPlan> {
     let source = provider_as_source(table);
     let Some(filter) = conjunction(scan.filters.clone()) else { return Ok(LogicalPlan::TableScan(TableScan { source, ..scan })) };
@@ -80,7 +80,8 @@ fn cached_scan(scan: TableScan, table: Arc<dyn TableProvider>) -> Result<Logical
 fn other_scan(mut scan: TableScan, table: &Arc<dyn TableProvider>, codec: &FFI_LogicalExtensionCodec) -> Result<LogicalPlan> {
     let name = &scan.table_name;
     if let Some(ForeignTableProvider(foreign)) = table.downcast_ref() {
-        // Scanning a view would make this module plan the view's query, which would cross the FFI once more.
+        // Reject views and system tables. This module would have to plan a view's query itself, which would pass that query
+        // through the FFI a second time.
         if table.table_type() != TableType::Base {
             return plan_err!("{name} is a temporary view or a system table");
         }

@@ -77,8 +77,11 @@ impl Columns {
         [self.time, self.integer()].into_iter().filter_map(|column| Readings::of(cell(cells, column))).count()
     }
 
-    /// Scores how well the cells of a file's first line fit the format. Returns 2 if they hold a request's numbers or the
-    /// known header names, 1 if there are at least enough cells, and 0 otherwise.
+    /// Scores how much `cells`, the first line of a CSV file, looks like a trace:
+    ///
+    /// - 2 if the line has the known column names, or numbers in both numeric columns;
+    /// - 1 if the line only has enough cells;
+    /// - 0 otherwise.
     pub(super) fn rank(self, names: &Names, cells: &[&str]) -> u8 {
         let is_wide_enough = cells.len() >= self.last();
         if (is_wide_enough && self.numbers_in(cells) == 2) || names.find(cells).is_some() { 2 } else { u8::from(is_wide_enough) }
@@ -90,11 +93,11 @@ pub(super) fn cell<'a>(cells: &[&'a str], column: usize) -> &'a str {
     column.checked_sub(1).and_then(|index| cells.get(index)).copied().unwrap_or("")
 }
 
-/// Detects values that an unquoted comma has split into several cells. For example, `0,a,1,048,576` must not be read as a
-/// request for 1 byte.
+/// Detects values that an unquoted comma has split into several cells. For example, the row `0,a,1,048,576` (time, object,
+/// size) must not be read with a size of 1 byte.
 ///
-/// Such a comma gives its row more cells than the other rows, and shifts a value past the last column that the importer reads.
-/// Rows that differ only in text after that column are accepted.
+/// A split shows as a row with more cells than the other rows. Extra cells are accepted if they are only text that follows the
+/// last imported column.
 #[derive(Debug, Default)]
 pub(super) struct SplitCells {
     /// Number of cells in the narrowest row so far.
@@ -125,7 +128,8 @@ impl SplitCells {
         }
         let narrowest = self.narrowest.map_or(width, |narrowest| narrowest.min(width));
         self.narrowest = Some(narrowest);
-        // If all rows are equally wide, the only evidence of a split is a digit group with a leading zero, such as `048`.
+        // An unquoted `1,048` is split into the cells `1` and `048`. If that happens in every row, the cell counts do not
+        // reveal it. So also look for an extra cell of three digits with a leading zero.
         let is_group = surplus.len() == 3 && surplus.starts_with('0') && is_digits(surplus);
         let is_split = is_group && !self.has_header && !is_last_text && cell(&row.cells, last).len() <= 3;
         match self.suspect {

@@ -108,7 +108,7 @@ impl Feed<'_> {
             return open_quote.map_or(Ok(()), |line| Err(Problem::OpenQuote.at(line)));
         };
         let text = self.dialect.normalize(text, open_quote.is_some());
-        // The reader skips an empty line.
+        // The CSV reader skips an empty line outside quotes, so do not record such a line as the start of a row.
         if open_quote.is_some() || text != "\n" {
             self.row_line = open_quote.or(Some(number));
             self.row_bytes += text.len();

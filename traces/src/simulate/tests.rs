@@ -41,7 +41,7 @@ fn best(accesses: &[u8], resident: &[u8], capacity: usize) -> u64 {
     }
     let with = [resident, &[*object]].concat();
     let without = |index: usize| [&with[..index], &with[index + 1..]].concat();
-    // Either one of the cached items is evicted, or the new item is not admitted.
+    // Try leaving out each item in turn, including the new item, and keep the choice that gives the most hits.
     let evicting = (0..with.len()).map(|index| best(rest, &without(index), capacity)).max().unwrap_or(0);
     if with.len() <= capacity { evicting.max(best(rest, &with, capacity)) } else { evicting }
 }

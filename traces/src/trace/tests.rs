@@ -140,7 +140,8 @@ fn equal_names_are_held_once() {
     assert_eq!(read, accesses);
     assert!(Arc::ptr_eq(&read[0].url, &read[1].url) && Arc::ptr_eq(&read[0].columns, &read[1].columns));
     assert!(Arc::ptr_eq(&read[0].columns[1], &read[2].columns[0]));
-    // Only the accesses hold references, so the interner does not outlive the read.
+    // The URL and the column list are each referenced by exactly two accesses. A third reference would mean that the string
+    // interner is still alive after reading.
     assert_eq!((Arc::strong_count(&read[0].url), Arc::strong_count(&read[0].columns)), (2, 2));
 }
 

@@ -54,7 +54,7 @@ impl Nodes {
             let cache = Arc::new(Cache::new(capacity_bytes));
             let node = Node { store: Arc::clone(store), cache: Arc::clone(&cache), addresses: Arc::clone(&addresses) };
             let router = Router::new().route("/route/{*key}", get(route)).route("/objects/{*key}", get(object)).with_state(node);
-            // Fails only for a connection that is gone already.
+            // Ignore errors from `set_nodelay`. It fails only if the connection is already closed.
             let listener = listener.tap_io(|connection| drop(connection.set_nodelay(true)));
             tasks.push(threads.spawn(async move { axum::serve(listener, router).await }));
             caches.push(cache);

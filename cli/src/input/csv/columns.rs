@@ -147,7 +147,9 @@ impl Decider<'_> {
                 .extend(example.0.iter().map(|(line, value)| format!("line {line}: {value} in the column {name:?} {what}")));
         };
         if data_type.is_numeric() && known_mark.is_none() {
-            // Locales that write 1.234 for 1234 use a decimal comma, so their files use another delimiter, usually a semicolon.
+            // A value such as 1.234 may mean 1234 in locales that use a decimal comma. Files from those locales usually have
+            // semicolons as delimiters. Reject such a value as ambiguous if the delimiter is a semicolon, or if the column has
+            // thousands separators.
             if self.delimiter == ';' || evidence.grouped[POINT].0.is_some() {
                 refuse(&evidence.numbers.ambiguous, "--decimal point or --decimal comma")?;
             } else if self.delimiter != ',' {

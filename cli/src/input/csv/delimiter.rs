@@ -17,7 +17,8 @@ enum Fit {
     SplitsNothing,
     /// The first row has one cell, like a title, and most other rows have the same larger number of cells.
     BelowTitle,
-    /// The first row has several cells, but not all rows match it. The field counts the rows that have as many cells.
+    /// The delimiter splits the first row into several cells, but only some rows have that same number of cells. Holds the
+    /// number of such rows.
     SomeRows(usize),
     AllRows,
 }

@@ -101,7 +101,8 @@ impl ChunkSetDecoder {
         let decode = |rows: Selection| {
             let decoder = Arc::clone(&self);
             async move {
-                // Waits for the reader here and not on a blocking thread, because the number of blocking threads is limited.
+                // Wait for room in the channel before starting to decode. Waiting inside `spawn_blocking` would let a slow
+                // reader tie up one of Tokio's limited blocking threads.
                 let room = sender.reserve().await.ok()?;
                 Some((room, tokio::task::spawn_blocking(move || decoder.decode(&rows)).await))
             }

@@ -491,8 +491,8 @@ async fn sets_are_received_ahead_of_the_reader_but_not_far() {
             assert!(rows > 0 || batch.num_rows() == 65_536, "{}", batch.num_rows());
             rows += batch.num_rows();
             let (set, taken) = (rows.div_ceil(500_000), taken.load(Ordering::SeqCst));
-            // The expected number of frames received so far. Besides the frames with column chunks, there is one frame for the
-            // schema and one for the trailers.
+            // The client must have received the set of column chunks that it is reading, and may have prefetched up to
+            // `SETS_HELD - 1` more sets. Each set takes `of_one` frames. The schema and the trailers take one frame each.
             let held = 1 + set * of_one..=1 + (set + SETS_HELD - 1) * of_one + 1;
             assert!(held.contains(&taken), "{taken}, {of_one} a set, while set {set} was read");
         }
@@ -502,7 +502,8 @@ async fn sets_are_received_ahead_of_the_reader_but_not_far() {
 
 #[test]
 fn no_reader_keeps_a_decoder_from_others() {
-    // The test alternates between more open responses than the runtime has blocking threads.
+    // Allow only two blocking threads, fewer than the responses that this test reads in turn. If a paused response held on to a
+    // thread, the test would hang.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).max_blocking_threads(2).enable_all().build();
     let reading = async {
         let [schema, _] = arrow(&numbers([]));

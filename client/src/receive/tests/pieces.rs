@@ -113,7 +113,8 @@ proptest! {
                     assert_same(&messages, &[expected]);
                 }
             }
-            // The assembler skips the descriptor, even if it is invalid.
+            // If prost rejects the message, our parser must reject it too. The exception is an invalid `flight_descriptor`
+            // field, which our parser skips without reading.
             Err(error) => prop_assert!(assembled.is_err() || error.to_string().contains("FlightData.flight_descriptor"), "{error}"),
         }
         let _ = assemble(cut(&noise, &lengths));

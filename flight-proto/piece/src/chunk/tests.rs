@@ -31,7 +31,8 @@ fn first_rows_take_bounded_bytes_however_long_values_are() {
         let text = |row: usize| if row < short { row.to_string() } else { long[row % 2].clone() };
         Arc::new(StringArray::from_iter_values((0..60).map(text)))
     };
-    // The chunk has `short` short rows, then rows of 1 MiB each. Of the 50 requested rows, only about `max_bytes` are returned.
+    // In each case, the column starts with `short` small values, followed by values of 1 MiB. The test requests 50 rows, but
+    // decoding must stop at about `max_bytes`. `expected` is the allowed row count.
     for (short, max_bytes, expected) in
         [(60, MAX_BYTES, 50..=50), (0, MAX_BYTES, 8..=20), (25, MAX_BYTES, 33..=45), (0, 1_000, 1..=1)]
     {

@@ -68,7 +68,8 @@ impl Fsst {
             std::array::from_fn(|code| texts.iter().any(|text| fits(text, code as u8)))
         };
         let may_begin = table(&|text, code| code == ESCAPE || text.starts_with(symbols.get(code)));
-        // The last byte may be a literal that follows an escape, rather than a code.
+        // Find the bytes with which a matching compressed string can end. Such a byte is either the code of a symbol that ends
+        // the text, or the text's own last byte, stored as an escaped literal.
         let may_end = table(&|text, code| text.last() == Some(&code) || text.ends_with(symbols.get(code)));
         let all = self.array.codes_bytes().as_slice();
         let rows = self.lengths.rows();
@@ -111,7 +112,8 @@ impl Fsst {
         symbols
     }
 
-    /// Returns the concatenated codes of the rows in `step`, or `None` if their offsets are out of range.
+    /// Returns the compressed bytes (FSST codes) of the rows in `step`, concatenated. `gathered` is scratch space for rows that
+    /// are not consecutive. Returns `None` if the stored offsets are out of range.
     fn codes<'a>(&'a self, step: RowBlock<'_>, gathered: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         let all = self.array.codes_bytes().as_slice();
         let rows = match step {
@@ -131,8 +133,8 @@ impl Fsst {
         );
         let ranges = starts.iter().zip(&ends).map(|(&start, &end)| (start, end.wrapping_sub(start)));
         let len = ranges.clone().map(|(_, len)| len as usize).sum();
-        // If rows are requested repeatedly, the gathered bytes can exceed the size of the whole compressed array, so their
-        // total length is checked too.
+        // Reject byte ranges that are out of bounds. Also limit their total length: the same row may be requested many times,
+        // so even valid ranges can add up to more than `i32::MAX`.
         if starts.iter().zip(&ends).any(|(&start, &end)| start > end || end as usize > all.len()) || len > i32::MAX as usize {
             return None;
         }
@@ -204,7 +206,7 @@ impl Symbols {
     }
 }
 
-/// Returns the position of the first escape, or 8 if there is none.
+/// Returns the index of the first FSST escape byte (0xff) in `codes`, or 8 if there is none.
 #[inline(always)]
 fn first_escape(codes: [u8; 8]) -> usize {
     let word = u64::from_le_bytes(codes);

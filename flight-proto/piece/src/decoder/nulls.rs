@@ -27,8 +27,8 @@ impl Nulls {
         self.rows
     }
 
-    /// Returns the size of the decoded bitmap in bytes, or 0 if the encoded array already stores a plain bitmap. Run-end
-    /// encoding, for example, stores only one bit per run, so its bitmap must be allocated.
+    /// Returns the extra bytes of memory that decoding the NULL bitmap takes. This is 0 if the array has no NULLs or already
+    /// stores a plain bitmap. A compressed bitmap, such as a run-end encoded one, is expanded to one bit per row.
     pub(super) fn weight_bytes(&self) -> usize {
         let is_stored =
             self.validity.definitely_no_nulls() || self.validity.as_array().is_some_and(vortex_array::ArrayRef::is::<Bool>);

@@ -114,8 +114,9 @@ fn locate<W: Lane>(width: usize, row: usize) -> (usize, usize, usize) {
     (bit / W::BITS, bit.wrapping_add(width).wrapping_sub(1) / W::BITS, bit % W::BITS)
 }
 
-/// Returns the bits of `low` from `shift` on, followed by the bits of `high`. If a value lies in one word, `high` is the same
-/// word as `low`, and its bits end up above the value's bits.
+/// Extracts a bit-packed value that starts at bit `shift` of the word `low`, and may continue in the word `high`. The value
+/// ends up in the lowest bits of the result, and the bits above it are arbitrary. If the value fits in one word, pass that word
+/// twice.
 #[inline(always)]
 fn joined<W: Lane>(low: W, high: W, shift: usize) -> W {
     low.right(shift) | high.left(W::BITS.wrapping_sub(shift))

@@ -72,8 +72,8 @@ fn tree(array: &ArrayRef) -> Option<Tree> {
         return tree(parts.msp()).filter(|_| parts.lower_parts().is_empty());
     } else if let Some(frame) = array.as_opt::<FoR>() {
         let FoRReferences::Global(base) = frame.references() else { return None };
-        // The base is the minimum value. Offsets from it are read as unsigned, because they may overflow their signed storage
-        // type.
+        // Each value is stored as its offset from the minimum, `base`. Read the offsets as unsigned even if their type is
+        // signed. For example, `i8` values from -100 to 100 have offsets up to 200.
         Node::Shifted { base: bits_of(base)?, offsets: Box::new(leaf(frame.encoded(), false)?) }
     } else if let Some(zigzag) = array.as_opt::<ZigZag>() {
         Node::ZigZag(child(zigzag.encoded())?)

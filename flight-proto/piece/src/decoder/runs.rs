@@ -40,8 +40,8 @@ impl Runs {
                 let mut at = 0_usize;
                 for (&end, &value) in ends.iter().zip(&values) {
                     let end = (end as usize).min(out.len());
-                    // Run lengths are hard to predict, so a short run is written with this fixed length, and the next run
-                    // overwrites the excess.
+                    // For a short run, always write this many copies of its value. A fixed count avoids mispredicted branches
+                    // on the run's length. The next run overwrites any extra copies.
                     let short = if T::BITS == 64 { 8 } else { 16 };
                     if end.wrapping_sub(at) <= short
                         && let Some(run) = out[at..].get_mut(..short)
@@ -89,8 +89,10 @@ impl Runs {
         }
     }
 
-    /// Returns the runs that contain a requested row, and each run's end as a position among the requested rows. The requested
-    /// rows are `selected`, which must lie in `range`, or else all rows of `range`.
+    /// Restricts the run-end encoded array to the rows in `range`, or only to the rows `selected` within that range. Returns
+    /// the indexes of the remaining runs, and their new end positions.
+    ///
+    /// For example, selecting rows 0, 1 and 4 of `a a b c c` gives the runs 0 and 2, with the ends 2 and 3.
     pub(crate) fn cut(&self, range: Range<usize>, selected: Option<&[u32]>) -> (Rows, Vec<u32>) {
         let runs = self.runs_of(range.clone());
         let Some(selected) = selected else {

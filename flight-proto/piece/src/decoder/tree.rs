@@ -137,7 +137,8 @@ impl Tree {
         matches!(rows, [first, .., last] if ((last - first) as usize) < rows.len() * self.single_row_cost())
     }
 
-    /// Decodes windows of consecutive rows, and copies the values of `rows` from each window to `out`.
+    /// Writes the values of the ascending `rows`, plus `add`, to `out`. Instead of decoding each row separately, it decodes a
+    /// whole range of consecutive rows at a time, and picks the requested rows from that range.
     fn fill_by_windows<T: Lane>(&self, mut rows: &[u32], add: u64, mut out: &mut [T]) {
         let mut window = [T::default(); STEP_ROWS];
         while let Some(&first) = rows.first() {

@@ -18,20 +18,22 @@ use crate::session::{SESSION, WRITE_CONTEXT};
 
 /// Minimum average number of rows per distinct value at which values are dictionary-encoded.
 const MIN_ROWS_PER_VALUE: usize = 4;
-/// Number of rows that are sampled to detect repeated values. If an array has at most 16K distinct values, at least a ninth of
-/// the sampled rows repeat an earlier value.
+/// Number of rows that are sampled to detect repeated values. The sample is large enough for arrays with up to 16K distinct
+/// values: even then, about one in nine sampled rows is a duplicate.
 const SAMPLE_ROWS: usize = 4 << 10;
 /// Minimum number of distinct strings at which this module builds a dictionary. Vortex finds smaller dictionaries by itself.
 const MIN_VALUES: usize = 64;
 
 pub(super) static COMPRESSOR: LazyLock<BtrBlocksCompressor> = LazyLock::new(|| schemes().build());
-/// A compressor that does not split timestamps into days, seconds and subseconds. It is used for timestamps that have NULLs and
-/// all fall on the same day. Vortex would store their days as a constant with a NULL mask, an encoding that this crate does not
-/// allow.
+/// A fallback compressor for timestamps that have NULLs and all fall on the same day.
+///
+/// By default, the Vortex library splits timestamps into days, seconds and subseconds. Here it would store the days as a
+/// constant with a NULL mask, which this crate does not support. So this compressor does not split timestamps.
 static WITHOUT_PARTS: LazyLock<BtrBlocksCompressor> =
     LazyLock::new(|| schemes().exclude_schemes([temporal::TemporalScheme.id()]).build());
 
-/// Returns a compressor builder without the schemes that double the encoding time to save 4 % of the bytes.
+/// Returns a compressor builder with the slow compression schemes turned off. Together, those schemes would double the encoding
+/// time and save only 4 % of the bytes.
 fn schemes() -> BtrBlocksCompressorBuilder {
     BtrBlocksCompressorBuilder::from_session(&SESSION).exclude_schemes([
         integer::IntDictScheme.id(),
@@ -62,7 +64,8 @@ pub(super) fn compress(array: &ArrayRef, max_bytes: usize) -> Option<(Vec<ByteBu
         .and_then(serialize)
         .or_else(|| serialize(with(&COMPRESSOR, array.clone())?))
         .or_else(|| serialize(is_timestamp.then(|| with(&WITHOUT_PARTS, array.clone()))??))?;
-    // Random ids need all their bits, so only a dictionary can compress them.
+    // 64-bit integers may be random ids, which bit-packing cannot shrink. If the encoding is still too large, try a dictionary,
+    // which helps when the ids repeat.
     let may_be_ids = matches!(array.data_type(), DataType::Int64 | DataType::UInt64);
     if_small(parts).or_else(|| if_small(serialize(may_be_ids.then(|| as_dictionary(array, 1))??)?))
 }

@@ -186,7 +186,7 @@ fn patterns_match_as_those_of_arrays() {
 
 #[test]
 fn only_known_encodings_are_written() {
-    // Every encoding that the schemes produce must be listed in `ENCODINGS`.
+    // The context records each encoding that the compressor uses. All of them must appear in the allow list `ENCODINGS`.
     let context = ArrayContext::empty();
     for array in arrays(70_000) {
         let plain = SESSION.arrow().from_arrow_array(array.clone(), true).unwrap();

@@ -49,7 +49,7 @@ impl<'a> KeyTest<'a> {
         Self { members: Members::Set(Cow::Borrowed(set)), is_negated: false }
     }
 
-    /// Returns a test that passes the keys in `low..=high`, which may be empty.
+    /// Returns a predicate that matches the integers in `low..=high`. It matches nothing if `low > high`.
     pub(super) fn between(low: i128, high: i128) -> Self {
         let low = low.max(i64::MIN.into());
         let high = high.min(i64::MAX.into());
@@ -57,7 +57,7 @@ impl<'a> KeyTest<'a> {
         Self { members: Members::Ranges(ranges), is_negated: false }
     }
 
-    /// Returns a test that passes the given keys, which must be in ascending order.
+    /// Returns a predicate that matches exactly the integers in `keys`, which must be in ascending order.
     pub(super) fn in_list(keys: impl Iterator<Item = i64> + Clone) -> Self {
         let mut ranges: Vec<(i64, i64)> = Vec::new();
         for key in keys.clone() {
@@ -126,8 +126,10 @@ impl Members<'_> {
     }
 }
 
-/// Clears the bits in `words` of the rows whose value is not in `members`. `base` must be the minimum value in `tree`, and all
-/// ranges of `members` must lie between its minimum and maximum.
+/// Filters the encoded integer column `tree`: if a row's value is not in `members`, clears the row's bit in the bitmask
+/// `words`.
+///
+/// `base` must be the column's minimum. All ranges in `members` must lie between the column's minimum and maximum.
 fn narrow_offsets<T: Lane>(members: &Members<'_>, tree: &Tree, rows: usize, base: i64, words: &mut [u64]) {
     let is_compared = matches!(members, Members::Ranges(ranges) if ranges.len() <= MAX_COMPARED_RANGES);
     let mut offsets = [T::default(); STEP_ROWS];
@@ -153,7 +155,7 @@ fn narrow_offsets<T: Lane>(members: &Members<'_>, tree: &Tree, rows: usize, base
     });
 }
 
-/// Sets the flags of the offsets in `low..=low + span`.
+/// Sets `flags[i]` to 1 if `offsets[i]` lies in `low..=low + span`. Leaves the other flags unchanged.
 fn flag_range<T: Lane>(offsets: &[T], low: T, span: T, flags: &mut [u8]) {
     vectorized(
         #[inline(always)]
@@ -199,8 +201,10 @@ fn compare_offsets<T: Lane>(left: &Numbers, comparison: Comparison, right: &Numb
     });
 }
 
-/// Filters the row mask `words`, clearing the bit of each row for which `flag` writes 0. If fewer than one in `sparse` rows are
-/// selected, `flag` receives only the selected rows. Otherwise it receives every block of rows that contains a selected row.
+/// Applies the predicate `flag` to the row bitmask `words`. `flag` writes one byte per row, and a 0 clears that row's bit.
+///
+/// Normally, `flag` is called on each block of rows that has any bit set. If fewer than `1 / sparse` of all bits are set,
+/// `flag` is called only on the rows of those bits.
 fn narrow_steps(rows: usize, sparse: usize, words: &mut [u64], flag: &mut dyn FnMut(RowBlock<'_>, &mut [u8])) {
     let mut flags = [0; STEP_ROWS];
     let mut test = |step: RowBlock<'_>, words: &mut [u64]| {

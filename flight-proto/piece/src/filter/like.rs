@@ -46,7 +46,8 @@ impl<'a> Pattern<'a> {
             while offsets[row + 1] as usize <= hit {
                 row += 1;
             }
-            // If the row's first hit extends into the next row, no later hit can fit in the row either.
+            // The search runs over the concatenated bytes of all rows, so a match may cross into the next row. Such a match
+            // does not count. Any later match that starts in this row would cross too, so only the first is checked.
             let is_inside = hit + longest.needle().len() <= offsets[row + 1] as usize;
             words[row / 64] |= u64::from(is_inside && (is_contains || self.matches(text(row)))) << (row % 64);
             row += 1;
@@ -59,7 +60,8 @@ impl<'a> Pattern<'a> {
         let Some(len) = text.len().checked_sub(self.prefix.len() + self.suffix.len()) else { return false };
         let (prefix, rest) = text.split_at(self.prefix.len());
         let (inner, suffix) = rest.split_at(len);
-        // Most rows differ in the first byte, which a call of `memcmp` would take longer to see.
+        // Compare byte by byte instead of calling `memcmp`. Most rows already differ in the first byte, so the call would cost
+        // more than the comparison.
         prefix.iter().zip(self.prefix).all(|(a, b)| a == b)
             && suffix.iter().zip(self.suffix).all(|(a, b)| a == b)
             && self

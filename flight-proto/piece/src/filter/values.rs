@@ -19,8 +19,8 @@ use crate::rows::Rows;
 
 /// Number of rows that are decoded and tested at a time, chosen so that they stay in the L2 cache.
 const DECODED_ROWS: usize = 4 << 10;
-/// A predicate can be evaluated once per run, or once per integer between the column's minimum and maximum, instead of once per
-/// row. This is done only if there are at least this many selected rows per evaluated value.
+/// Minimum factor by which a shortcut must reduce the number of predicate evaluations, compared with testing each selected row.
+/// The shortcuts test each run of equal values once, or each possible integer value once.
 const MIN_ROWS_PER_VALUE: usize = 2;
 /// If more than one in this many rows of a plain Arrow array are selected, evaluating a predicate on all rows is faster than
 /// first copying out the selected rows.
@@ -68,8 +68,8 @@ pub(super) fn narrow(
 
 /// Clears the bits in `words` of the rows for which `test` returns false. `test` receives only the rows whose bit is still set.
 pub(super) fn by_rows(rows: usize, words: &mut [u64], test: &mut dyn FnMut(&Rows) -> Result<BooleanBuffer>) -> Result<()> {
-    // The fewer rows are selected, the larger the row range that each call of `test` covers, because each call has a fixed
-    // cost.
+    // Each call of `test` has a fixed cost, so aim for `DECODED_ROWS` selected rows per call. For example, if a quarter of the
+    // rows are selected, each call covers a range four times as long.
     let stride = DECODED_ROWS * (rows / bits::count(words).max(1)).clamp(1, 16);
     for (start, words) in (0..rows).step_by(stride).zip(words.chunks_mut(stride / 64)) {
         if bits::is_zero(words) {
@@ -106,8 +106,9 @@ fn by_dictionary(dictionary: &Dictionary, data_type: &DataType, test: &mut Test<
     by_table(&dictionary.codes, 0, values, test, words)
 }
 
-/// Filters rows by evaluating the predicate once per run of equal values, or once per integer between the column's minimum and
-/// maximum. Returns false if the caller must evaluate it on each row instead.
+/// Tries to filter an integer column without calling the predicate `test` on every row. It instead tests each run of equal
+/// values once, or each integer in `base..=max` once. Returns false if neither shortcut applies, and the caller must then test
+/// each row.
 fn by_integers(
     numbers: &Numbers,
     (base, max): (i64, i64),

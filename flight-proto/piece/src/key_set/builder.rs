@@ -74,7 +74,8 @@ impl KeySetBuilder {
         let (min, max) = self.bounds.map_or((min, max), |(least, greatest)| (min.min(least), max.max(greatest)));
         let Some(needed) = words_between(min, max, self.max_bytes) else { return false };
         if min >> 6 < self.first_word || max >> 6 >= self.first_word + self.words.len() as i64 {
-            // Spare words on both sides keep the total cost of copying linear, whether keys ascend or descend.
+            // Grow the bitmap to twice the needed size, within the limit, to avoid frequent reallocations. Later keys may be
+            // smaller or larger, so put half of the spare room at each end.
             let spare = if self.bounds.is_some() { needed.min(self.max_bytes / 8 - needed) } else { 0 };
             let first_word = (min >> 6) - (spare / 2) as i64;
             let mut words = vec![0; needed + spare];

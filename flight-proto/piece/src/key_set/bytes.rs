@@ -24,7 +24,8 @@ impl KeySet {
         let header = |form: u8| [&[VERSION, form][..], &min.to_le_bytes(), &max.to_le_bytes()].concat();
         let words = &self.words[..self.words.len() - 1];
         let mut bitmap = header(BITMAP);
-        // Each gap takes at least one byte, so gaps cannot be smaller if there are more keys than bytes in the bitmap.
+        // Try to encode the keys as gaps (differences between neighbours) instead of as a bitmap. Each gap takes at least one
+        // byte, so skip the attempt if there are more keys than bytes in the bitmap.
         if self.len <= size_of_val(words) {
             let mut gaps = header(GAPS);
             let mut last = min;

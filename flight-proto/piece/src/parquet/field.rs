@@ -7,7 +7,8 @@ use arrow::datatypes::DataType;
 
 use crate::leaves::{children, map_children};
 
-/// Returns the number of structs that enclose the `wanted` type in `own`, which is the Parquet library's type for the chunk.
+/// Returns how many struct levels deep the type `wanted` is nested in the type `own`. For example, `Int32` has depth 2 in
+/// `Struct<a: Struct<b: Int32>>`.
 pub(super) fn depth(own: &DataType, wanted: &DataType) -> usize {
     let structs = |outer: &DataType| {
         let first_types = std::iter::successors(Some(outer), |outer| children(outer).first().map(|inner| inner.data_type()));
@@ -16,7 +17,8 @@ pub(super) fn depth(own: &DataType, wanted: &DataType) -> usize {
     structs(own).saturating_sub(structs(wanted))
 }
 
-/// Returns the `wanted` type, wrapped in the first `depth` structs of `own`, which is the Parquet library's type for the chunk.
+/// Returns the type `own` with its nested field at `depth` struct levels changed to the type `wanted`. For example,
+/// `Struct<a: Int32>` with depth 1 and `wanted` `Int64` gives `Struct<a: Int64>`.
 pub(super) fn wrapped(own: &DataType, depth: usize, wanted: &DataType) -> DataType {
     let (depth, wanted) = match own {
         _ if depth == 0 => return wanted.clone(),

@@ -19,11 +19,11 @@ use parquet::schema::types::SchemaDescriptor;
 
 use crate::leaves::{leaf_types, map_leaves, zip_leaves};
 
-/// Returns the Arrow field with which to decode a Parquet column, plus a second field if the column must be decoded twice to
-/// get its full values. Returns `None` if the Parquet library's default field, `own`, already preserves everything that the
-/// type `wanted` can represent.
+/// Chooses the Arrow types in which to decode a Parquet column, so that converting it to `wanted` loses nothing. `own` is the
+/// Parquet library's default field for the column.
 ///
-/// All other leaves keep the library's types. They lose nothing, and are cast afterwards.
+/// Returns `None` if the default is good enough. Otherwise returns a copy of `own` with new types for its INT96 and INTERVAL
+/// leaves. If one pass decodes only part of each value, also returns a field for a second pass.
 pub(super) fn readings(own: &Field, wanted: &DataType, parquet: &SchemaDescriptor) -> Option<(Field, Option<Field>)> {
     let wanted = leaf_types(wanted);
     let types_of = |at: usize| match (parquet.columns().get(at)?.physical_type(), *wanted.get(at)?) {

@@ -200,7 +200,7 @@ pub(crate) fn floats(random: &mut Random) -> Vec<ArrayRef> {
 pub(crate) fn texts(random: &mut Random) -> Vec<ArrayRef> {
     const WORDS: [&str; 10] = ["special", "requests", "a", "ab", "aba", "größe", "日本", "50%", "x_y", "line\nbreak"];
     let sentence = |random: &mut Random| {
-        // Rare characters have no symbol, and are escaped.
+        // Include some rare characters. FSST compression has no symbol for them, so they exercise its escape sequences.
         let word = |random: &mut Random| match random.below(12) {
             10 => random.bits(14).to_string(),
             11 => char::from_u32(0x100 + random.bits(11) as u32).unwrap().to_string(),
