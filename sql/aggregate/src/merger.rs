@@ -55,8 +55,9 @@ impl Merger {
     pub fn without_keys(plan: &Plan, mut states: &[ArrayRef], groups: usize) -> Result<RecordBatch> {
         let mut columns = Vec::new();
         for aggregate in &plan.aggregates {
-            // Only the grouped accumulator of `approx_distinct` can read a sparse sketch, and the ungrouped accumulator needs a
-            // dense sketch. Merging an empty dense sketch first makes the grouped accumulator emit a dense sketch.
+            // `approx_distinct` stores either a sparse or a dense sketch, and the final aggregate without keys can read only
+            // dense ones. So merge with the grouped accumulator, which reads both. Starting it from an empty dense sketch
+            // forces a dense output.
             let is_sketch = aggregate.fun().name() == "approx_distinct";
             let mut merged = Foreign::new(aggregate, is_sketch)?;
             if is_sketch {

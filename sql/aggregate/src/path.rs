@@ -3,7 +3,7 @@
 /// One way to compute group ids, expressions or states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Path {
-    /// Group ids came from the runs of an ascending key.
+    /// The group key was ascending, so a new group was started wherever its value changed.
     AscendingKey,
     /// Group ids came from a table indexed directly by the keys' codes.
     DirectTable,

@@ -44,8 +44,10 @@ pub fn with_more_types(function: Arc<ScalarUDF>, more_types: MoreTypes) -> Arc<S
     Arc::new(amended.into())
 }
 
-/// Coerces decimals to doubles in a list function whose arguments mix decimals and floats. The planner has to accept the call
-/// before literals become decimals.
+/// If the arguments of a list function mix decimals and floats, returns their types with each decimal replaced by a double.
+///
+/// This lets the planner accept a call such as `array_has(prices, 1.5)`, in which `1.5` is still a double. Literals are
+/// converted to decimals only after planning.
 #[doc(hidden)]
 pub fn items_as_doubles(types: &[DataType]) -> Option<Vec<DataType>> {
     let has = |is_it: fn(&DataType) -> bool| types.iter().map(item_type).any(is_it);

@@ -44,7 +44,8 @@ pub fn keeps_order(from: &DataType, to: &DataType) -> bool {
         (Dictionary(_, values), _) => keeps_order(values, to),
         (_, Dictionary(_, values)) => keeps_order(from, values),
         (Timestamp(_, None) | Int64, Timestamp(_, zone)) => zone.as_deref().is_none_or(is_utc),
-        // The clocks of a named zone may be set back across midnight.
+        // Only a fixed UTC offset preserves order. In a named zone, clocks may be set back across midnight, so that a later
+        // instant has an earlier date.
         (Timestamp(_, zone), Date32) => zone.as_deref().is_none_or(|zone| is_utc(zone) || zone.starts_with(['+', '-'])),
         (Timestamp(..), Timestamp(..) | Int64)
         | (Date32 | Date64, Date32 | Date64 | Timestamp(..) | Int64)

@@ -26,8 +26,10 @@ const DEFAULT_DISTINCT: usize = 10;
 /// Fraction of a scan's rows that is assumed to find a match when joined with a filtered table.
 const JOIN_SELECTIVITY: f64 = 0.1;
 
-/// The output sizes of recent scans, keyed by a hash of each scan that ignores its filter constants. It allocates nothing after
-/// its creation, so the threads of a statement may use it.
+/// The output sizes of recent scans. Scans that differ only in their filter constants share an entry.
+///
+/// All memory is allocated up front, so using the history is safe on threads whose allocations count against a statement's
+/// limit.
 #[derive(Debug)]
 pub struct ScanHistory(Box<[Mutex<ScanShapeTotals>]>);
 

@@ -56,7 +56,8 @@ pub struct CachedTable {
     statements: Arc<StatementSnapshots>,
     /// The filters that were used to select the objects in `known`. Set only for a table returned by [`Self::described_for`].
     described_filters: Option<Vec<Arc<dyn PhysicalExpr>>>,
-    /// The filters that [`Self::hiding`] keeps from the planner.
+    /// The filters that were passed to [`Self::hiding`]. The planner does not see them, so its plan can be reused with other
+    /// filter values.
     hidden_filters: Option<Vec<Arc<dyn PhysicalExpr>>>,
 }
 

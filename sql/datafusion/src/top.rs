@@ -89,7 +89,7 @@ impl fmt::Display for Top {
     }
 }
 
-/// A sort key as a column of some operator's output.
+/// A sort key, identified by its column index in the output of an operator.
 #[derive(Clone, Copy)]
 struct Key {
     column: usize,

@@ -164,7 +164,7 @@ pub struct InsertCompactBatches;
 impl PhysicalOptimizerRule for InsertCompactBatches {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|plan| {
-            // A sort with a limit buffers only a few batches.
+            // Only a sort without a limit needs compacted input. With a limit, it buffers just a few batches.
             let keeps_input = plan.downcast_ref::<SortExec>().is_some_and(|sort| sort.fetch().is_none());
             let keeps_left =
                 plan.downcast_ref::<CrossJoinExec>().is_some() || plan.downcast_ref::<NestedLoopJoinExec>().is_some();

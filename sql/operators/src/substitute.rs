@@ -51,7 +51,7 @@ pub fn substitute(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> boo
 }
 
 fn substituted(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool, needs_order: bool) -> Result<Plan> {
-    // The operators of a recursive query run many times, on few rows.
+    // Keep `DataFusion`'s operators in a recursive query. They run many times on few rows, where our algorithms gain nothing.
     if runs_elsewhere(&*plan) || plan.is::<RecursiveQueryExec>() {
         return Ok(plan);
     }

@@ -196,7 +196,8 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         corrections::AvoidFaultyStreams,
         df_physical::sanity_checker::SanityCheckPlan::new(),
         tables::rules::AggregatePushdown,
-        // The barriers can be removed here, because no later rule moves an expression.
+        // The security barriers of views stop expressions from being pushed down. No later rule moves an expression, so the
+        // barriers can be removed here.
         tables::barrier::RemoveBarriers => is_server,
         tables::rules::SkipRowGroups,
         rules::FullSorts => matches!(profile, Profile::Server { spills: true, .. }),

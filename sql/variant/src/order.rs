@@ -141,8 +141,10 @@ pub(crate) fn ranked_numbers(values: &[Value<'_>]) -> ArrayRef {
     Arc::new(numbers.collect::<Decimal128Array>().with_data_type(RANKED_NUMBER))
 }
 
-/// Converts values to strings that compare with string constants as the variants do. A value of another kind becomes the empty
-/// string if it sorts before strings, and otherwise a string that is greater than all allowed constants.
+/// Converts variant values to plain strings, without changing the result of any comparison with a string constant.
+///
+/// A type that sorts before strings, such as a number, becomes the empty string. A type that sorts after strings becomes a
+/// string above all allowed constants.
 pub(crate) fn ranked_texts(values: &[Value<'_>]) -> Result<ArrayRef> {
     texts(values, |value, out| {
         out.push_str(match value {

@@ -33,8 +33,8 @@ impl Grain {
     /// Returns whether each bucket of `self` lies within a single bucket of `coarser`.
     pub fn refines(&self, coarser: &Self) -> bool {
         let shift = i128::from(coarser.origin_ns) - i128::from(self.origin_ns);
-        // A clock change may skip the start of an hour, as on the Chatham Islands. Truncating to that hour then gives a time in
-        // the next hour, though still on the same day.
+        // In a time zone, accept only coarser buckets of a day or more. A clock change may skip the start of an hour, as on the
+        // Chatham Islands. Truncation can then move a time into the next hour, but not into another day.
         let is_on_clock = self.zone == coarser.zone && (self.zone.is_none() || coarser.width_ns >= DAY_NS);
         is_on_clock && coarser.width_ns % self.width_ns == 0 && shift % i128::from(self.width_ns) == 0
     }

@@ -39,7 +39,8 @@ use self::time::Buckets;
 /// Maximum number of subexpressions for which an expression is split into nodes. A larger expression becomes a single node, which
 /// bounds the recursion depth and the number of vectors that a step keeps.
 const MAX_EXPRESSION_NODES: usize = 200;
-/// Number of graph nodes above which each further expression is added as a single node.
+/// Size limit of the expression graph, in nodes. Beyond it, each new expression becomes one node, instead of one node per
+/// subexpression.
 const MAX_NODES: usize = 1000;
 
 type Expr = Arc<dyn PhysicalExpr>;

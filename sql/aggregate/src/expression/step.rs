@@ -270,7 +270,8 @@ impl<'a> Step<'a> {
         let values = match &mut self.caches.0[node].range {
             Some((last, values)) if *last == bounds => Arc::clone(values),
             cache => {
-                // The bounds need not be tight, so they may lie outside the range of the type.
+                // Give up if the range does not fit `data_type`. That can happen because the bounds may be wider than the
+                // actual values.
                 let Ok(values) = array_of(integers.base..=integers.max, None, data_type) else { return Ok(None) };
                 let values = if has_nulls { with_null_appended(&values)? } else { values };
                 Arc::clone(&cache.insert((bounds, values)).1)

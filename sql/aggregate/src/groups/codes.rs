@@ -23,7 +23,8 @@ pub(crate) enum Domain {
     #[default]
     Unknown,
     Constant(ArrayRef),
-    /// The dictionary's values. If equal values share a code, also the code of each value and the number of distinct codes.
+    /// The values of a dictionary. The second field is set if duplicate values were merged. It holds the new code of each
+    /// value, and the number of distinct codes.
     Dictionary(ArrayRef, Option<(Vec<u32>, u64)>),
     /// A range of integers, given by its inclusive minimum and maximum.
     Range(i64, i64),
@@ -35,8 +36,8 @@ pub(crate) struct Codes {
     pub(crate) cardinality: u64,
     /// Whether the mapping from integer codes to key values has changed since the previous batch.
     pub(crate) is_new_domain: bool,
-    /// The offset of each row, or `None` for a constant. A row's code is its offset plus `shift`, and a NULL row has the last
-    /// code.
+    /// The integer from which each row's code is computed, by adding `shift`. A NULL row gets the highest code. `None` if the
+    /// key is the same in all rows.
     rows: Option<Arc<Integers>>,
     shift: u64,
 }
@@ -167,7 +168,8 @@ impl_slot!(u32, u64);
 /// Assigns a code to each value so that equal values share a code, and returns the codes and the number of distinct codes.
 /// Returns `None` if all values differ, or for float and nested types.
 fn distinct_codes(values: &ArrayRef) -> Result<Option<(Vec<u32>, u64)>> {
-    // Grouping treats 0.0 and -0.0 as the same value, but `DISTINCT` accumulators might not.
+    // Do not merge floats, or nested values that may contain them. The table below would give 0.0 and -0.0 the same code, but a
+    // `DISTINCT` aggregate may count them separately.
     if values.data_type().is_floating() || values.data_type().is_nested() {
         return Ok(None);
     }

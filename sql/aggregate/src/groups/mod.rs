@@ -70,8 +70,8 @@ pub(crate) struct Groups {
     /// Number of rows seen so far. `emitted` is the number of groups emitted so far.
     rows: usize,
     emitted: usize,
-    /// Number of rows looked up in the hash table that is keyed by the keys' combined integer codes. `packed_misses` counts the
-    /// look-ups that added an entry.
+    /// Number of look-ups in the hash table that maps combined key codes to groups. `packed_misses` counts the look-ups that
+    /// found no entry.
     packed_rows: usize,
     packed_misses: usize,
     /// Number of rows whose group id was found in the cache of key codes, so that their key values needed no look-up.
@@ -84,8 +84,8 @@ enum Keys {
     None,
     /// The values of a single ascending integer key. Every grouping with keys starts in this variant, with an empty vector.
     Ascending(Vec<i64>),
-    /// Batches of the values of a single integer key, and their total row count. Each value has its own slot in a direct table,
-    /// so a new slot always means a new group.
+    /// The distinct values of a single integer key, as a list of arrays and their total length. No hash table is needed,
+    /// because groups are found in an array that is indexed by the key.
     Slotted(Vec<ArrayRef>, usize),
     Hashed(Box<dyn GroupValues>),
     /// A plain list of keys, which may contain duplicates. It is used once grouping has turned out not to reduce the rows. Each
@@ -240,8 +240,8 @@ impl Groups {
         let will_repeat = self.slots.is_direct() && self.rows < 2 * MAX_DIRECT_SLOTS as usize;
         // Concatenating dictionary arrays may overflow their key type.
         let is_flat = |data_type: &DataType| !data_type.is_nested() && !matches!(data_type, DataType::Dictionary(..));
-        // Detect strings with a long tail of rare values. Dictionary codes already group the frequent strings, and most other
-        // strings miss the hash table, so the table gains little.
+        // Stop using the hash table if the key has a few frequent strings and very many rare ones. Dictionary codes already
+        // group the frequent strings. The rare strings seldom repeat, so hashing them merges few rows.
         let has_long_tail = has_dictionary && table.len() > PROBE_ROWS.max((self.rows - self.known_rows) / 2);
         if (!has_long_tail && (will_repeat || is_worth_grouping(self.rows, self.emitted + table.len())))
             || !self.key_schema.fields().iter().all(|key| is_flat(key.data_type()))

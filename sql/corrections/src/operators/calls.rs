@@ -67,7 +67,8 @@ impl CorrectCalls {
             params.order_by.clear();
         }
         drop_repeated(&mut params.order_by);
-        // The order of `DISTINCT ON` begins with the group keys, which are the same in all rows of a group.
+        // Remove the group keys from the `ORDER BY` of `first_value`, since they are constant within a group. The planner puts
+        // them there for `DISTINCT ON`.
         if func.name() == "first_value" {
             params.order_by.retain(|key| key.expr.is_volatile() || !group_keys.contains(&key.expr));
         }

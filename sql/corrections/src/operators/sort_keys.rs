@@ -90,8 +90,8 @@ fn computed_key(key: &Expr, input: &DFSchema, is_sort: bool) -> Result<Option<Ex
     if has_ordered_bytes(&key.get_type(input)?) {
         return Ok(Some(sort_key_udf().call(vec![key.clone()])));
     }
-    // Keep a key that is only a column inside casts or marker functions. A top-k sort derives a dynamic filter from its key,
-    // and the scan can evaluate that filter for such keys.
+    // Do not precompute a key that is just a column wrapped in casts or marker functions. Left as it is, such a key lets a
+    // top-k sort push its dynamic filter into the scan.
     let mut operand = key;
     loop {
         operand = match (operand, Marker::of(operand)) {

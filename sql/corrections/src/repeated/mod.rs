@@ -26,8 +26,10 @@ pub fn mark_repeated(name: String, input: LogicalPlan) -> LogicalPlan {
     Repeated { name, input, must_share: false }.into_plan()
 }
 
-/// Marks `input` as one occurrence of an unoptimised subplan. All occurrences with the same `name` must share one result. A
-/// dummy limit is added on top, so that the optimizer cannot push a filter without columns into just one occurrence.
+/// Marks `input` as one occurrence of an unoptimised subplan. All occurrences with the same `name` must share one result.
+///
+/// A dummy limit on top blocks filter pushdown. Otherwise a filter that reads no column could be pushed into one occurrence,
+/// and change the shared result.
 pub(crate) fn repeat(name: String, input: LogicalPlan) -> LogicalPlan {
     let input = Arc::new(Repeated { name, input, must_share: true }.into_plan());
     LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(i64::MAX))), input })

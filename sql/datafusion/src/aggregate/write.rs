@@ -24,8 +24,8 @@ use crate::predicate::Writer;
 use crate::snapshot::TableSnapshot;
 use crate::{checked, schema};
 
-/// The type to which integers are cast for older servers. `DataFusion`'s sum adds 10 digits to this type, which gives the state
-/// type of a checked sum of integers.
+/// Older servers have no overflow-checked sum, so integers are cast to this decimal type and summed normally. That sum has 38
+/// digits, the same type as the partial result of a checked sum.
 const WIDE_INTEGER: DataType = DataType::Decimal128(28, 0);
 
 /// A partial aggregate that a scan requests from the cache instead of rows.

@@ -16,7 +16,8 @@ use flightcache_proto::predicate::FIELDS_VERSION;
 use super::path::MAX_NAME_BYTES;
 use super::{FieldPath, access_of, position};
 
-/// The predicate version that the server's own SQL uses with nodes of the same release. It is never advertised to clients.
+/// The version of the predicate format that lets a scan request the results of function calls as columns. Only server nodes of
+/// the same release use it, and it is never advertised to clients.
 pub(crate) const CALLS_VERSION: u32 = FIELDS_VERSION + 1_000;
 
 const MAX_REPLACEMENT_BYTES: usize = 16;
@@ -35,7 +36,8 @@ const FUNCTIONS: &str = "_json_at _json_text_at json_array_length json_as_text j
 /// argument. It becomes part of the name of the column that holds the call's results.
 type Written = (String, String, Vec<(String, String)>);
 
-/// A call without its first argument.
+/// A function to apply to a text value, with its constant arguments. The text is the function's first argument, and is not
+/// stored here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     pub function: String,
@@ -119,7 +121,8 @@ pub(crate) fn name_of_call(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Op
     let written = serde_json::to_string(&calls.iter().map(Call::written).collect::<Vec<_>>()).ok()?;
     let name = format!("{text_name}{SEPARATOR}{written}");
     let schema = Schema::new(columns.clone());
-    // A column would lose the field metadata that marks a result as JSON.
+    // Do not turn the call into a column if its result has field metadata, such as the JSON extension type. The column would
+    // lose that metadata.
     let is_plain = expr.return_field(&schema).ok()?.metadata().is_empty();
     let is_same = FieldPath::parse_calls(columns, &name) == Some(FieldPath { calls, ..path });
     (is_plain && is_same && exprs.into_iter().all(|call| accepts_constants(call, &schema).is_some())).then_some(name)

@@ -59,12 +59,13 @@ struct Traveller {
 /// The index of an operator's output column, and the filter on that column.
 type Route = (usize, Rc<Traveller>);
 
-/// Pushes `routes` down to the scans of `plan`, and adds routes for the joins within `plan`.
+/// Pushes join filters down to the scans of `plan`. `routes` holds the filters of the joins above, each with the output column
+/// that it applies to. Joins within `plan` add their own filters.
 fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
     if plan.children().is_empty() {
         return Ok(filtered_scan(&*plan, routes).unwrap_or(plan));
     }
-    // The keys differ in each iteration of a recursive query.
+    // Add no join filters inside a recursive query. A filter is built only once, but the join's keys differ in each iteration.
     if plan.is::<RecursiveQueryExec>() {
         return Ok(plan);
     }
@@ -95,8 +96,8 @@ fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions)
         let before: Vec<usize> = (0..routes.len()).map(scans).collect();
         children.push(route(Arc::clone(input), &passed, config)?);
         rechecks.extend(to_recheck.into_iter().filter(|&at| scans(at) > before[at]));
-        // Scans are counted per filter, not per column. So if a filter is pushed down for several columns, the count cannot show
-        // which column reached a scan.
+        // Check that the filter is pushed down for only one column. Its count of reached scans is shared by all its columns, so
+        // otherwise an increase would not prove that this column reached a scan.
         let is_alone = |at: usize| routes.iter().filter(|(_, other)| Rc::ptr_eq(other, &routes[at].1)).count() == 1;
         is_covered = (0..routes.len()).map(|at| scans(at) > before[at] && is_alone(at)).collect();
     }

@@ -29,7 +29,7 @@ pub(super) fn ordered_operand<'a>(expr: &'a Expr, schema: &Schema) -> Option<&'a
         is_ordered_cast(&from, &to)
     } else if let Some(operator) = operator_of(expr) {
         match operator {
-            // A time of day starts over at midnight.
+            // Adding or subtracting a constant preserves order, except for a time of day, which wraps around at midnight.
             Operator::Plus | Operator::Minus if to.is_temporal() => !matches!(to, DataType::Time32(_) | DataType::Time64(_)),
             Operator::Plus | Operator::Minus | Operator::Multiply => constants(expr).all(is_number),
             Operator::Divide => at == 0 && constants(expr).all(is_number),

@@ -24,10 +24,10 @@ use flightcache_frontend::literals::nanos_of_unit;
 /// Half the width of the search window for times, in nanoseconds. The window spans 1684 to 2255, which fits nanosecond timestamps
 /// and has only four-digit years.
 const WINDOW_NS: i128 = 9_000_000_000 * SECOND_NS;
-/// Number of operands that one round of a search evaluates.
+/// Number of points at which the function is evaluated in each round of the search for its inverse.
 const PROBES: i128 = 16;
-/// Margin in seconds near the end of a month. Adding a month maps January 28 to 31 to the same day, so the results are ordered by
-/// time of day only.
+/// Safety margin around the end of a month, in seconds, where adding months does not preserve order. For example, January 30 at
+/// 23:00 and January 31 at 01:00 both move to the last day of February, and so swap their order.
 const MONTH_END_SECONDS: i64 = 4 * DAY_SECONDS;
 
 /// A conjunction of comparisons with constants.
@@ -121,7 +121,8 @@ impl MonotoneFunction {
         self.function.evaluate(&batch).ok()?.into_array(counts.len()).ok().filter(|results| results.logical_null_count() == 0)
     }
 
-    /// Returns the window of operands to search. Each end is moved towards zero until the function has a value there.
+    /// Returns the range of input values to search. If the function fails or returns NULL at an end of the range, that end is
+    /// halved until the function succeeds.
     fn window(&self) -> Option<RangeInclusive<i64>> {
         let operand = self.operand();
         let last = if is_moment(operand) {

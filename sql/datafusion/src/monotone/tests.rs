@@ -34,7 +34,8 @@ fn values(expr: &Expr, rows: &RecordBatch) -> ArrayRef {
     expr.evaluate(rows).unwrap().into_array(rows.num_rows()).unwrap()
 }
 
-/// Compares a function with some of its own results. Returns the largest number of non-matching rows that the ranges included.
+/// Derives column ranges from conditions such as `function < constant`, and asserts that they keep all matching rows. Returns
+/// the largest number of non-matching rows that were kept for any one condition.
 fn most_excess_rows(function: &str, rows: &RecordBatch) -> usize {
     let expr = physical(function, rows);
     let results = values(&expr, rows);
@@ -79,8 +80,8 @@ fn ranges_allow_for_clocks_that_are_set_back() {
         let times =
             rows((-150..150).map(|step| change + step * 300 - 1), &DataType::Timestamp(TimeUnit::Second, Some(zone.into())));
         for function in ["CAST(x AS DATE)", "date_trunc('day', x)", "date_trunc('hour', x)", "to_char(x, '%Y-%m-%d %H:%M')"] {
-            // Allow some excess rows: each end of a range may be widened by twice the clock change, and may lie in either
-            // occurrence of the repeated hour.
+            // Near a clock change, the derived ranges include some non-matching rows. Each end has a safety margin of twice the
+            // change, and may fall in either occurrence of the repeated hour.
             assert!(most_excess_rows(function, &times) <= 6 * 12, "{function} in {zone}");
         }
     }

@@ -80,7 +80,8 @@ struct RunReader {
     left: VecDeque<RowGroup>,
     join_conditions: Vec<Arc<dyn PhysicalExpr>>,
     metrics: ScanMetrics,
-    /// Number of row groups in the next request, unless the dynamic filters have been set by then.
+    /// Number of row groups to request next. It applies only while the reader is still waiting for a dynamic filter to get its
+    /// first value.
     step: usize,
     /// The change counter of the scan's dynamic filters when this reader was created. A different value means that a filter has
     /// been updated since.

@@ -73,8 +73,8 @@ fn arrived(expr: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Arc<dyn Physical
     let typed = write_for(FIRST_VERSION, [expr], [], schema).flatten().unwrap_or_else(|| panic!("{expr} cannot be said"));
     let bytes = typed.encode().to_bytes();
     let sent = Predicate::parse(&bytes).unwrap();
-    // Local and remote scans share cached filter results and aggregate states only if they get the same expression. `==` ignores
-    // the zones of timestamps.
+    // Local and remote scans must get identical expressions, or they could not share cached results. Compare the `Debug`
+    // output, because `==` ignores the time zones of timestamps.
     assert_eq!(format!("{:?}", typed.parts()), format!("{:?}", read_parts(&sent)));
     assert!(bytes.len() <= 2 * typed.estimated_bytes(), "{expr}");
     logical(read(&sent).unwrap(), schema)

@@ -38,10 +38,10 @@ use crate::table::GenericScan;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Number of rows from which a limit without an offset is read by all partitions, in any order.
+/// Smallest `LIMIT` without an `OFFSET` for which rows are read in parallel and in any order.
 ///
-/// A smaller limit is treated as the first page of a paginated query, and is read in file order. So is a limit whose rows lie in
-/// at most `MAX_FIRST_PAGE_FILES` files.
+/// A smaller limit may be the first page of a paginated query, so its rows are read in file order. File order is also used if
+/// the rows lie in at most `MAX_FIRST_PAGE_FILES` files.
 const MIN_UNORDERED_ROWS: usize = 1_000_000;
 const MAX_FIRST_PAGE_FILES: usize = 8;
 
@@ -103,8 +103,8 @@ fn narrowed(plan: &Plan) -> Result<Option<Plan>> {
         return Ok(None);
     };
     let statistics = Statistics { num_rows: Precision::Exact(page.rows.len()), ..config.statistics().to_inexact() };
-    // Count the scan's limit from the table's first row, including the skipped rows. The server then validates the version of
-    // every file up to the last one that is read.
+    // Include the skipped rows in the scan's limit. The server uses the limit to decide how many of the table's files to check
+    // for changes, and the skipped files must be checked too.
     let mut narrow = FileScanConfigBuilder::from(config.clone())
         .with_file_groups(vec![FileGroup::new(page.files)])
         .with_statistics(statistics)

@@ -276,10 +276,10 @@ impl FileSource for CachedSource {
         Arc::new(self.clone())
     }
 
-    /// Returns the scan's filters.
+    /// Returns the scan's filters, which the optimizer may assume to hold for its output.
     ///
-    /// A scan that returns aggregate states reports no filters, because conditions on rows do not apply to states. Nor does the
-    /// scan of a reusable (generic) plan, whose properties must be the same in each execution.
+    /// Returns `None` if the scan outputs partial aggregation results, because the filters describe its input rows. Also
+    /// returns `None` in a reusable plan, whose filter values change between executions.
     fn filter(&self) -> Option<Arc<dyn PhysicalExpr>> {
         if self.aggregate.is_some() || self.generic.is_some() { None } else { self.all_filters() }
     }

@@ -17,7 +17,8 @@ use datafusion::object_store::ObjectStore;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr_adapter::PhysicalExprAdapterFactory;
 
-/// Returns whether a column's cached type differs from its planned type in a way that INT96 or INTERVAL decoding may have caused.
+/// Returns whether the cache may have decoded a Parquet INT96 or INTERVAL column to a different type than the plan expects. For
+/// example, the cache reads INT96 as microseconds, and `DataFusion` as nanoseconds.
 pub(super) fn is_retyped(planned: &FieldRef, cached: &FieldRef) -> bool {
     let count = |field: &FieldRef, is_it: fn(&DataType) -> bool| {
         Schema::new([Arc::clone(field)]).flattened_fields().iter().filter(|field| is_it(field.data_type())).count()

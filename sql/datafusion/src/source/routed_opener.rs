@@ -64,8 +64,8 @@ struct FileExprAdapter {
 impl FileExprAdapter {
     fn dynamic(&self, expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
         let expr = self.adapter.rewrite(replace_columns_with_literals(Arc::clone(expr), &self.literals)?)?;
-        // Adapters cast to the table's fields even where only nullability or metadata differs, and such casts cannot be encoded.
-        // Remove or simplify them; the output gets the plan's schema in any case.
+        // The schema adapter adds casts that change nullability or field metadata, and these cannot be sent to the cache.
+        // Remove or simplify them. This is safe because the output batches are given the plan's schema later.
         let plain = |expr: Arc<dyn PhysicalExpr>| {
             let Some(cast) = expr.downcast_ref::<CastExpr>() else { return Ok(Transformed::no(expr)) };
             if !cast.has_explicit_metadata() || cast.cast_type().is_nested() {

@@ -19,8 +19,10 @@ pub(super) fn has_subquery(expr: &Arc<dyn PhysicalExpr>) -> bool {
     expr.exists(|part| Ok(part.is::<ScalarSubqueryExpr>())).unwrap_or(false)
 }
 
-/// Replaces each subquery, together with the constant expression around it, by its value. Returns `None` if a value is not known
-/// or cannot be computed. The filter above the scan then reports the error, if a row needs that value.
+/// Folds the scalar subqueries of `filter` into constants. For example, `a > (SELECT 4) + 1` becomes `a > 5`.
+///
+/// Returns `None` if a value is not known or its evaluation fails. No error is lost, because the original filter still runs
+/// above the scan.
 pub(super) fn with_values(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
     let options = RecordBatchOptions::new().with_row_count(Some(1));
     let one_row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).ok()?;

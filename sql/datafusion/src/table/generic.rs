@@ -58,8 +58,8 @@ pub(crate) enum GenericScan {
 }
 
 impl CachedTable {
-    /// Returns a copy of the table for planning a [`GenericPlan`] in one partition. Its estimates come from the files that pass
-    /// `filters`.
+    /// Returns a copy of the table for building a reusable, single-partition [`GenericPlan`]. The planner does not see
+    /// `filters`. They only select the files from which the table's size is estimated.
     #[doc(hidden)]
     #[must_use]
     pub fn hiding(&self, filters: Vec<Expr>) -> Self {
@@ -107,7 +107,9 @@ pub struct GenericPlan {
 }
 
 impl GenericPlan {
-    /// Extracts a template from a plan. Returns `None` unless the plan is a chain of supported operators above the scan of a
+    /// Turns a plan into a template that can be executed with different filter values.
+    ///
+    /// Returns `None` unless the plan is a chain of supported operators over one scan. The scanned table must come from
     /// [`CachedTable::hiding`].
     pub fn of(plan: &Plan) -> Option<Self> {
         let mut chain: Vec<&Plan> = std::iter::successors(Some(plan), |plan| plan.children().first().copied()).collect();

@@ -99,7 +99,8 @@ impl Planning<'_> {
         keys.iter_mut().try_for_each(|key| resolve_order(&mut key.expr, &mut items, &by_name))?;
         let hidden_names = self.bind_aliases(select, &mut items, keys, &columns)?;
         VisibleColumns::new(&merged).write_out_merged(&mut select.selection);
-        // In the clauses that can refer to the select list, its names shadow the columns of enclosing queries.
+        // In the remaining clauses, such as `HAVING` and `ORDER BY`, a name from the select list takes precedence over a column
+        // of an enclosing query.
         let seen = merged.clone();
         merged.retain(|column| !by_name.contains_key(&column.name) || columns.only(&quoted(&column.name)).is_some());
         let merged = VisibleColumns::new(&merged);

@@ -146,8 +146,8 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    /// Returns the amount to add to `merging_selects` on entering a node: 1 if the node can refer to outer columns and the
-    /// current `SELECT` may merge columns with `USING`, and otherwise 0.
+    /// Returns 1 if the node being entered may refer to a column of the current `SELECT`'s `USING` joins, and otherwise 0. The
+    /// caller adds the result to `merging_selects`.
     fn merging(&self, sees_outer_columns: bool) -> usize {
         usize::from(sees_outer_columns && self.scopes.last().is_some_and(|scope| scope.may_merge))
     }

@@ -66,8 +66,10 @@ impl VariantNames {
         }
     }
 
-    /// Quotes the parts of a path that follow a variant's name, because variant keys are case-sensitive. In `v.v.k`, the first
-    /// `v` may be a table, in which case the column name is also quoted as written.
+    /// Quotes each part of a dotted path after the first name of a VARIANT column, because variant keys are case-sensitive. For
+    /// example, `v.User` becomes `v."User"`.
+    ///
+    /// If a table has the same name as its VARIANT column, as in `v.v.k`, the column name gets quoted too.
     fn quote_keys<'a>(&self, names: impl Iterator<Item = &'a mut Ident>) {
         for key in names.skip_while(|name| !self.0.contains(&name.value.to_lowercase())).skip(1) {
             key.quote_style.get_or_insert('"');

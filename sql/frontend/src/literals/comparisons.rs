@@ -134,8 +134,10 @@ impl Rewriter<'_> {
         column
     }
 
-    /// Returns the type of `column` if compared constants should be converted to it: a timestamp, date, time or UUID. A literal
-    /// beyond the year 2262 is treated like a column.
+    /// Returns the type of `column` if it is a timestamp, date, time or UUID. A constant that is compared with the column is
+    /// converted to this type.
+    ///
+    /// Returns `None` if `column` is itself a constant, except for a literal beyond the year 2262.
     fn column_type(&self, column: &Expr) -> Option<DataType> {
         use DataType::{Date32, FixedSizeBinary, Time32, Time64, Timestamp};
         let data_type = column.get_type(self.schema).ok()?;

@@ -85,9 +85,11 @@ impl Rewriter<'_> {
         value.cast_to(&DataType::Timestamp(TimeUnit::Microsecond, zone.clone())).ok().map(lit)
     }
 
-    /// Keeps dates and timestamps from being cast to nanoseconds, using [`Self::keep_range`], wherever that changes no result
-    /// type. It applies to operands whose unit does not affect the result, and to constants that would overflow in nanoseconds.
-    /// Returns whether anything changed.
+    /// Applies [`Self::keep_range`] to the operands of `expr`, so that they are not cast to nanoseconds, which overflow in the
+    /// year 2262. Returns whether anything changed.
+    ///
+    /// To preserve result types, only two kinds of operand are changed: those whose unit does not affect the result, as in a
+    /// comparison, and constants that would overflow.
     pub(super) fn keep_ranges(&self, expr: &mut Expr) -> bool {
         let times: Vec<&mut Expr> = match expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![left, right],

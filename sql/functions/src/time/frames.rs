@@ -133,8 +133,8 @@ impl CalendarFrame {
         let times = Moments::new(keys)?;
         let forwards = if self.order.descending { -1 } else { 1 };
         let of_null = if self.order.nulls_first { i128::MIN } else { i128::MAX };
-        // Map the keys to integers that ascend for either sort direction. A bound outside the supported range of dates is placed
-        // between all valid times and NULL.
+        // Map `key ± offset` to an integer that increases along the sort order, whether that is ascending or descending. A date
+        // overflow maps to a value beyond all valid times, but short of the value for NULL.
         let rank = |row, (offset, sign)| {
             let bound = |time| add_interval(zone, time, offset, sign).unwrap_or(i128::from(sign) * (i128::MAX - 1));
             times.instant_ns(row).map_or(of_null, |time| forwards * bound(time))

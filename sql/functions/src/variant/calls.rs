@@ -204,8 +204,8 @@ impl ScalarUDFImpl for VariantFunction {
             return plan_err!("{} takes a VARIANT", self.name).because(Cause::UnknownFunction);
         };
         let given = variant.data_type();
-        // Only the planner's internal calls and `to_json` accept an ordinary value as a variant. Otherwise, text that contains
-        // JSON would silently be treated as a variant string.
+        // Reject an argument that is not a VARIANT, except in `to_json` and the planner's internal calls. If JSON text were
+        // accepted, it would silently be treated as one string rather than as a document.
         if !(has_variant_layout(given)
             || given.is_null()
             || self.name == "to_json"

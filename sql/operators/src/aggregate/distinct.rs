@@ -39,7 +39,7 @@ enum Statistic {
     Sum(Arc<AggregateFunctionExpr>),
     /// A map from each value to its frequency. The field describes the entries.
     Histogram(FieldRef),
-    /// The most frequent value. Of several such values, it is the first in this order.
+    /// The most frequent value. A tie goes to the value that sorts first under the given options.
     Mode(SortOptions),
     /// A discrete quantile: the first value, in the given order, at which the cumulative fraction of rows reaches the given
     /// fraction.

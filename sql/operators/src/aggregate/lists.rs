@@ -1,4 +1,4 @@
-//! Builds and reads the states that are lists.
+//! Helpers for aggregates whose partial result is a list of values for each group.
 
 use std::ops::Range;
 use std::sync::Arc;

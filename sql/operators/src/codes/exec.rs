@@ -40,7 +40,8 @@ impl fmt::Debug for Dictionary {
 impl Dictionary {
     pub(super) fn new(positions: Vec<usize>, types: &[DataType]) -> Result<Arc<Self>> {
         let mut table = NumberedRows::new(types);
-        // A row of NULLs gets the number 0. Its code is NULL, so that it is grouped with the rows that an outer join pads.
+        // Reserve entry 0 for the key whose columns are all NULL. That key is encoded as a NULL code, so that it falls into the
+        // same group as the NULL-padded rows of an outer join.
         table.add(&types.iter().map(|data_type| new_null_array(data_type, 1)).collect::<Vec<_>>())?;
         Ok(Arc::new(Self { positions, table: RwLock::new(table), reservation: OnceLock::new() }))
     }

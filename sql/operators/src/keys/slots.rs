@@ -113,7 +113,7 @@ impl Slots {
         self.slots[slot] = self.tag(hash) | number;
     }
 
-    /// Adds distinct keys, which are numbered from `first` on.
+    /// Inserts keys by their hashes, and gives them consecutive ids starting at `first`. The keys must be new and distinct.
     pub(super) fn extend(&mut self, hashes: &[u64], first: usize) {
         for (at, &hash) in hashes.iter().enumerate() {
             self.prefetch(hashes.get(at + PREFETCH_ROWS).copied().unwrap_or(hash));

@@ -220,8 +220,10 @@ pub fn sort_once(plan: Plan) -> Result<Plan> {
     .data()
 }
 
-/// Returns whether a single sort can replace `merge`. It cannot if the merge orders by a key that the per-partition sorts omit
-/// because the key is constant within each partition.
+/// Returns whether `sort` alone produces the order that `merge` requires.
+///
+/// A per-partition sort may omit a key that is constant within each partition. Applied to all partitions at once, that sort
+/// would give the wrong order.
 fn is_in_order(sort: &Plan, merge: &SortPreservingMergeExec) -> bool {
     sort.equivalence_properties().ordering_satisfy(merge.expr().clone()).unwrap_or(false)
 }

@@ -74,8 +74,10 @@ pub(super) fn keys_of(batch: &RecordBatch, order: &LexOrdering) -> Result<Vec<Ar
     evaluate(order.iter().map(|key| &key.expr), batch)
 }
 
-/// Drops most of the rows whose ranks are not in `wanted`, and shifts `wanted` by the rows that were dropped before it. Returns a
-/// pivot after which no row is wanted, if one was found. `kept` must have at least [`MIN_ROWS`] rows.
+/// Drops most of the rows whose positions in the sorted order lie outside `wanted`. `wanted` is updated to refer to the
+/// remaining rows. `kept` must have at least [`MIN_ROWS`] rows.
+///
+/// Returns a cut-off row if one was found. No row that sorts after it is wanted.
 pub(super) async fn narrow(
     kept: &mut KeptRows,
     wanted: &mut Range<usize>,

@@ -189,7 +189,8 @@ impl Ranking {
     }
 }
 
-/// Returns the rows of `batch` whose buckets are chosen.
+/// Returns the rows of `batch` that lie in the chosen hash buckets. `buckets` holds each row's bucket, and `is_chosen` has one
+/// flag per bucket.
 pub(super) fn rows_in(batch: &RecordBatch, buckets: &[u16], is_chosen: &[bool]) -> Result<RecordBatch> {
     let is_chosen = &is_chosen[..BUCKETS];
     Ok(filter_record_batch(

@@ -22,8 +22,10 @@ use crate::compact_batches::{coalesced, own};
 use crate::task::{Budget, KeptRows, Task, cancellable};
 use crate::{Batches, Expr, Plan};
 
-/// Minimum total number of rows, over all partitions, for pruning groups by their upper bounds. A partition checks whether
-/// pruning is effective when it has this many rows itself, and again whenever its rows have grown by `CHECK_FACTOR`.
+/// Minimum total number of input rows for trying to drop groups that cannot be in the top k.
+///
+/// It is also the row count at which a partition first checks that the attempt is paying off. The check repeats each time the
+/// count grows by a factor of `CHECK_FACTOR`.
 const MIN_ROWS: usize = 128 << 10;
 const CHECK_FACTOR: usize = 8;
 /// Maximum size of the rows that all partitions buffer together, in bytes.
@@ -38,7 +40,8 @@ struct Progress {
     /// The buffered rows of each partition that has finished reading and has computed the upper bounds of its hash buckets.
     parts: Vec<Arc<BucketedRows>>,
     bounds: Option<Arc<MergedBounds>>,
-    /// The totals of each partition that has aggregated its rows in the buckets with the highest bounds.
+    /// The exact aggregate values of the groups in the most promising hash buckets. Each partition adds one entry when it has
+    /// computed its share.
     totals: Vec<GroupTotals>,
     is_decided: bool,
     /// For each hash bucket, whether its rows are kept. `None` if no rows are dropped.

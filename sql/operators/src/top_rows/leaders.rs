@@ -15,8 +15,8 @@ use crate::gather::mask_of;
 use crate::keys::KeyTable;
 use crate::sort::words::{lower_least, ordered_words};
 
-/// Maximum number by which the table's entries (partitions times the rank limit) may exceed the rows seen. Beyond this limit,
-/// most window partitions are too small for any row to be dropped.
+/// Filtering for the top k rows stops once `partitions * k` exceeds the number of rows seen by this much. The average window
+/// partition then has fewer than k rows, so little can be dropped.
 const SPARE_PLACES: usize = 1 << 20;
 
 /// The smallest sort keys, mapped to `u64`, seen so far in each window partition.

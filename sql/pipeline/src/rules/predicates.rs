@@ -35,7 +35,8 @@ pub fn with_predicate(plan: LogicalPlan, predicate: &Predicate) -> Result<Logica
     }
 }
 
-/// A function that stands for an expression. No session registers it, so SQL cannot call it.
+/// A placeholder function that carries an expression and hides it from rewrites. No session registers it, so SQL cannot call
+/// it.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Hidden {
     expr: Expr,

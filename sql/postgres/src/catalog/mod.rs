@@ -74,8 +74,10 @@ pub(crate) fn oid_of_function(text: &str) -> u32 {
     name.parse().unwrap_or_else(|_| if name == "-" { 0 } else { oid_of(name) })
 }
 
-/// Returns whether `sql` may name a system catalog table that a user's table of the same name would shadow. If so, the caller
-/// should add a [`Listing`] as a session extension. Without the listing, such a name resolves only to user tables.
+/// Returns whether `sql` contains a name such as `pg_…` that could mean either a user's table or a system catalog table.
+///
+/// If so, the caller should add a [`Listing`] of the user's tables as a session extension, to resolve the ambiguity. Without
+/// it, the name always means a user's table.
 pub fn may_be_hidden_in(sql: &str) -> bool {
     let words = sql.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
     words

@@ -91,7 +91,8 @@ impl Place<'_> {
     pub(super) fn arrow(&self, json: Expr, step: Expr, is_text: bool) -> Result<Expr> {
         let mut json = self.document(json)?;
         let is_jsonb = self.mark(&json) == Some(Mark::Jsonb);
-        // Remove a variant's cast to `jsonb`, so that only the path is read and not the whole document.
+        // If the operand is a VARIANT cast to `jsonb`, drop the cast. The scan can then read just the requested field, whereas
+        // the cast would need the whole document.
         if let Expr::ScalarFunction(jsonb) = &mut json
             && jsonb.name() == "_jsonb"
             && jsonb.args.iter().any(|inner| self.is_of_variant(inner, Scalar::Json.into()))

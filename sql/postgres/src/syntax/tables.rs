@@ -143,8 +143,9 @@ impl Rewriter<'_> {
                 let array_exprs = match function.as_str() {
                     "pg_get_keywords" | "pg_show_all_settings" | "pg_available_extension_versions" | "pg_options_to_table"
                     | "aclexplode"
-                        // These functions expand the catalog's option and privilege columns, which are always NULL, so they
-                        // return no rows. That holds only for column arguments, because a constant might not be NULL.
+                        // Replace the call with the corresponding catalog table. For `aclexplode` and `pg_options_to_table`
+                        // that table is empty, which is correct because the catalog columns passed to them are always NULL. A
+                        // constant argument might not be NULL, so such a call is not replaced.
                         if values.iter_mut().all(|value| has_column(value)) =>
                     {
                         alias.get_or_insert_with(|| alias_of(quoted(&function)));

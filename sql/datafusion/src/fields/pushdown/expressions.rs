@@ -121,7 +121,9 @@ impl<'a> Rewriter<'a> {
         Ok(shape(&operand).eq(shape(result)) && (from.equals_datatype(&to) || cast_never_fails(&from, &to)))
     }
 
-    /// Rewrites an expression's operands, and applies the field accesses in [`passed`](Self::passed) to the first operand.
+    /// Rewrites an expression's operands so that they read only the nested fields that are used. The field path
+    /// [`passed`](Self::passed) is applied to the first operand instead of the result: `first_value(s).x` becomes
+    /// `first_value(s.x)`.
     fn operands(&mut self, expr: Expr, passed: &[FieldAccess]) -> Result<Expr> {
         let was_conditional = self.is_conditional;
         let variables = self.variables.len();
@@ -145,7 +147,8 @@ impl<'a> Rewriter<'a> {
             }
             _ => {}
         }
-        // `AND` and `OR` do not guarantee an evaluation order.
+        // `CASE` and similar expressions evaluate their later operands only for some rows. `AND` and `OR` do not count, because
+        // they guarantee no evaluation order.
         let is_lazy = expr.short_circuits() && !matches!(expr, Expr::BinaryExpr(_));
         let rewritten = expr.map_children(|operand| {
             let operand = self.part(operand, &std::mem::take(&mut first));

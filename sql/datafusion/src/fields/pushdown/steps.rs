@@ -115,8 +115,8 @@ fn is_plain(field: &Field) -> bool {
     field.extension_type_name().is_none() && !field.data_type().is_null() && !field.name().is_empty()
 }
 
-/// Returns the longest prefix of `path` that leads to a field of `whole` whose meaning does not depend on metadata, such as an
-/// extension type.
+/// Shortens `path`, a path into the column `whole`, until it ends at a field that can safely lose its metadata. A field with an
+/// extension type cannot.
 pub(super) fn to_plain_field<'a>(whole: &Field, path: &'a [FieldAccess]) -> &'a [FieldAccess] {
     let last = places(whole, path).enumerate().filter(|(_, place)| is_plain(place.field)).last();
     &path[..last.map_or(0, |(at, _)| at + 1)]

@@ -86,7 +86,8 @@ async fn keys_reach_the_scans_that_they_can_reduce() {
         "SELECT m.n FROM few f JOIN (SELECT k, sum(v) n FROM many GROUP BY k) m ON f.k = m.k",
         "SELECT m.n FROM few f JOIN (SELECT k, sum(v) OVER (PARTITION BY k) n FROM many) m ON f.k = m.k",
         "SELECT m.v FROM few f JOIN (SELECT k, v FROM many UNION ALL SELECT k, v FROM some) m ON f.k = m.k",
-        // The filter reaches the build side of a lower join through an equal key.
+        // The filter from `f.k` applies to `s.k`. Since `m.k = s.k`, it also reaches the scan of `many`, the lower join's build
+        // side.
         "SELECT x.v FROM few f JOIN (SELECT s.k, m.v FROM many m JOIN some s ON m.k = s.k) x ON f.k = x.k",
         "SELECT x.v FROM few f JOIN (SELECT s.k, m.v FROM many m RIGHT JOIN some s ON m.k = s.k) x ON f.k = x.k",
     ] {

@@ -17,7 +17,7 @@ use crate::checked::may_fail;
 
 /// Describes how to derive the states of a conditional aggregate from a grouping that has the conditions as extra keys.
 struct Choice {
-    /// The group key whose value says whether a group's rows pass the aggregate's `FILTER`.
+    /// The aggregate's `FILTER` condition, as an extra boolean group key. `None` if there is no `FILTER`.
     filter: Option<Expr>,
     /// The key that holds the number of the `CASE` branch that is taken.
     selector: Option<Expr>,

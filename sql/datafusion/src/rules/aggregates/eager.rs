@@ -100,7 +100,8 @@ impl Eager {
         if let Some(scan) = ScanRows::of(rows) {
             let estimator = Estimator::new(&scan, self.partitions)?;
             let over_table = grouping.inlined(&scan.columns)?;
-            // Unless the rows cross a network, joining them with small tables costs less than filling a large table of groups.
+            // If there would be very many groups, joining first is cheaper than aggregating first. A remote scan is the
+            // exception, because aggregating there also saves network traffic.
             let joins_first = scan.source.cache.is_in_process() && estimator.has_many_combinations(&over_table);
             let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_REDUCTION && !joins_first;
             estimator.is_in_range(&over_table).then_some(())?;
@@ -183,8 +184,8 @@ impl Eager {
                     let index = origins[part.downcast_ref::<Column>()?.index()].index;
                     return Some(Arc::new(Column::new(other.schema().field(index).name(), other_at + index)));
                 }
-                // An outer join pads with NULLs, which an expression might map to another value. So on a padded side only plain
-                // columns become keys.
+                // On the NULL-padded side of an outer join, only plain columns may become group keys. An expression such as
+                // `coalesce(a, 0)` would give a different result for padded rows if it were computed below the join.
                 let part = inlined(part, &to_input).filter(|part| is_key(part) && (!is_padded || part.is::<Column>()))?;
                 let added = finer.add(&part);
                 Some(Arc::new(Column::new(added.name(), input_at + added.index())))

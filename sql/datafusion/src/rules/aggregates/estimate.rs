@@ -146,8 +146,10 @@ impl<'a> Estimator<'a> {
 }
 
 impl Columns<'_> {
-    /// Estimates the distinct values of each key. The arguments of `DISTINCT` aggregates count as one more key, because the
-    /// states list their values.
+    /// Estimates the number of distinct values of each group key.
+    ///
+    /// The arguments of `DISTINCT` aggregates count as one more key. A partial result lists every distinct argument, so it
+    /// grows as if the rows were grouped by them.
     fn of_keys(&self, grouping: &Grouping) -> impl Iterator<Item = Distinct> {
         let listed = grouping.measures.iter().filter(|measure| measure.planned.is_distinct());
         let listed = listed.flat_map(|measure| &measure.arguments).map(|argument| self.distinct(argument));

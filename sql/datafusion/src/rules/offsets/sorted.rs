@@ -110,7 +110,7 @@ fn narrowed_scan(
     let is_plain = source.aggregate.is_none() && source.routed.is_none() && source.generic.is_none() && config.limit.is_none();
     let projected = source.projection.source.as_ref().get(key.expr.downcast_ref::<Column>()?.index()).filter(|_| is_plain)?;
     let column = projected.expr.downcast_ref::<Column>()?.index();
-    // The bounds of floats do not cover NaN.
+    // Exclude floats, because their minimum and maximum statistics ignore NaN.
     let data_type =
         Some(source.table.schema.fields().get(column)?.data_type()).filter(|of| Top::supports_key(of) && !of.is_floating())?;
     let mut bounds = Vec::new();

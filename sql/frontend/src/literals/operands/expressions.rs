@@ -362,8 +362,10 @@ impl Pass<'_> {
     }
 }
 
-/// Casts `expr` to `to`. A cast to a decimal with more than 26 integer digits is wrapped in `stand_in`, so that
-/// `identifiers/wide_dividends.rs` does not mistake it for a cast that the user wrote.
+/// Casts `expr` to `to`.
+///
+/// A user's cast to a decimal with more than 26 integer digits lowers the scale of quotients (`identifiers/wide_dividends.rs`).
+/// A generated cast must not have that effect, so it is marked by wrapping it in `stand_in`.
 pub(super) fn converted(expr: Expr, to: &DataType) -> Expr {
     if is_wide_dividend(to) { stand_in(&expr, cast(expr.clone(), to.clone())) } else { cast(expr, to.clone()) }
 }

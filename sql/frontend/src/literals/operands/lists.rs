@@ -63,7 +63,8 @@ impl Pass<'_> {
                 operand.data_type = whole_type;
                 return Ok(());
             }
-            // An intermediate cast rounds the doubles to the scale of the original literals.
+            // The items are doubles parsed from literals such as `0.15`. Cast them to the literals' own decimal scale first,
+            // which removes the floating-point error.
             _ if operand.has_written_items && to.is_decimal() => {
                 let written = with_items(&operand.data_type, &operand.item().decimal_type(true));
                 self.convert(expr, operand, &written)?;

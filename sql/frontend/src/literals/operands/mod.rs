@@ -176,7 +176,8 @@ impl Operand {
         Self { kind, data_type: data_type.clone(), whole, places, has_written_items: false }
     }
 
-    /// Returns whether this operand must be tracked through the plan, because it holds information that a column's type lacks.
+    /// Returns whether this operand's origin must be remembered when it becomes an output column. For example, a column's type
+    /// does not show that a double came from an exact literal such as `0.15`.
     fn is_followed(&self) -> bool {
         (Kind::Rank..=Kind::Exact).contains(&self.kind) || self.kind == Kind::Open || self.has_written_items
     }

@@ -195,8 +195,8 @@ impl Pass<'_> {
         for at in 0..union.schema.fields().len() {
             let operands: Vec<_> = schemas.iter().zip(inputs).map(|(schema, known)| column_at(schema, known, at)).collect();
             let (mut common, is_converted) = Operand::common(&operands)?;
-            // When a union combines a `Decimal128` with literals such as `0.15`, keep the result at 128 bits unless that would
-            // round the values. A union with a double has 128 bits too.
+            // A union of a `Decimal128` and literals such as `0.15` may get a 256-bit common type. Narrow it to 128 bits, the
+            // width that `DataFusion` would choose, unless that would round the values.
             let decimals = || operands.iter().filter(|operand| operand.kind == Kind::Decimal);
             if common.is_wide()
                 && !decimals().any(Operand::is_wide)

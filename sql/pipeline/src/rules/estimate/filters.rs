@@ -29,7 +29,8 @@ impl Estimate {
         let before = self.columns.clone();
         let fraction = self.narrow(predicate);
         for (column, before) in self.columns.iter_mut().zip(before) {
-            // Conjuncts on other columns act as a random sample of the rows that pass this column's own conjuncts.
+            // `own` is the fraction of rows that pass the conditions on this column. The conditions on other columns are
+            // assumed to keep a random sample of those rows.
             let own = column.domain / before.domain;
             column.sample(self.rows * own, fraction / own);
         }

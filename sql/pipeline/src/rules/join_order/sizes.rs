@@ -131,7 +131,8 @@ impl Class {
 /// For example, a stock table refers to 5 years of a 200-year calendar. Joining that calendar by week with one year of a second
 /// calendar keeps a large part of the stock, not a 200th.
 fn narrow_to_referred_rows(classes: &mut [Class], estimates: &[Estimate]) {
-    // Each entry has the index of the referring key class, the relation, and the logarithm of the number of referenced rows.
+    // Collect the relations in which only a few rows can match a join key. Each entry holds the index of the key's equivalence
+    // class, the relation, and the logarithm of the number of such rows.
     let mut referred = Vec::new();
     for (number, class) in classes.iter().enumerate() {
         let smallest = class.keys.iter().map(|key| key.domain).fold(f64::MAX, f64::min);

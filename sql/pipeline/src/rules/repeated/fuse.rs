@@ -48,7 +48,8 @@ impl Names {
             let expr = self.apply(expr)?;
             let value = expr.clone().unalias();
             Some(first.iter().position(|known| known.clone().unalias() == value).unwrap_or_else(|| {
-                // Different expressions can have the same name, if one copy computes the column from a common subexpression.
+                // Rename the new column if its name is taken. Different expressions can share a name if the optimizer has
+                // extracted a common subexpression in only one of the two plans.
                 let is_taken = first.iter().any(|known| known.qualified_name() == expr.qualified_name());
                 first.push(if is_taken { value.alias(format!("__fused_{}", first.len())) } else { expr });
                 first.len() - 1
