@@ -1,4 +1,4 @@
-//! The groups and states of the rows seen so far.
+//! The aggregator, which groups rows and keeps a partial aggregation result for each group.
 
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ impl Aggregator {
         self.groups.are_complete()
     }
 
-    /// Returns the memory used by the groups and their states, in bytes.
+    /// Returns the memory used by the group keys and their partial aggregation results, in bytes.
     pub fn weight_bytes(&self) -> usize {
         self.groups.weight_bytes() + self.accumulators.iter().map(Accumulator::weight_bytes).sum::<usize>()
     }
@@ -80,7 +80,8 @@ impl Aggregator {
         self.accumulators.iter_mut().for_each(Accumulator::release_dictionaries);
     }
 
-    /// Removes and returns the states of all groups. Without group keys, the batch always has exactly one row.
+    /// Removes and returns the partial aggregation results of all groups. Without group keys, the batch always has exactly one
+    /// row.
     pub fn emit(&mut self) -> Result<RecordBatch> {
         let rows = self.groups.len();
         if rows == 0 {

@@ -1,4 +1,4 @@
-//! Merges the states of several row groups, so that each group is sent once.
+//! Merges the partial aggregation results of several Parquet row groups, so that each group key is sent only once.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ impl Merger {
         merger.emit()
     }
 
-    /// Merges the states of `groups` groups into a single row, for a plan that has no keys.
+    /// Merges `groups` rows of partial aggregation results into one row, for an aggregate without `GROUP BY`.
     pub fn without_keys(plan: &Plan, mut states: &[ArrayRef], groups: usize) -> Result<RecordBatch> {
         let mut columns = Vec::new();
         for aggregate in &plan.aggregates {
@@ -108,17 +108,18 @@ impl Merger {
         self.pending_rows + self.merged.as_ref().map_or(0, Merged::len)
     }
 
-    /// Returns whether merging is still worthwhile, which is false once the keys of many states have rarely repeated.
+    /// Returns whether merging partial results is still worthwhile. It is not once many rows have been seen, and few of them
+    /// shared a group key.
     pub fn is_worthwhile(&self) -> bool {
         is_worth_grouping(self.rows_in, self.rows_out + self.groups())
     }
 
-    /// Returns the memory used by the buffered and merged states, in bytes.
+    /// Returns the memory used by the buffered and the merged partial aggregation results, in bytes.
     pub fn weight_bytes(&self) -> usize {
         self.pending_bytes + self.merged.as_ref().map_or(0, |merged| merged.weight_bytes)
     }
 
-    /// Removes and returns the merged states, or returns `None` if there are none.
+    /// Removes and returns the merged partial aggregation results, or returns `None` if there are none.
     pub fn emit(&mut self) -> Result<Option<RecordBatch>> {
         self.merge_pending()?;
         let rows = self.groups();

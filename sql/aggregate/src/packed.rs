@@ -1,5 +1,5 @@
-//! Dictionary-encodes the string columns of states whose strings repeat. Such columns then take less than half the memory, and a
-//! filter tests each distinct string only once.
+//! Dictionary-encodes repetitive string columns in partial aggregation results. Such columns then take less than half the
+//! memory, and a filter tests each distinct string only once.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub fn packing<'a>(column: &'a ArrayRef, data_type: &DataType) -> Option<&'a Dic
     column.as_dictionary_opt().filter(|_| data_type.is_string())
 }
 
-/// Converts a column of packed states back to its original `data_type`.
+/// Converts a dictionary-encoded column of partial aggregation results back to its original `data_type`.
 pub fn unpacked(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     Ok(match packing(column, data_type) {
         Some(dictionary) => take(dictionary.values(), dictionary.keys(), None)?,

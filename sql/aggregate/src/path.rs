@@ -1,13 +1,13 @@
 //! Records which algorithms an aggregator has used. The results do not reveal the algorithm, so tests check this record.
 
-/// One way to compute group ids, expressions or states.
+/// An algorithm that the aggregator may use to group rows, to evaluate an expression or to accumulate values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Path {
     /// The group key was ascending, so a new group was started wherever its value changed.
     AscendingKey,
-    /// Group ids came from a table indexed directly by the keys' codes.
+    /// Groups were found without hashing, in an array that is indexed by the keys' small integer codes.
     DirectTable,
-    /// Group ids came from a hash table of the keys' packed codes.
+    /// The integer codes of all keys were combined into one number, which was looked up in a hash table to find the group.
     PackedTable,
     /// Group ids came from looking up the keys of every row in a hash table.
     HashedKeys,
@@ -15,11 +15,11 @@ pub enum Path {
     Ungrouped,
     /// An expression was evaluated once for each distinct value.
     ByValue,
-    /// A function of time was evaluated once for each bucket.
+    /// A function such as `date_trunc` was evaluated once per time interval, instead of once per row.
     ByTimeBucket,
     /// Arithmetic was computed on 64-bit integers.
     NarrowArithmetic,
-    /// `CASE` selected among codes or narrow integers.
+    /// A `CASE` was evaluated directly on dictionary codes or on integers of at most 64 bits.
     NarrowCase,
     /// `DataFusion` evaluated an expression for each row.
     ByRow,

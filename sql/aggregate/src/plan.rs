@@ -77,7 +77,8 @@ impl Plan {
         self.graph.is_immutable()
     }
 
-    /// Builds a batch of states. The columns are compacted, so that they do not keep a chunk in memory.
+    /// Builds a batch of partial aggregation results. The columns are compacted, so that they do not keep a whole cached column
+    /// chunk in memory.
     pub(crate) fn batch(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         Ok(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns.into_iter().map(compact).collect(), &options)?)

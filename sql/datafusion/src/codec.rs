@@ -71,7 +71,7 @@ struct AggregateMessage {
     /// Names of the table columns that the aggregation reads.
     #[prost(string, repeated, tag = "2")]
     columns: Vec<String>,
-    /// The schema of the states, with the plan's names, as an IPC message.
+    /// The output schema of the partial aggregate, as an Arrow IPC message. It uses the column names from the query plan.
     #[prost(bytes = "vec", tag = "3")]
     states: Vec<u8>,
     /// What `EXPLAIN` shows.

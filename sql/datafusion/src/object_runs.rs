@@ -1,8 +1,8 @@
-//! Packs the files of a scan into runs, each of which is read with one request to the cache.
+//! Combines the files of a scan into groups, called *runs*. Each run is read with one request to the cache.
 //!
-//! A scan normally requests each object separately. If an object's result is small or cached, that request costs more than the
-//! result. In a cluster, each request also costs a request to every other owner. So there, a whole scan becomes one run if it
-//! can.
+//! A scan normally sends one request per file. If the result is small or cached, the request's overhead dominates. In a
+//! cluster, each request also fans out to the other nodes that own parts of the data, so the whole scan becomes one run if
+//! possible.
 
 use std::sync::Arc;
 

@@ -98,8 +98,8 @@ struct Key {
 }
 
 impl Key {
-    /// Rewrites the key over the input of `expr`, the expression that computes it. Returns `None` unless `expr` is a column,
-    /// apart from markers.
+    /// Traces this sort key through `expr`, the projection expression that computes it, and returns the key for the
+    /// projection's input. Returns `None` unless `expr` is a column, possibly wrapped in our marker functions.
     fn through(self, expr: &Arc<dyn PhysicalExpr>) -> Option<Self> {
         let expr = unhidden(Arc::clone(expr));
         match Marker::of_physical(&expr) {
@@ -124,8 +124,10 @@ pub(crate) fn with_top_scan(plan: &Plan) -> Option<Plan> {
     replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
 }
 
-/// Rewrites `plan` to scan only the top rows. The result has one partition, since any partition of a scan may get all of its
-/// rows. The cache reads in parallel by itself.
+/// Rewrites `plan` so that its scan requests only the first `rows` rows in the order of `keys`.
+///
+/// The new plan has one partition, because each of several partitions would have to request that many rows. The cache still
+/// reads in parallel.
 fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
     let deals_batches = |spread: &RepartitionExec| matches!(spread.partitioning(), Partitioning::RoundRobinBatch(_));
     if plan.fetch().is_some() {

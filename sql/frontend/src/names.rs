@@ -84,7 +84,8 @@ fn is_given(plan: &LogicalPlan, column: usize) -> bool {
     }
 }
 
-/// Strips the cast from `Decimal256` to a double that `literals/operands/` adds to a result column without changing its name.
+/// If `expr` is an automatically added cast of a `Decimal256` result column to a double, returns that column. Otherwise returns
+/// `expr`. These casts come from `literals/operands/`, and keep the column's name.
 fn before_narrowing<'a>(expr: &'a Expr, input: &DFSchema) -> &'a Expr {
     let value = if let Expr::Alias(alias) = expr { &alias.expr } else { expr };
     let Expr::Cast(cast) = value else { return expr };

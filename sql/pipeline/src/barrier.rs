@@ -60,8 +60,9 @@ pub fn with_barriers(plan: LogicalPlan, is_exposed: bool) -> Result<LogicalPlan>
     };
     let exposes = exposes || (is_exposed && keeps_rows);
     let plan = plan.map_children_dyn(|input| with_barriers(input, exposes).map(Transformed::yes))?.data;
-    // Equal subqueries are computed once, but the same name may refer to a different table in the caller's query. The barrier
-    // ensures that none of the caller's subqueries equals one of the view's.
+    // Wrap each of the view's subqueries in a barrier, so that it never compares equal to a subquery of the caller. Equal
+    // subqueries share one result. That would be wrong here, because a table name may mean different tables to the view and the
+    // caller.
     let plan = plan.map_subqueries_dyn(|subquery| subquery.map_children_dyn(|query| Ok(Transformed::yes(barrier(query)))))?.data;
     Ok(if is_exposed && !keeps_rows { barrier(plan) } else { plan })
 }

@@ -105,8 +105,8 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
 pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<LogicalRule> {
     use logical::Around;
     let push_down_filter: LogicalRule = Arc::new(df::push_down_filter::PushDownFilter::new());
-    // The wrapper that protects the hidden rows of views is innermost, so that it sees each filter exactly as it would be pushed
-    // down.
+    // `PushHarmlessFilters` keeps unsafe filters away from the rows that a view hides. It must wrap the rule directly, so that
+    // no other wrapper changes a filter after it was checked.
     let push_down_filter = if profile.is_server() { Arc::new(PushHarmlessFilters(push_down_filter)) } else { push_down_filter };
     steps![
         df::optimize_unions::OptimizeUnions::new(),

@@ -72,7 +72,8 @@ impl Bucketed {
             name @ ("date_trunc" | "date_part") => {
                 let unit = first.try_as_str()??.to_lowercase();
                 let grain = local(time, calendar_unit(&unit)?)?;
-                // Minutes are truncated in UTC, and historical time zone offsets are not whole minutes.
+                // In a time zone, accept only hours and longer units. `date_trunc` truncates minutes in UTC. Some historical
+                // offsets include seconds, so the result may not be the start of a local minute.
                 let is_on_clock = grain.zone.is_none() || grain.width_ns >= HOUR_NS;
                 (grain, name == "date_trunc" && is_on_clock && matches!(&*unit, "minute" | "hour" | "day"))
             }

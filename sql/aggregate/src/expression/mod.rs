@@ -63,7 +63,8 @@ struct Node {
     shortcut: Shortcut,
 }
 
-/// An expression whose column `i` is the node `inputs[i]`.
+/// An expression that is evaluated on the results of other nodes of the expression graph. Its input column `i` is the result of
+/// the node `inputs[i]`.
 pub(crate) struct Call {
     inputs: Vec<NodeId>,
     schema: SchemaRef,
@@ -86,7 +87,7 @@ enum Shortcut {
     Field(usize),
 }
 
-/// The columns that an expression may name, and their nodes.
+/// The columns that an expression can refer to, and the node of the expression graph that supplies each column.
 pub(crate) struct Scope {
     pub(crate) schema: SchemaRef,
     nodes: Vec<NodeId>,

@@ -43,7 +43,8 @@ pub(crate) struct Codes {
 }
 
 impl Domain {
-    /// Returns the codes of a node's values, or `None` if the values cannot be represented as codes.
+    /// Evaluates the expression `node` for the current batch, and maps its values to small integer codes. Returns `None` if the
+    /// values have no such mapping.
     pub(crate) fn encode(&mut self, step: &mut Step<'_>, node: NodeId) -> Result<Option<Codes>> {
         let vector = match step.vector(node)? {
             Vector::Array(array) if array.data_type().is_string() => {
@@ -97,7 +98,8 @@ impl Domain {
         })
     }
 
-    /// Drops a dictionary or a constant, which may keep a chunk in memory.
+    /// Drops the remembered dictionary or constant key value. Either may point into a cached column chunk, and so keep the
+    /// whole chunk in memory.
     pub(crate) fn release(&mut self) {
         if !matches!(self, Self::Range(..)) {
             *self = Self::Unknown;

@@ -35,7 +35,7 @@ pub(crate) struct Reading {
     pub(crate) forms: Vec<Form>,
     /// The selected rows of each row group. All row groups share the table's chunks.
     pub(crate) masks: Vec<BooleanBuffer>,
-    /// Whether states are emitted and merged after each step.
+    /// Whether partial aggregation results are emitted and merged after each batch, instead of only at the end.
     pub(crate) emits_early: bool,
 }
 

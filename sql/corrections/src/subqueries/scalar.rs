@@ -151,10 +151,11 @@ impl Outer<'_> {
         Ok(inner.values)
     }
 
-    /// Unnests a subquery that only projects and filters a single row: that of an aggregate without `GROUP BY`, or of a query
-    /// without `FROM`. Returns `None` for other plans.
+    /// Decorrelates a subquery that is based on exactly one row: an aggregate without `GROUP BY`, or a query without `FROM`.
+    /// Projections and filters of that row are allowed. Returns `None` for other plans.
     ///
-    /// No join with the distinct outer values is needed, because the left join keeps the outer rows that have no group.
+    /// A left join is enough for the aggregate. An outer row without a match gets the result for an empty input, such as 0 for
+    /// `count`.
     pub(super) fn only_row(&mut self, plan: &LogicalPlan) -> Result<Option<Row>> {
         let input = match plan {
             LogicalPlan::EmptyRelation(node) if node.produce_one_row => {

@@ -78,7 +78,7 @@ fn from_keys(keys: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     let null = converter.convert_columns(&[new_null_array(data_type, 1)])?;
     let parser = converter.parser();
     let rows = keys.as_binary::<i32>().iter().map(|key| key.map_or(null.row(0), |key| parser.parse(key)));
-    // The converter unpacks dictionaries.
+    // Cast back to the original type, because the row converter returns dictionary-encoded values as plain values.
     Ok(cast(&converter.convert_rows(rows)?[0], data_type)?)
 }
 
@@ -150,7 +150,8 @@ impl AggregateUDFImpl for Extreme {
     }
 }
 
-/// Wraps an accumulator of sort keys, and converts values to and from keys. The state of `min` or `max` is its result.
+/// Wraps a `min` or `max` accumulator so that it compares order-preserving encodings of the values. Inputs are encoded, and
+/// results are decoded. Partial states are converted in the same way, since they are just values too.
 #[derive(Debug)]
 struct OverKeys<A> {
     keys: A,

@@ -39,7 +39,7 @@ pub(crate) struct PushedAggregate {
     pub(crate) aggregation: Vec<u8>,
     /// Names of the table columns that the aggregation reads.
     pub(crate) columns: Vec<String>,
-    /// Schema of the group keys and states that the scan returns.
+    /// The scan's output schema: the group keys, followed by the partial aggregation results.
     pub(crate) schema: TableSchema,
     display: String,
 }
@@ -58,7 +58,7 @@ impl PushedAggregate {
         if columns.iter().any(|name| table.fields().iter().filter(|field| field.name() == name).count() > 1) {
             return None;
         }
-        // The scan that returns the states also identifies its columns by name.
+        // The aggregate's output names must be unique too, because the scan looks up its output columns by name.
         let states = exec.schema();
         if states.fields().iter().map(|field| field.name()).collect::<HashSet<_>>().len() < states.fields().len() {
             return None;

@@ -82,7 +82,8 @@ pub(crate) fn has_costly_call(expr: &Arc<dyn PhysicalExpr>) -> bool {
 }
 
 impl FieldPath {
-    /// Parses a column name that ends with encoded calls.
+    /// Parses the name of a computed column. It consists of the name of a text column or field, a separator, and the function
+    /// calls to apply to the text, as JSON.
     pub(super) fn parse_calls(columns: &Fields, name: &str) -> Option<Self> {
         let (text, calls) = name.split_once(SEPARATOR).filter(|_| name.len() <= MAX_NAME_BYTES)?;
         let path = position(columns, text).map(Self::whole).or_else(|| Self::parse(columns, text))?;
@@ -92,7 +93,7 @@ impl FieldPath {
         (is_valid && grows_little(&calls) && position(columns, name).is_none()).then_some(Self { calls, ..path })
     }
 
-    /// Returns this path without its calls, which is the path of the text that the first call takes.
+    /// Returns the path of the underlying text field, without the function calls that this path applies to it.
     #[must_use]
     pub fn without_calls(&self) -> Self {
         Self { calls: Vec::new(), ..self.clone() }

@@ -29,7 +29,7 @@ impl FieldColumns {
         Self { table: Arc::clone(table), fields: Vec::new(), positions: HashMap::new(), is_closed: false }
     }
 
-    /// Creates a set of the table's columns to which no field can be added.
+    /// Creates a column list with only the table's top-level columns. Nested fields cannot be added to it as extra columns.
     pub fn closed(table: &SchemaRef) -> Self {
         Self { is_closed: true, ..Self::new(table) }
     }

@@ -36,8 +36,8 @@ pub(super) fn rechecked(
     })
 }
 
-/// An expression that tests whether a key passes a join filter, in which case no scan has removed any of its rows. It is true for
-/// all values if the join has published no keys.
+/// An expression that tests whether a key passes a join's dynamic filter. The rows of a passing key are complete, because no
+/// scan has dropped any of them. If the join has built no filter, all keys pass.
 #[derive(Debug)]
 struct InJoinKeys {
     key: Arc<dyn PhysicalExpr>,

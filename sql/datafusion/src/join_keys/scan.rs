@@ -20,8 +20,10 @@ const COVERING_SHARE: f64 = 0.9;
 /// A scan that computes a partial aggregate is filtered by join keys only if they make up less than this fraction of the column's
 /// values. The limit is low because the filtered states cannot be reused.
 const STATES_SHARE: f64 = 0.125;
-/// Number of join keys at which a row group has too many aggregate states to cache. Filtering then prevents no reuse, so even a
-/// less selective filter is worth sending.
+/// Number of join keys from which an aggregating scan also accepts a less selective join filter.
+///
+/// A join filter normally has a cost: filtered partial results cannot be cached. With this many keys, they would be too large
+/// to cache anyway.
 const UNCACHED_KEYS: usize = 16 << 10;
 const UNCACHED_STATES_SHARE: f64 = 0.5;
 /// Number of keys at which a set may be too large for a request. Its bounds are then sent too, so that they still prune row

@@ -168,8 +168,8 @@ impl MonotoneFunction {
         Some(if last_passes { (above - slack, last) } else { (first, below + slack) })
     }
 
-    /// Returns how far apart two operands near `count` must be for their results to be in order. The distance is 0 unless clocks
-    /// change or a month ends nearby.
+    /// Returns a safety margin for inputs near the value `count`: if `a` is less than `b` by at least this margin, the function
+    /// preserves their order. The margin is 0 except near a clock change or the end of a month.
     fn slack(&self, count: i64) -> Option<i64> {
         if self.zones.is_empty() && !self.adds_months || !is_moment(self.operand()) {
             return Some(0);

@@ -164,7 +164,8 @@ impl Reader {
         self.lists.get(number as usize).ok_or_else(|| invalid(format!("no value {number}")))
     }
 
-    /// Returns a list whose items are about to be copied, and counts them against the size limits.
+    /// Returns the predicate's list of constants with the index `number`. The caller will copy the items, so each call adds
+    /// their count and size to running totals, and fails if a total exceeds its limit.
     fn taken(&mut self, number: u32) -> Result<ArrayRef> {
         let list = Arc::clone(self.list(number)?);
         self.items = self.items.saturating_add(list.len());

@@ -65,7 +65,8 @@ pub struct CachedSource {
     pub(crate) dynamic: Vec<Arc<dyn PhysicalExpr>>,
     /// Filters with scalar subqueries. They are treated like `dynamic` once the scan starts and their values are known.
     with_subqueries: Vec<Arc<dyn PhysicalExpr>>,
-    /// The keys of joins above. The scan waits for them, and sends them as optional filters.
+    /// Filters built from the keys of hash joins above this scan. The scan waits until they are ready, and sends them to the
+    /// cache as optional filters.
     pub(crate) join_filters: Vec<ScanFilter>,
     /// The partial aggregate whose states are requested instead of rows.
     pub(crate) aggregate: Option<Arc<PushedAggregate>>,
@@ -130,7 +131,7 @@ impl CachedSource {
         &self.rows_schema
     }
 
-    /// Returns a copy of this source that reads the states of `pushed` instead of rows.
+    /// Returns a copy of this source that requests the results of the partial aggregate `pushed`, instead of table rows.
     pub(crate) fn aggregated(&self, pushed: impl Into<Arc<PushedAggregate>>) -> Self {
         let pushed: Arc<PushedAggregate> = pushed.into();
         Self {

@@ -1,5 +1,5 @@
-//! The statistics of a plan's files. `DataFusion`'s own take some hundred bytes for each column of each file, so a scan of many
-//! files leaves them in the table's arrays until they are used.
+//! The statistics of a plan's files. `DataFusion`'s representation takes hundreds of bytes per column and file. So a scan of
+//! many files keeps the statistics in compact arrays, and converts them on demand.
 
 use std::sync::Arc;
 

@@ -138,7 +138,7 @@ impl GenericPlan {
         })
     }
 
-    /// Returns whether the plan's scan returns the states of an aggregate.
+    /// Returns whether the plan's scan returns partial aggregation results instead of table rows.
     pub fn reads_states(&self) -> bool {
         self.aggregate.is_some()
     }
@@ -235,7 +235,7 @@ impl OnlyScan {
         cached_scan(&*self.0).is_some_and(|(_, source)| source.aggregate.is_some())
     }
 
-    /// Returns the number of rows or states that the scan has returned so far.
+    /// Returns the number of rows that the scan has returned so far. If the scan aggregates, these are rows of partial results.
     pub fn output_rows(&self) -> usize {
         self.0.metrics().and_then(|metrics| metrics.output_rows()).unwrap_or(0)
     }

@@ -214,9 +214,11 @@ impl Binder<'_> {
         Ok(Expr::Nested(Box::new(alias.expr.clone())))
     }
 
-    /// Fails if inlining the alias at `target` could change its value. Otherwise returns the number of nodes in its expression.
+    /// Checks that the alias's expression can be copied to `target` without changing its value, and returns its number of
+    /// nodes.
     ///
-    /// Equal aggregates, window functions and grouping keys are computed only once, so they may contain volatile calls.
+    /// A volatile call such as `random()` normally fails the check. It is allowed inside an aggregate, a window function or a
+    /// grouping key, because all copies of those share one evaluation.
     fn check_repeatable(&self, alias: &Alias, target: &Place, reads_rows: bool) -> Result<usize> {
         let mut terms = 0;
         self.grouping.walk(&mut alias.expr.clone(), &mut |part, place| {

@@ -120,8 +120,8 @@ impl Rewriter<'_> {
         Ok(Some(call.func.call(vec![lit(uuids), column.clone()])))
     }
 
-    /// Strips a cast of a timestamp to a finer unit. The optimiser would also remove that cast, but it would truncate the
-    /// compared constant.
+    /// If `column` casts a timestamp to a finer unit, returns the timestamp without the cast. Left to the optimiser, removing
+    /// that cast would wrongly truncate the constant that the column is compared with.
     fn without_finer_unit<'a>(&self, column: &'a Expr) -> &'a Expr {
         if let Expr::Cast(Cast { expr, field }) = column
             && let DataType::Timestamp(to, to_zone) = field.data_type()

@@ -29,7 +29,8 @@ use crate::keys::KeyTable;
 use crate::sort::words::ordered_words;
 use crate::{MAX_ROWS, NONE};
 
-/// Maximum number of values that are merged at a time, since a list of states may be long.
+/// Maximum number of values that are merged at a time. A limit is needed because one partial result may list very many distinct
+/// values.
 const STEP_VALUES: usize = 8 << 10;
 
 #[derive(Clone, PartialEq)]
@@ -78,7 +79,8 @@ impl DistinctValues {
             ("quantile_disc", _, false) => Statistic::Quantile(order, fraction_of(aggregate)?),
             _ => return None,
         };
-        // In a user's own session, `count(DISTINCT)` tells floats apart by their bits, so it keeps `DataFusion`'s accumulator.
+        // Leave `count(DISTINCT)` of floats to `DataFusion`'s accumulator. In a session without our corrections it counts 0.0
+        // and -0.0 separately, and this accumulator would change that result.
         let takes_floats = statistic != Statistic::Count;
         (takes_floats && value_type.is_floating() || KeyTable::supports(std::slice::from_ref(&value_type)))
             .then(|| Self::new(statistic, value_type))

@@ -21,7 +21,7 @@ use crate::NONE;
 use crate::gather::{fill_nulls, indices, take};
 use crate::sort::words::{has_words, lower_least, ordered_words};
 
-/// The buffered candidate rows are reduced to one per group once they exceed two per group by this number.
+/// Once more than `2 * groups + SPARE_CANDIDATES` rows are buffered, all but the best row of each group are dropped.
 const SPARE_CANDIDATES: usize = 16 << 10;
 
 pub(super) struct FirstValues {

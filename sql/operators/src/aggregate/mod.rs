@@ -146,7 +146,7 @@ impl Aggregate {
         Ok(())
     }
 
-    /// Converts each row of `batch` to a row of states, without grouping.
+    /// Converts each row of `batch` to a partial aggregation result of its own, without combining rows that have equal keys.
     fn ungrouped(&self, groups: &Groups, batch: &RecordBatch) -> Result<RecordBatch> {
         let mut columns = evaluate(&self.keys, batch)?;
         for (accumulator, function) in groups.accumulators.iter().zip(&self.functions) {
@@ -163,8 +163,8 @@ impl Aggregate {
         self.batches(table.len(), move |rows| table.columns(rows), accumulators, as_results, task)
     }
 
-    /// Returns a stream with one row for each of `groups` groups: the keys, followed by the final results if `as_results` is
-    /// true, or else by the states.
+    /// Streams one row per group, with the keys first. The other columns hold final aggregate values if `as_results` is true,
+    /// and partial results otherwise.
     fn batches(
         &self,
         groups: usize,

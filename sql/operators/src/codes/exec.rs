@@ -26,7 +26,8 @@ use crate::{Expr, MAX_ROWS, Plan};
 pub(super) struct Dictionary {
     /// The position of each encoded column among the aggregate's keys.
     positions: Vec<usize>,
-    /// The lock is held for one batch, and never across an await. A panic under the lock fails the statement.
+    /// The distinct keys and their codes. The lock is held while one batch is processed, and never across an await. A panic
+    /// under the lock fails the statement.
     table: RwLock<NumberedRows>,
     reservation: OnceLock<MemoryReservation>,
 }
@@ -128,8 +129,8 @@ impl CodesExec {
     }
 }
 
-/// Maps an output column of a key-decoding operator to its position in the operator's input. Returns `None` if `plan` is
-/// another operator, or if `column` does not come after all decoded keys.
+/// If `plan` decodes dictionary-encoded group keys, returns the input index of its output `column`. Returns `None` for any
+/// other operator, or unless `column` lies after all the decoded keys.
 pub(crate) fn result_before_decoding(plan: &Plan, column: usize) -> Option<usize> {
     let Direction::Decode(dictionaries) = &plan.downcast_ref::<CodesExec>()?.direction else { return None };
     let positions = || dictionaries.iter().flat_map(|dictionary| &dictionary.positions);

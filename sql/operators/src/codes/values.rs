@@ -50,7 +50,8 @@ impl NumberedRows {
                 self.batches.push((first as u32, columns));
                 return Ok(numbers);
             }
-            // A table numbers distinct rows in order, so the buffered rows keep their numbers.
+            // The column has a duplicate, so move the buffered rows into a hash table of whole rows. They keep their ids,
+            // because they are distinct and the table assigns ids in insertion order.
             self.table = KeyTable::new(&self.types);
             self.unique_column = None;
             self.batch_bytes = 0;

@@ -63,8 +63,8 @@ pub(crate) struct Sort {
 impl Sort {
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
         let sort = plan.downcast_ref::<SortExec>()?;
-        // `DataFusion` streams an input that is already sorted, and with a limit stops early if the input is sorted by a prefix
-        // of the keys.
+        // Keep `DataFusion`'s sort where it is faster. It streams an input that is already sorted. With a limit, it also stops
+        // early if the input is sorted by the leading keys.
         let (ordered_keys, is_sorted) =
             sort.input().equivalence_properties().extract_common_sort_prefix(sort.expr().clone()).ok()?;
         let qualifies = !is_sorted && sort.fetch().is_none_or(|limit| limit >= MIN_LIMIT && ordered_keys.is_empty());

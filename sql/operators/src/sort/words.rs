@@ -90,8 +90,8 @@ pub(crate) fn lower_least<G: Copy + Eq>(
 ) -> BooleanBuffer {
     let blocks = || groups.chunks(BLOCK_ROWS).zip(words.chunks(BLOCK_ROWS));
     let mut lower = |group: G, word: u64| least[index(group)] = least[index(group)].min(word);
-    // Record the minimum of each block whose rows are all in one group, so that the second pass can skip the block if its group
-    // has a smaller value. Other blocks keep 0, and are never skipped.
+    // If all rows of a block are in one group, record the block's minimum. The second pass skips the block if that exceeds the
+    // group's minimum. A block with several groups keeps the value 0, so it is never skipped.
     let mut of_blocks = vec![0; blocks().len()];
     for ((groups, words), of_block) in blocks().zip(&mut of_blocks) {
         if let Some(group) = only_value(groups) {

@@ -23,7 +23,8 @@ const EMPTY: i64 = i64::MIN;
 const MIN_USED_BUCKETS: usize = BUCKETS / 4;
 /// Minimum factor by which pruning must reduce the number of non-empty hash buckets. Otherwise all rows are kept.
 const MIN_REDUCTION: usize = 4;
-/// Factor that turns the floats of a sum into fixed-point scores. The score of a float below `MAX_FLOAT` fits 64 bits.
+/// Factor that converts floats to fixed-point integers, which are used to bound their sums. For a float below `MAX_FLOAT`, the
+/// result fits in 64 bits.
 const FLOAT_SCALE: f64 = 65_536.0;
 const MAX_FLOAT: f64 = 1e14;
 /// Upper bound of the rounding error of a sum of up to 2³⁰ floats in any order, relative to the sum of their magnitudes.
@@ -45,7 +46,7 @@ pub(super) struct Ranking {
     pub(super) value: Expr,
     pub(super) measure: Measure,
     pub(super) options: SortOptions,
-    /// Number of groups that are wanted.
+    /// Number of top groups that the query needs: the k of top-k.
     pub(super) places: usize,
 }
 
@@ -60,7 +61,8 @@ pub(super) struct BucketedRows {
 pub(super) struct MergedBounds {
     bounds: Vec<i64>,
     used_buckets: usize,
-    /// For each bucket, whether its bound is among the highest.
+    /// For each hash bucket, whether it is among the most promising: those with the highest upper bounds on a group's aggregate
+    /// value.
     is_best: Vec<bool>,
 }
 

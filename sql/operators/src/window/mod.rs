@@ -87,7 +87,8 @@ impl Window {
 
     /// Reserves the memory needed to compute the functions for the buffered rows. Returns false if the rows do not fit.
     fn reserve(&self, kept: &KeptRows, budget: &Budget) -> bool {
-        // The rows are concatenated into one batch, whose string and list arrays have 32-bit offsets.
+        // The size must fit an `i32`, because the rows will be concatenated into one batch whose strings and lists have 32-bit
+        // offsets.
         kept.fit(budget)
             && i32::try_from(kept.bytes).is_ok()
             && budget.grow_to_finish(kept.bytes + kept.rows * (WORKING_BYTES + RESULT_BYTES * self.calls.len()))

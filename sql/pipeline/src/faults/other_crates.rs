@@ -186,7 +186,8 @@ async fn count_yields(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -
     polls - 1
 }
 
-/// Each join works through 5,000 batches of pairs. An operator that cooperates with Tokio yields after 128 batches, so 39 times.
+/// Checks that `DataFusion`'s joins still rarely yield to the runtime. Each join processes 5,000 batches. A cooperative
+/// operator yields every 128 batches, and so would yield 39 times.
 #[tokio::test]
 async fn joins_do_not_yield() {
     const FEW_YIELDS: usize = 20;

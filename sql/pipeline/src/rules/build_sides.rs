@@ -53,7 +53,8 @@ impl QueryPlanner for JoinPlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let mut extensions: Vec<Arc<dyn ExtensionPlanner + Send + Sync>> =
             vec![Arc::new(RepeatedPlanner::default()), Arc::new(BarrierPlanner)];
-        // Repeated subplans share their rows in the memory of one process, which rules out clusters and spilling plans.
+        // The copies of a repeated subplan share their rows through the memory of one process. So sharing is off in a cluster,
+        // and for plans that are meant to spill to disk.
         let may_share = !self.is_cluster && session.config_options().optimizer.prefer_hash_join;
         let repeated = if may_share { RepeatedPlans::of(plan)? } else { RepeatedPlans::default() };
         let plan = repeated.mark(plan.clone())?.data;
@@ -77,7 +78,8 @@ struct Chooser {
 }
 
 impl Chooser {
-    /// Returns the plan with a choice above each join, and its estimate.
+    /// Chooses the build side and partitioning of each join, and records them in a `JoinChoice` node above the join. Returns
+    /// the new plan and its estimated output size.
     fn choose(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Estimate)> {
         let mut inputs = Vec::new();
         let plan = plan.map_subqueries(|subquery| Ok(Transformed::yes(self.choose(subquery)?.0)))?.data;

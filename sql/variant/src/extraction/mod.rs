@@ -99,8 +99,8 @@ impl Extraction {
     /// Combines this extraction and a following `next` into a single extraction, if an equivalent one exists.
     pub fn then(&self, next: &Self) -> Option<Self> {
         let is_arrow = matches!(next.target, Target::JsonValue | Target::JsonText);
-        // Do not merge the extractions in this case. Run separately, the first turns a variant null into SQL NULL. Merged, they
-        // would return the JSON text `null`.
+        // Detect a path lookup that is followed by a plain conversion to JSON. The two must not be merged. Separately they turn
+        // a variant null into SQL NULL, but merged they would return the JSON text `null`.
         let would_find_null = next.target == Target::JsonValue && next.steps.is_empty() && !self.steps.is_empty();
         let is_same_value = match &self.target {
             Target::JsonValue => is_arrow,

@@ -91,8 +91,8 @@ impl<'a> Rewriter<'a> {
         Ok(take(part, field, path, passed.len()))
     }
 
-    /// Returns the prefix of the field `path` that can be pushed through `expr`, that is, accessed on its first operand instead
-    /// of on its `result`.
+    /// Returns the leading part of the field `path` that can be read from the first operand of `expr` instead of from its
+    /// `result`. For example, `x` qualifies in `first_value(s).x`, which equals `first_value(s.x)`.
     pub(super) fn passed<'p>(&self, expr: &Expr, result: &Field, path: &'p [FieldAccess]) -> Result<&'p [FieldAccess]> {
         let path = to_plain_field(result, path);
         let passes = match expr {

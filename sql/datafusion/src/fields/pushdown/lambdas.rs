@@ -61,8 +61,10 @@ impl Rewriter<'_> {
             && matches!(list.get_type(self.schema)?, DataType::List(item) if fields_within(&item).is_some()))
     }
 
-    /// Returns an expression for the nested field `path` of a lambda parameter. If the parameter's list is being narrowed, its
-    /// type is set later, once [`zipped`](Self::zipped) knows all the fields used.
+    /// Returns an expression that reads the nested field `path` of a lambda parameter.
+    ///
+    /// If the lambda's input list is being reduced to the fields in use, the parameter is left untyped.
+    /// [`zipped`](Self::zipped) sets its type once all these fields are known.
     pub(super) fn variable(&mut self, variable: LambdaVariable, path: &[FieldAccess]) -> Result<Expr> {
         let Some(field) = variable.field.clone() else { return internal_err!("the parameter {} has no type", variable.name) };
         let known = self.variables.iter_mut().rfind(|known| known.name == variable.name);

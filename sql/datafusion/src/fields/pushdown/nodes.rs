@@ -93,7 +93,8 @@ pub(super) fn distinct<'a>(paths: impl Iterator<Item = &'a [FieldAccess]>) -> Ve
     distinct
 }
 
-/// Returns whether a node passes its input's columns through, and lets the optimizer drop any of them, as a barrier does.
+/// Returns whether an extension node passes its input's columns through unchanged, and reads none of them itself. A view's
+/// security barrier is such a node.
 fn passes_any_columns(Extension { node }: &Extension) -> bool {
     matches!(node.inputs()[..], [input] if Arc::ptr_eq(input.schema(), node.schema()))
         && node.expressions().is_empty()

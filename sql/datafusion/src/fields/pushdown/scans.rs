@@ -52,8 +52,8 @@ pub(super) fn filter(node: Filter, needs: &[Vec<Path>]) -> Result<LogicalPlan> {
     rebuilt(conjuncts, narrow_input(node.input, &rewriter.needs)?)
 }
 
-/// Returns the number of leading conjuncts that a scan can evaluate. If the actual server evaluates fewer, the scan only reads
-/// more data.
+/// Returns the number of leading conjuncts that a scan can evaluate, assuming the newest server version. With an older server,
+/// the result is still correct, but the scan reads more data.
 fn leading_sayable(conjuncts: &[Expr], scanned: &DFSchema) -> usize {
     let is_sayable = |conjunct: &&Expr| {
         let physical = create_physical_expr(conjunct, scanned, &ExecutionProps::new(), &PhysicalPlanningContext::default());

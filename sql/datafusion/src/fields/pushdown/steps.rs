@@ -155,8 +155,8 @@ fn narrowest(fields: &Fields) -> Option<(usize, Path)> {
     fields.iter().enumerate().filter_map(leaf).min_by_key(|(bytes, _)| *bytes)
 }
 
-/// Builds an expression that applies the remaining steps of `path` within `whole`. `expr` is the result of the first `taken`
-/// steps.
+/// Builds an expression that reads the nested field at `path` from the column `whole`. `expr` already covers the first `taken`
+/// steps of the path, so only the remaining steps are added.
 pub(super) fn take(mut expr: Expr, whole: &Field, path: &[FieldAccess], taken: usize) -> Expr {
     let mut are_in_list = places(whole, path).map(|place| place.is_in_list).skip(taken);
     let mut steps = path[taken..].iter().peekable();

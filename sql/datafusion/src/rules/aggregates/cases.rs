@@ -25,9 +25,10 @@ struct Choice {
     branches: Vec<Option<usize>>,
 }
 
-/// Builds a plan that computes `grouping` from a finer grouping, which has the `CASE` and `FILTER` conditions as extra keys.
+/// Plans the partial aggregate `grouping` with its `CASE` and `FILTER` conditions turned into extra group keys. For example,
+/// `sum(a) FILTER (WHERE b)` is derived from `sum(a)` grouped by `b`. Returns `None` if there are no such conditions.
 ///
-/// `states_of` plans the finer grouping. Both groupings are over `schema`. Returns `None` if there are no conditions to extract.
+/// `states_of` plans the aggregate that has the extra keys. `schema` is the input schema of both aggregates.
 pub(super) fn by_cases(grouping: &Grouping, schema: &SchemaRef, states_of: &dyn Fn(&Grouping) -> Option<Plan>) -> Option<Plan> {
     let has_condition =
         |measure: &Measure| measure.filter.is_some() || measure.arguments.iter().any(|one| branches(one).is_some());
@@ -97,7 +98,8 @@ impl Choice {
     }
 }
 
-/// Returns whether an aggregate skips NULLs, and has a state of NULL or a count of zero for no rows.
+/// Returns whether an aggregate is `avg`, `count`, `max`, `min` or `sum`, with one argument and no `DISTINCT`. These ignore
+/// NULLs, and their partial result for an empty input is NULL or a zero count.
 fn is_simple(measure: &Measure) -> bool {
     let is_known = matches!(measure.planned.fun().name(), "avg" | "count" | "max" | "min" | "sum");
     is_known && !measure.planned.is_distinct() && measure.arguments.len() == 1

@@ -95,7 +95,8 @@ impl Eager {
         self.states(&Grouping::of(partial).filter(Grouping::may_refine)?.inlined(&[])?, partial.input())
     }
 
-    /// Plans the output of `grouping` over `rows`, with the partial aggregate moved down towards a scan.
+    /// Builds a plan that is equivalent to applying the partial aggregate `grouping` to the plan `rows`, but aggregates closer
+    /// to a scan.
     fn states(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
         if let Some(scan) = ScanRows::of(rows) {
             let estimator = Estimator::new(&scan, self.partitions)?;
@@ -151,7 +152,8 @@ impl Eager {
         grouping.projected(keys, finer.states(&states.schema()), Arc::new(states))
     }
 
-    /// Plans the output of `grouping` over `join`, with the input on `side` aggregated before the join.
+    /// Builds a plan that is equivalent to applying the partial aggregate `grouping` to `join`, but aggregates the input on
+    /// `side` before the join.
     fn below_join(&self, grouping: &Grouping, join: &HashJoinExec, side: JoinSide) -> Option<Plan> {
         let is_left = side == JoinSide::Left;
         let (is_padded, has_other) = role(*join.join_type(), is_left)?;
@@ -177,7 +179,8 @@ impl Eager {
             Some(filter) => Some(filter_of_keys(filter, side, &mut finer, &columns(&schema), &is_key)?),
             None => None,
         };
-        // Rewrites a key over the output of the new join, given the positions at which the columns of each side begin.
+        // Rewrites a group key to read the new join's output. The columns of the aggregated side start at `input_at`, and those
+        // of the other side at `other_at`.
         let key_over = |finer: &mut FinerKeys, key: &Expr, input_at: usize, other_at: usize| {
             replace_parts(key, &mut |part| {
                 if !is_of_input(part) {

@@ -25,7 +25,7 @@ const MAX_NANOSECOND_SECONDS: f64 = 9.2e9;
 const UNSPLIT_ROWS: usize = 100_000;
 /// Number of distinct ids in a file above which each further row group is likely to add new ids.
 const MANY_VALUES: f64 = 20_000.0;
-/// Number of groups from which their states no longer fit the CPU caches.
+/// Number of groups at which an aggregate's accumulators no longer fit in the CPU caches.
 const MANY_COMBINATIONS: f64 = 100_000.0;
 const SPARSE_SPAN_PER_ROW: f64 = 1_000.0;
 /// Cost of the state of an approximate aggregate (a sketch), relative to the state of a sum.
@@ -88,8 +88,10 @@ impl<'a> Estimator<'a> {
         self.reduction(if has_sketch { groups * SKETCH_WEIGHT } else { groups })
     }
 
-    /// Returns an upper estimate of the input rows per group in one scan request. Keys may be correlated, so every distinct count
-    /// but the largest contributes only its square root.
+    /// Returns an upper estimate of the input rows per group in one scan request.
+    ///
+    /// Keys may be correlated. So the number of groups is estimated as the largest distinct count of any key, times the square
+    /// roots of the other keys' counts.
     pub(super) fn most_reduction(&self, grouping: &Grouping) -> f64 {
         let counts: Vec<f64> = self.of_request().of_keys(grouping).map(|distinct| distinct.least).collect();
         let largest = counts.iter().copied().fold(1.0, f64::max);

@@ -184,7 +184,7 @@ pub(crate) fn is_total_cast(from: &DataType, to: &DataType) -> bool {
             let digits = from.primitive_width().map_or(i16::MAX, |bytes| (bytes as i16 * 5 + 1) / 2);
             *scale >= 0 && i16::from(*precision) - i16::from(*scale) >= digits
         }
-        // A local time may not exist in a zone.
+        // Adding a time zone to a local time can fail, because daylight saving skips some local times.
         (Timestamp(_, from_zone), Timestamp(_, zone)) => from_zone.is_some() || zone.is_none(),
         (Timestamp(..), Date32) => true,
         _ if from.is_integer() && to.is_signed_integer() => from.primitive_width() < to.primitive_width(),

@@ -105,7 +105,8 @@ impl Grouping {
         AggregateExec::try_new(AggregateMode::Partial, keys, aggregates, filters, input, schema).ok()
     }
 
-    /// Builds a projection of `input` that has this grouping's output columns. `keys` and `states` are expressions over `input`.
+    /// Builds a projection of `input` with the same output columns as this partial aggregate. `keys` computes the group keys,
+    /// and `states` computes the partial results.
     pub(super) fn projected(&self, keys: Vec<Expr>, states: Vec<Expr>, input: Plan) -> Option<Plan> {
         let fields = self.measures.iter().map(|measure| measure.planned.state_fields().ok()).collect::<Option<Vec<_>>>()?;
         let names = self.keys.iter().map(|(_, name)| name).chain(fields.iter().flatten().map(|field| field.name()));

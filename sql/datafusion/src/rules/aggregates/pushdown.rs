@@ -31,7 +31,8 @@ use crate::markers::unhidden;
 /// Minimum number of input rows per group for pushing an aggregate into a scan. If there are known to be fewer, the scan returns
 /// plain rows, because grouping twice would gain little.
 const MIN_REDUCTION: f64 = 2.0;
-/// Number of rows per request below which `MIN_REDUCTION` does not apply, because the extra work does not matter.
+/// If a scan request reads fewer rows than this, an aggregate may be pushed into it even if grouping barely reduces the rows.
+/// The wasted work is negligible.
 const SMALL_REQUEST_ROWS: f64 = 65_536.0;
 /// Minimum estimated number of input rows per group for pushing an aggregate into a scan, if the scan groups by finer keys than
 /// the statement does.
@@ -75,7 +76,7 @@ impl PhysicalOptimizerRule for AggregatePushdown {
     }
 }
 
-/// Returns the plan that replaces an aggregate, if the cache can compute its states.
+/// Returns a replacement for `aggregate` in which the cache does the partial aggregation, or `None` if the cache cannot.
 fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64]) -> Option<Plan> {
     let merging = match aggregate.mode() {
         AggregateMode::Partial => None,
@@ -90,7 +91,8 @@ fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64]) -> Option<Plan> {
         is_ordered: order.is_some(),
     };
     let mut states = pushdown.states(&Grouping::of(aggregate)?, aggregate.input())?;
-    // An operator above may rely on the order of the groups, so sort the states. The keys have the same positions in the states.
+    // An operator above may rely on the order of the groups, so sort the partial results. The original sort expressions still
+    // apply, because the key columns have not moved.
     if let Some(order) = order {
         let keys = aggregate.group_expr().output_exprs();
         order.iter().all(|sort| keys.contains(&sort.expr)).then_some(())?;
@@ -128,7 +130,8 @@ struct Pushdown<'a> {
 }
 
 impl Pushdown<'_> {
-    /// Plans the output of `grouping` over `rows`, if some scan below can compute it.
+    /// Builds a plan that computes the partial aggregate `grouping` inside the scans of the input plan `rows`. Returns `None`
+    /// if no scan can compute it.
     fn states(&self, grouping: &Grouping, rows: &Plan) -> Option<Plan> {
         if let Some(scan) = ScanRows::of(rows) {
             return self.of_scan(grouping, &rows.schema(), &scan);
@@ -164,7 +167,8 @@ impl Pushdown<'_> {
         if scan.has_hidden_rows
             || self.enough_groups.is_some_and(may_end_early)
             || estimator.as_ref().is_some_and(hardly_reduces)
-            // In process there is no network transfer to save, so the pushdown must save computation.
+            // Skip the pushdown for a local cache if a key is sparse, like a random id. The cache groups such keys no faster,
+            // and there is no network transfer to save.
             || (scan.source.cache.is_in_process() && estimator.as_ref().is_some_and(|known| known.has_sparse_key(&over_table)))
             || (self.is_ordered && !is_known_to_reduce(&over_table, MIN_SORTED_REDUCTION))
         {
@@ -180,8 +184,10 @@ impl Pushdown<'_> {
         }
     }
 
-    /// Makes the scan group by the subexpressions of the keys and filters that the server supports. The rest of each expression
-    /// is evaluated on the states.
+    /// Pushes an aggregate into the scan although the server cannot evaluate all its keys and filters.
+    ///
+    /// The scan groups by the parts that the server can evaluate. For `GROUP BY f(a)` with an unsupported `f`, it groups by
+    /// `a`, and `f` is applied to the partial results.
     fn by_finer_keys(
         &self,
         grouping: &Grouping,
@@ -197,7 +203,7 @@ impl Pushdown<'_> {
         let finer_grouping = over_table.by(&finer);
         let may_fail = !filters.is_empty() && !over_table.operands().all(|operand| cannot_fail(operand, &table.schema));
         let may_fail = may_fail || !known.is_in_range(&finer_grouping);
-        // An aggregate without keys would emit a state even for an empty input.
+        // Require at least one group key. Without keys, the pushed-down aggregate would emit a row even for an empty input.
         if may_fail || finer.len() == 0 || !grouping.may_refine() || known.least_reduction(&finer_grouping) < MIN_FINER_REDUCTION
         {
             return None;

@@ -29,7 +29,7 @@ pub(super) struct ScanRows<'a> {
 
 impl<'a> ScanRows<'a> {
     /// Describes a plan that only filters and projects one scan. Returns `None` if the plan does anything else, or if its scan
-    /// has a limit or returns states.
+    /// has a limit or already aggregates.
     pub(super) fn of(plan: &'a Plan) -> Option<Self> {
         if let Some((config, source)) = cached_scan(&**plan) {
             let is_whole = config.limit.is_none() && source.aggregate.is_none();

@@ -231,7 +231,8 @@ impl Operand {
         let room = operands.iter().map(|operand| Self::of_type(&operand.data_type).whole).fold(common.whole, i16::max);
         common.data_type = Self { whole: room, ..common.clone() }.decimal_type(is_wide);
         let is_converted = has(Kind::Written) || has(Kind::Exact);
-        // The planner assumes that a `CASE` or a union has the type of its first operand.
+        // The planner assumes that a `CASE` or a union has the type of its first branch. Check whether that differs from the
+        // real common type.
         let first = operands.iter().find(|operand| operand.kind != Kind::Null).unwrap_or(&common);
         let is_misleading = first.kind < Kind::Written || first.places < common.places;
         if is_converted && first.kind != Kind::Decimal {

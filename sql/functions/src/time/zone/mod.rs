@@ -34,9 +34,10 @@ pub use self::rule::TimeZones;
 pub(crate) use self::rule::rewrite_expressions;
 use crate::arrows::call;
 
-/// A sentinel session time zone that means UTC. Planning a statement in this zone reveals which columns come from `now()` and
-/// `TIMESTAMPTZ`, because `to_timestamp` keeps its usual return type. Users cannot select it, since [`zone_name`] never returns
-/// this spelling.
+/// An internal spelling of the session time zone UTC. A statement is planned in this zone to find the result columns that come
+/// from `now()` or `TIMESTAMPTZ`. These get a time zone, while `to_timestamp` keeps its usual return type.
+///
+/// Users cannot select this zone, since [`zone_name`] never returns this spelling.
 pub const DECLARED_INSTANTS: &str = "+00:00";
 
 /// Returns the canonical name of a time zone. `text` is an IANA name in any letter case, or an offset east of UTC such as

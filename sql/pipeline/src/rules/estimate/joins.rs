@@ -10,8 +10,8 @@ use super::{Estimate, MAX_ROWS, Values};
 
 /// Minimum fraction of rows that an anti join is assumed to keep, since statements seldom look for rows that cannot exist.
 const MIN_UNMATCHED: f64 = 0.1;
-/// Tolerance for the assumption that a key's values all lie in the domain that the join's keys share. The key's distinct count
-/// may exceed the size of that domain by this factor.
+/// Join estimates assume that all values of a filtered key lie among the values common to both sides. The assumption is dropped
+/// if the key's distinct count exceeds the number of common values by more than this factor.
 const CONTAINMENT_SLACK: f64 = 1.5;
 /// Minimum ratio of distinct values to table rows at which a column is treated as a unique key.
 pub(in crate::rules) const UNIQUE: f64 = 0.95;

@@ -60,8 +60,8 @@ impl Values {
         if data_type.primitive_width().is_none()
             && let Some(&bytes) = column.byte_size.get_value()
         {
-            // A dictionary-encoded column is much smaller in Parquet than in Arrow, so the minimum and maximum serve as samples
-            // of the string length.
+            // The size in Parquet underestimates the length of dictionary-encoded strings. So also take the mean length of the
+            // minimum and maximum values, and use the larger estimate.
             let length = |value: &ScalarValue| value.try_as_str().flatten().map_or(0.0, |text| text.len() as f64);
             let of_bounds = bounds.map_or(0.0, |(min, max)| f64::midpoint(length(min), length(max)));
             values.bytes = STRING_OVERHEAD_BYTES + of_bounds.max(bytes as f64 / rows);

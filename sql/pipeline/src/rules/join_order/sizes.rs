@@ -10,8 +10,8 @@ use crate::rules::estimate::{Estimate, JoinClause, MAX_ROWS, UNIQUE, composite_d
 
 /// Minimum selectivity, which keeps logarithms finite.
 const MIN_FRACTION: f64 = 1e-30;
-/// Threshold for the fraction of a relation's rows that other tables refer to. Below it, as is typical of a calendar table, the
-/// relation's other join keys are estimated from only the referenced rows.
+/// If other tables refer to less than this fraction of a table's rows, join estimates consider only those rows. A typical case
+/// is a 200-year calendar table of which 5 years are in use.
 const MAX_REFERRED: f64 = 0.25;
 
 /// The size estimates of a join graph. Factors are stored as natural logarithms, so that products over many tables stay finite.
@@ -125,11 +125,11 @@ impl Class {
     }
 }
 
-/// Narrows key domains where other tables refer to only a few of a relation's rows. The relation's other keys are limited to the
-/// values in those rows, and filters are assumed to select among them.
+/// Corrects the estimates for a table in which only a few rows are referenced by other tables. Its other join keys are assumed
+/// to have only the values of those rows. Filters are assumed to select among those rows too.
 ///
-/// For example, a stock table refers to 5 years of a 200-year calendar. Joining that calendar by week with one year of a second
-/// calendar keeps a large part of the stock, not a 200th.
+/// For example, a calendar table covers 200 years, but a stock table refers to only 5 of them. A join that restricts the
+/// calendar to one year then keeps a large part of the stock, not a 200th.
 fn narrow_to_referred_rows(classes: &mut [Class], estimates: &[Estimate]) {
     // Collect the relations in which only a few rows can match a join key. Each entry holds the index of the key's equivalence
     // class, the relation, and the logarithm of the number of such rows.

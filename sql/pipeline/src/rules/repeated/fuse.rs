@@ -126,7 +126,8 @@ pub(super) fn fuse(first: &LogicalPlan, second: &LogicalPlan) -> Option<Fused> {
             let has_same_keys = input.names.add(&mut keys, &b.group_expr)?.into_iter().eq(0..a.group_expr.len());
             let mut calls = a.aggr_expr.clone();
             let positions = input.names.add(&mut calls, &b.aggr_expr)?;
-            // Aggregate calls with different `ORDER BY` clauses may conflict within one operator.
+            // Do not merge the aggregates if that adds a call with `ORDER BY`. One operator may be unable to satisfy the
+            // different orders of its calls.
             let is_ordered =
                 |call: &Expr| matches!(call.clone().unalias(), Expr::AggregateFunction(call) if !call.params.order_by.is_empty());
             (has_same_keys && !calls[a.aggr_expr.len()..].iter().any(is_ordered)).then_some(())?;
@@ -161,7 +162,7 @@ fn fuse_joins(a: &Join, b: &Join) -> Option<Fused> {
     let left = fuse(&a.left, &b.left)?;
     let right = fuse(&a.right, &b.right)?;
     let on = b.on.iter().map(|(l, r)| left.names.apply(l).zip(right.names.apply(r))).collect::<Option<Vec<_>>>()?;
-    // The sides of a semi join may have columns of the same name.
+    // Give up if the two sides share a column name, as they may in a semi join. The combined map of names would be ambiguous.
     left.plan.schema().join(right.plan.schema()).ok()?;
     b.left.schema().join(b.right.schema()).ok()?;
     let mut names = Names(left.names.0.into_iter().chain(right.names.0).collect());

@@ -97,8 +97,8 @@ fn is_worth_sharing(shared: &LogicalPlan, statement: &LogicalPlan) -> bool {
     output.is_known && output.work.max(output.rows) >= MIN_WORK_ROWS && is_computed_in_full(shared, statement)
 }
 
-/// Returns whether `plan` is likely to compute some occurrence of `shared` in full, because neither a join's dynamic filter nor a
-/// filter on a window rank reduces its work.
+/// Returns whether `plan` will probably compute all rows of at least one copy of the subplan `shared`. A copy does not count if
+/// a selective join or a filter on a window rank lets it skip most of its work.
 fn is_computed_in_full(shared: &LogicalPlan, plan: &LogicalPlan) -> bool {
     let is_in = |plan: &LogicalPlan| is_computed_in_full(shared, plan);
     let in_inputs = match plan {
