@@ -30,10 +30,11 @@ use crate::paced::paced;
 /// The pause after a failed request, which avoids a tight loop against a server that refuses requests immediately.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What is asked, and how often.
+/// Arguments of the `ask` command, which sends repeated read requests to running servers.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// A running server, such as `grpc://127.0.0.1:50051`. The other nodes of its cluster are found through the slot map.
+    /// Address of a running server, such as `grpc://127.0.0.1:50051`. The other nodes of its cluster are discovered
+    /// automatically.
     #[arg(long)]
     pub server: String,
     /// Object, prefix ending in `/`, or glob that a request reads. Several are used in turn.

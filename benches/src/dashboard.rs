@@ -45,7 +45,7 @@ pub struct Options {
     /// A directory that keeps the generated files for later runs; without it they are generated for this run only.
     #[arg(long, value_name = "DIRECTORY")]
     pub data: Option<PathBuf>,
-    /// Rows of the table at the start. Each new file has a 400th of them.
+    /// Initial number of rows in the table. Each file that is appended during the run adds 1/400 of this number.
     #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(400..=10_000_000_000))]
     pub rows: u64,
     /// The engines to compare. Results are checked against those of the first.
@@ -54,25 +54,29 @@ pub struct Options {
     /// The phases to run. Their order is fixed.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "one-viewer,compaction,viewers,unrepeated,clicks")]
     pub phases: Vec<Phase>,
-    /// Number of refreshes with a single viewer. One more refresh follows a compaction.
+    /// Number of dashboard refreshes in the `one-viewer` phase.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub refreshes: u16,
-    /// Viewers who then refresh at the same time; 0 leaves that phase out.
+    /// Number of viewers who refresh the dashboard at the same time in the `viewers` phase; 0 skips that phase.
     #[arg(long, default_value_t = 20)]
     pub viewers: u16,
-    /// Panels that each of those viewers refreshes. With all 12, the sides that compute everything take minutes.
+    /// Number of panels that each viewer refreshes in the `viewers` phase. With all 12, engines that do not cache results take
+    /// minutes.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=12))]
     pub viewer_panels: u16,
-    /// Rounds of all panels in which no result can be reused, to measure the overhead of reuse; 0 leaves that phase out.
+    /// Number of dashboard refreshes in the `unrepeated` phase, which measures the overhead of caching results that are never
+    /// reused; 0 skips that phase.
     #[arg(long, default_value_t = 3)]
     pub unrepeated_rounds: u16,
-    /// Numbers of nodes. Each side that is a server runs once for each number, and its nodes get the statements in turn.
+    /// Cluster sizes to measure, such as 1,3. Each server configuration runs once at each size. Statements are sent to the
+    /// nodes in turn.
     #[arg(long, value_delimiter = ',', default_value = "1", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub nodes: Vec<u16>,
     /// Capacity of each server's cache.
     #[arg(long, default_value = "4GiB")]
     pub capacity: ByteSize,
-    /// Staleness bound of the servers. A refresh begins that long after its new file.
+    /// How stale the servers' cached data may be. After appending a file, the benchmark waits this long so that the next
+    /// refresh sees the file.
     #[arg(long, default_value = "ttl=1s")]
     pub freshness: Freshness,
     #[command(flatten)]

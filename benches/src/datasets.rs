@@ -27,10 +27,10 @@ use crate::output::{self, Output};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// What is measured, and at which sizes.
+/// Arguments of the `datasets` command, which measures the space, time and memory that writing datasets costs.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// The parts to run.
+    /// The measurements to run.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "storage,put,degraded,repair,small,memory,codes")]
     pub parts: Vec<Part>,
     /// The `flightcache` or `flightcache-server` program [default: flightcache-server beside this program].
@@ -42,7 +42,7 @@ pub struct Options {
     /// An `s3://bucket/prefix/` to write below, with settings from the `AWS_*` variables. Without it, only `scratch://` is measured.
     #[arg(long, value_name = "URL", value_parser = own_prefix)]
     pub store: Option<String>,
-    /// Python with pyarrow; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
+    /// Python interpreter that has pyarrow. The default is `$FLIGHTCACHE_VENV/bin/python`, or else python3.
     #[arg(long, value_name = "PATH")]
     pub python: Option<PathBuf>,
     /// Number of rows in the dataset that the parts `storage`, `put`, `degraded` and `repair` write. A row takes about 70 bytes
@@ -55,33 +55,33 @@ pub struct Options {
     /// Number of datasets that the part `small` writes in each round.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub small_datasets: u32,
-    /// The redundancy schemes to measure, such as 4+2.
+    /// The redundancy schemes to measure, such as 4+2 for four data shards and two parity shards.
     #[arg(long, value_delimiter = ',', default_value = "2+1,4+2")]
     pub redundancy: Vec<Redundancy>,
-    /// Rounds of the parts put, degraded, small and codes; medians are shown.
+    /// Number of times that the measurements `put`, `degraded`, `small` and `codes` are repeated; medians are shown.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
-    /// Write the figures to this file, as JSON.
+    /// Write the results to this file, as JSON.
     #[arg(long)]
     pub json: Option<PathBuf>,
 }
 
-/// One measurement.
+/// A measurement that the `datasets` command can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Part {
-    /// Bytes stored, against three copies.
+    /// Bytes stored under each redundancy scheme, compared with keeping three full copies.
     Storage,
-    /// Throughput of a put, against pyarrow.
+    /// Throughput of writing one large dataset, compared with pyarrow.
     Put,
-    /// A first read with a node dead, against a healthy one.
+    /// Duration of a dataset's first read after a node is killed, compared with a read from a healthy cluster.
     Degraded,
     /// The time from a node's death until its shards are rebuilt.
     Repair,
-    /// Puts and gets a second of small datasets.
+    /// Number of small datasets that can be written, read and deleted per second.
     Small,
-    /// The server's memory during a large put.
+    /// Growth of the server's memory while a large dataset is written.
     Memory,
-    /// Reed-Solomon crates at the sizes of a stripe.
+    /// Speed of Reed-Solomon crates at the block sizes that the server's erasure coding uses.
     Codes,
 }
 

@@ -29,10 +29,11 @@ const CHUNK_BYTES: u64 = 200_000;
 /// How long to wait for the allocator to return unused memory to the system.
 const REST: Duration = Duration::from_secs(3);
 
-/// How much is on disk.
+/// Arguments of the `disk-index` command, which measures loading the disk cache's index at startup.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Chunks on disk, rounded up to whole objects of 320; several numbers are measured one after the other.
+    /// Number of column chunks in the disk cache, rounded up to a multiple of 320 (the chunks of one object). Give several
+    /// numbers to measure each in turn.
     #[arg(long, value_delimiter = ',', default_value = "100000,1000000")]
     pub records: Vec<u32>,
     /// Number of times that the disk cache is reopened over the same chunks; medians are shown.

@@ -7,7 +7,7 @@ use clap::Args;
 use crate::import::{self, ImportError};
 use crate::workloads::{Scale, WorkloadError, workload};
 
-/// What is written, and where to.
+/// Arguments of the `export` command, which writes a built-in access trace as JSON Lines.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// Export the variant of a generated trace that `simulate` uses, with thousands of objects that need not exist. The default
@@ -17,7 +17,7 @@ pub struct Options {
     /// An original trace (1m, 100m, parallel, serial, repeat) or a generated one (zipf, scan-mix, hot-scan, shift, rounds,
     /// bursts, loop, hot-loops).
     name: String,
-    /// Where the JSON Lines go; - for standard output.
+    /// The JSON Lines file to write; - for standard output.
     output: PathBuf,
 }
 

@@ -40,35 +40,35 @@ pub struct Options {
     target: String,
     #[command(flatten)]
     files: Files,
-    /// Make the tables of this suite of `sql` instead.
+    /// Generate the tables of this SQL query suite, instead of the files that the access traces read.
     #[arg(long, value_enum)]
     suite: Option<Suite>,
-    /// Rows of the suite's largest tables.
+    /// Number of rows in the query suite's largest tables.
     #[arg(long, requires = "suite", default_value_t = 6_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     rows: u64,
 }
 
-/// The suites whose tables can be made.
+/// The query suites whose tables can be generated.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Suite {
-    /// Page views, about 70 bytes each, and three smaller tables.
+    /// A table of page views, about 70 bytes per row, and three smaller tables.
     Events,
-    /// Tables to group and to join, about 60 bytes for each row.
+    /// Tables for the group-by and join tasks of H2O.ai's benchmark, about 60 bytes per row.
     H2o,
-    /// Sales with keys of many types, their dimensions, and readings in three orders.
+    /// A sales table with keys of many types, its dimension tables, and device readings in three different row orders.
     Sweep,
 }
 
-/// What the files hold.
+/// Row counts and random seed of the generated Parquet files.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Files {
-    /// Rows of each of the files 10 to 19 (about 168 bytes a row).
+    /// Number of rows in each large file (the files numbered 10 to 19). A row takes about 168 bytes.
     #[arg(long, default_value_t = 600_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub large_rows: u64,
-    /// Rows of each of the files 1 to 9.
+    /// Number of rows in each small file (the files numbered 1 to 9).
     #[arg(long, default_value_t = 5_500, value_parser = clap::value_parser!(u64).range(1..))]
     pub small_rows: u64,
-    /// The same seed makes the same files.
+    /// Seed for the random values. The same seed generates the same files.
     #[arg(long, default_value_t = 7)]
     pub seed: u64,
 }

@@ -11,25 +11,27 @@ use flightcache_traces::{Trace, footprint_bytes, original};
 #[cfg(test)]
 mod tests;
 
-/// What is read, and where to.
+/// Arguments of the `import` command, which converts an access trace from CSV to JSON Lines.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// How the input is laid out.
+    /// The format of the input trace.
     #[arg(long, value_enum)]
     format: Format,
-    /// libcachesim: where the columns are, as libCacheSim's --trace-type-params: time-col, obj-id-col, obj-size-col (from 1),
-    /// delimiter, has-header. Without them, the delimiter and a header such as time,object,size are detected.
+    /// For --format libcachesim: the CSV layout, in the syntax of libCacheSim's --trace-type-params. The keys are time-col,
+    /// obj-id-col, obj-size-col (counted from 1), delimiter and has-header. By default, the delimiter and a header such as
+    /// time,object,size are detected.
     #[arg(long, value_name = "PARAMS")]
     params: Option<LibCacheSim>,
-    /// two-column: decoded bytes of each object; without it those of the original traces.
+    /// For --format two-column: the decoded size of each object, in bytes. By default, objects have the same sizes as in the
+    /// built-in original traces.
     #[arg(long, requires = "rows")]
     bytes: Option<u64>,
-    /// two-column: rows of each object.
+    /// For --format two-column: the number of rows in each object.
     #[arg(long, requires = "bytes")]
     rows: Option<u64>,
-    /// The CSV; - for standard input.
+    /// The CSV file to read; - for standard input.
     input: PathBuf,
-    /// Where the JSON Lines go; - for standard output.
+    /// The JSON Lines file to write; - for standard output.
     output: PathBuf,
 }
 
@@ -38,7 +40,7 @@ enum Format {
     /// CSV as libCacheSim reads it: seconds, object, bytes.
     #[value(name = "libcachesim")]
     LibCacheSim,
-    /// The original traces' layout: milliseconds, file index.
+    /// CSV with two columns, as in the original traces: the request's time in milliseconds, and the index of the file to read.
     TwoColumn,
 }
 

@@ -47,7 +47,7 @@ const WORKERS_PER_CONNECTION: usize = 2;
 /// Maximum time to wait for outstanding responses after the last request of a rate.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// What is asked, and how often.
+/// Arguments of the `load` command, which sends requests at fixed rates and reports their latencies.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// A running server, such as `grpc://127.0.0.1:50051`. Without it one is started in this process, over a generated file.
@@ -72,22 +72,22 @@ pub struct Options {
     /// two seconds, and then uses 0.25, 0.5, 0.8 and 1.3 times that rate.
     #[arg(long, value_name = "RATES|auto", default_value = "auto", value_parser = rates)]
     pub rates: Rates,
-    /// How long each rate is offered.
+    /// How long to send requests at each rate.
     #[arg(long, default_value = "10s", value_parser = duration)]
     pub duration: Duration,
     /// How requests are spaced in time.
     #[arg(long, value_enum, default_value_t)]
     pub arrivals: Arrivals,
-    /// Makes Poisson arrivals repeatable.
+    /// Random seed for the request times of --arrivals poisson.
     #[arg(long, default_value_t = 7)]
     pub seed: u64,
-    /// Connections, used in turn.
+    /// Number of client connections. Requests use them in turn.
     #[arg(long, default_value = "4")]
     pub connections: NonZeroUsize,
     /// Maximum number of requests in flight. Further requests are not sent, and count as refused.
     #[arg(long, default_value = "4096")]
     pub max_outstanding: NonZeroUsize,
-    /// Rows of the generated file: 20 columns, 8 bytes a value and a little more.
+    /// Number of rows in each generated file. A row has 20 columns of a little over 8 bytes each.
     #[arg(long, default_value = "50000")]
     pub file_rows: NonZeroUsize,
     /// Number of generated files, which are read in turn. A cluster spreads their row groups over its servers.

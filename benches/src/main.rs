@@ -21,7 +21,7 @@ struct Cli {
 enum Command {
     /// Measure the cache's speedup in about a minute, and leave a server running to query. Needs no arguments.
     Quickstart(quickstart::Options),
-    /// Make the files of the original traces, or the tables of a suite of queries.
+    /// Generate the Parquet files that the built-in access traces read, or the tables of a query suite.
     Generate(generate::Options),
     /// Replay access traces against Flightcache, a cache of whole files, and no cache.
     Replay(replay::Options),
@@ -37,25 +37,28 @@ enum Command {
     Restart(restart::Options),
     /// Measure the time and the memory that loading the disk cache's index takes at startup.
     DiskIndex(disk_index::Options),
-    /// The server that `restart` kills.
+    /// Run the server process that the `restart` benchmark kills and restarts.
     #[command(hide = true)]
     RestartServer(restart::ServerOptions),
-    /// Turn a trace of another program into JSON Lines.
+    /// Convert another program's access trace from CSV to JSON Lines.
     Import(import::Options),
-    /// Write a known trace as JSON Lines.
+    /// Write a built-in access trace as JSON Lines.
     Export(export::Options),
-    /// Read whole, projected and filtered, cold and warm through a server in this process, and directly with `DataFusion`.
+    /// Measure full, projected and filtered scans. Compares a cold cache, a warm cache, and `DataFusion` reading the store
+    /// directly.
     Scans(scans::Options),
     /// Run the queries of a suite or a file through each of the cache's SQL interfaces, and compare results and times with
     /// plain `DataFusion`, `DuckDB` and `ClickHouse`.
     Sql(sql::Options),
-    /// Refresh a dashboard over a growing table, with results reused and without, and compare answers and times with `DuckDB`.
+    /// Measure dashboard refreshes over a growing table, with result caching on and off. Compares results and times with
+    /// `DuckDB`.
     Dashboard(dashboard::Options),
     /// Measure the planning time, store requests and memory of an Iceberg or Delta table with many files.
     Tables(tables::Options),
-    /// Measure puts to a store and to the cluster: bytes stored, throughput against pyarrow, a dead node, repair and memory.
+    /// Measure writing datasets to an object store and to the cluster: space, throughput, memory, and recovery from a node
+    /// failure.
     Datasets(datasets::Options),
-    /// Measure what serving and receiving cost, against other servers and clients, each in a process of its own.
+    /// Measure the cost of sending and receiving rows, compared with other servers and clients. Each runs in its own process.
     Wire(wire::Options),
     /// Run one of the server or reader processes that `wire` measures.
     #[command(hide = true)]

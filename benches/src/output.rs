@@ -8,10 +8,10 @@ use comfy_table::{CellAlignment, Table};
 
 use crate::report::Report;
 
-/// Where the report goes, beside the terminal.
+/// The files to which a benchmark writes its report, in addition to printing it.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Output {
-    /// Write the figures to this file, as JSON.
+    /// Write the results to this file, as JSON.
     #[arg(long)]
     pub json: Option<PathBuf>,
     /// Write a page with tables and plots to this file.

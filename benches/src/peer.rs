@@ -23,14 +23,15 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const SCRIPT: &str = include_str!("peer/engines.py");
 
-/// Where the peers come from, and how long a statement may take.
+/// Options for the engines that run in child processes, such as `DuckDB`: their Python interpreters and statement timeout.
 #[derive(Args, Clone, Debug)]
 pub struct PeerOptions {
-    /// Python with pyarrow and the package `flightcache`, `duckdb` or `chdb`, for those sides; without it
-    /// `$FLIGHTCACHE_VENV/bin/python`, or python3.
+    /// Python interpreter for the engines that run in Python. It needs pyarrow and the engine's package: `flightcache`,
+    /// `duckdb` or `chdb`. The default is `$FLIGHTCACHE_VENV/bin/python`, or else python3.
     #[arg(long, value_name = "PATH")]
     pub python: Option<PathBuf>,
-    /// Another Python for `DuckDB` over S3. Not every version of `DuckDB` has a package duckdb-extension-httpfs.
+    /// A separate Python interpreter for `DuckDB` over S3. Use it if the package duckdb-extension-httpfs is not available for
+    /// the `DuckDB` version in --python.
     #[arg(long, value_name = "PATH")]
     pub httpfs_python: Option<PathBuf>,
     /// How long `DuckDB`, `ClickHouse` or a server program may take for one statement.

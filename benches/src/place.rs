@@ -23,7 +23,7 @@ use crate::slow_store::SlowStore;
 /// The URL prefix under which servers and `DataFusion` see the data, regardless of where it is really stored.
 pub const SOURCE: &str = "s3://bench/";
 
-/// How far away the store is made.
+/// The simulated latency and bandwidth of the object store.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Distance {
     /// Latency added to each request to the store.
@@ -60,7 +60,8 @@ impl Distance {
     }
 }
 
-/// Whether servers reuse results. Benchmarks repeat their requests, so it is off wherever they measure computing.
+/// Whether servers cache query results. Benchmarks of query execution turn this off, because their repeated queries would
+/// otherwise be served from the result cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Reuse {
     On,

@@ -52,10 +52,10 @@ pub struct Options {
     /// Generate the large files at their original size of 101 MB, instead of 12 MB each.
     #[arg(long)]
     full: bool,
-    /// How many times faster than recorded the requests come.
+    /// Replay speed of the access traces. For example, 2 sends requests twice as fast as they were recorded.
     #[arg(long, default_value = "4.0", value_parser = replay::speed)]
     speed: f64,
-    /// Where the page with tables and plots goes.
+    /// Write the HTML report, with tables and plots, to this file.
     #[arg(long, default_value = "flightcache-report.html")]
     html: PathBuf,
 }

@@ -54,16 +54,17 @@ pub struct Options {
     /// Where the objects are: a directory, or a file:// or `s3://bucket/prefix/` URL (settings from AWS_* variables).
     #[arg(long, value_name = "PLACE")]
     pub data: String,
-    /// Traces by name, original (1m, 100m, parallel, serial, repeat) or generated ones (zipf, scan-mix, hot-scan, shift, rounds,
-    /// bursts, loop, hot-loops; on the files that `generate` makes), or files of JSON Lines; all original ones if none is given.
+    /// The access traces to replay: JSON Lines files, or names of built-in traces. The default is the original traces: 1m,
+    /// 100m, parallel, serial, repeat. The synthetic traces read the files that `generate` makes: zipf, scan-mix, hot-scan,
+    /// shift, rounds, bursts, loop, hot-loops.
     #[arg(long = "trace", value_name = "NAME|FILE", num_args = 1..)]
     pub traces: Vec<String>,
     /// Number of servers to start in this process, or a list such as 1,3 to measure each number in turn. Alternatively, the
     /// locations of running servers, such as <grpc://a:50051,grpc://b:50051>.
     #[arg(long, default_value = "1")]
     pub servers: Servers,
-    /// Measure this `flightcache` or `flightcache-server` program, in a process of its own. All sides then read the data through an S3
-    /// endpoint in this process.
+    /// Measure this `flightcache` or `flightcache-server` program, in a process of its own. All compared systems then read the
+    /// data through an S3 endpoint that the benchmark serves.
     #[arg(long, value_name = "PATH", conflicts_with = "servers")]
     pub server_program: Option<ServerProgram>,
     /// URL prefix under which running servers read the data. In traces that name URLs, this prefix is mapped to --data. The
@@ -78,13 +79,13 @@ pub struct Options {
     /// of clients to use in turn.
     #[arg(long, value_name = "per-request|shared|NUMBER", default_value = "per-request")]
     pub clients: Clients,
-    /// Capacity of each server's cache; running servers have their own.
+    /// Cache capacity of each server that the benchmark starts. Servers that are already running keep their own capacity.
     #[arg(long, default_value = "1GB")]
     pub capacity: ByteSize,
-    /// Number of times that each trace is replayed against each side. The results cover all rounds.
+    /// Number of times that each trace is replayed against each compared system. The results cover all rounds.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
-    /// How many times faster than recorded the requests come.
+    /// Replay speed of the access traces. For example, 2 sends requests twice as fast as they were recorded.
     #[arg(long, default_value = "1.0", value_parser = speed)]
     pub speed: f64,
     #[command(flatten)]
@@ -93,10 +94,10 @@ pub struct Options {
     pub output: Output,
 }
 
-/// A way to answer requests.
+/// A system against which access traces are replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum SideKind {
-    /// `DataFusion` reads the store.
+    /// No cache: `DataFusion` reads the object store directly.
     Direct,
     /// A cache of whole files, decoded by its clients.
     WholeFile,

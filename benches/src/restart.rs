@@ -46,7 +46,7 @@ const PASSES_MAX: usize = 5;
 /// killed.
 const RECOVERED: f64 = 0.95;
 
-/// What is killed, over which data.
+/// Arguments of the `restart` command, which kills caches and measures how soon their hit rates recover.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// The caches to kill and restart.
@@ -64,19 +64,20 @@ pub struct Options {
     /// Number of requests in one pass of the workload. Each reads a whole file.
     #[arg(long, default_value = "400")]
     pub requests: NonZeroUsize,
-    /// Capacity of a server's memory.
+    /// Capacity of each server's in-memory cache.
     #[arg(long, default_value = "128MiB")]
     pub capacity: ByteSize,
     /// A directory on the disk to measure. The default is the system's temporary directory.
     #[arg(long, value_name = "DIR")]
     pub disk: Option<PathBuf>,
-    /// Capacity of the server's disk tier. Whole files are never evicted.
+    /// Capacity of the server's disk cache. It does not limit the `whole-files` cache, which never evicts.
     #[arg(long, default_value = "2GiB")]
     pub disk_capacity: ByteSize,
     /// Bytes a second that the server may write to disk.
     #[arg(long, default_value = "200MiB")]
     pub disk_write_limit: ByteSize,
-    /// Time that warm reads are measured for, without and with writes, in each round; 0s leaves them out.
+    /// How long to measure the latency of cache hits in each round, both with and without concurrent disk writes; 0s skips this
+    /// measurement.
     #[arg(long, default_value = "5s", value_parser = humantime::parse_duration)]
     pub warm_reads: Duration,
     /// The simulated latency and bandwidth of the store.

@@ -33,7 +33,7 @@ pub struct Options {
     /// Bandwidth of the store's link in bytes per second; 0 for no limit.
     #[arg(long, default_value = "300MB")]
     bandwidth: ByteSize,
-    /// Rounds; the median is shown.
+    /// Number of times that each measurement is repeated; the median is shown.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Put the data in this bucket of a real S3 (settings from AWS_* variables) instead of a temporary directory.

@@ -21,15 +21,15 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 /// Maximum time that a cluster may take to form.
 const FORMING: Duration = Duration::from_mins(1);
 
-/// Which programs are measured.
+/// The server executables to benchmark, and extra flags to start them with.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ProgramOptions {
-    /// Measure this `flightcache` or `flightcache-server` program in a process of its own, over Flight SQL. Repeatable, so that an
-    /// older build is a side of the same run.
+    /// Measure this `flightcache` or `flightcache-server` program in a process of its own, over Flight SQL. Repeat the flag to
+    /// compare several builds in one run.
     #[arg(long, value_name = "[LABEL=]PATH")]
     pub server_program: Vec<ServerProgram>,
-    /// One more flag for each server program, such as --server-flag=--cores=1, or for one: --server-flag=small:--capacity=1GiB.
-    /// Repeatable.
+    /// An extra flag for every server program, such as --server-flag=--cores=1. To pass it to only one program, put that
+    /// program's label first: --server-flag=small:--capacity=1GiB. Repeatable.
     #[arg(long, value_name = "[LABEL:]FLAG", requires = "server_program", allow_hyphen_values = true)]
     pub server_flag: Vec<String>,
 }

@@ -28,11 +28,11 @@ use crate::workloads::{self, Scale, Workload, workload};
 const LRU: &str = "LRU";
 const BELADY: &str = "Belady";
 
-/// What is simulated.
+/// Arguments of the `simulate` command, which computes the hit rates of eviction policies on access traces.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// A known trace or a file of JSON Lines; repeatable. Without it all known ones: 1m, 100m, parallel, serial, repeat (the
-    /// original traces), zipf, scan-mix, hot-scan, shift, rounds, bursts, loop, hot-loops (synthetic).
+    /// The name of a built-in access trace, or a JSON Lines file. Repeatable. The default is all built-in traces, both original
+    /// (1m, 100m, parallel, serial, repeat) and synthetic (zipf, scan-mix, hot-scan, shift, rounds, bursts, loop, hot-loops).
     #[arg(long = "trace", value_name = "NAME|FILE")]
     pub traces: Vec<String>,
     /// Capacities to simulate, as percentages of the distinct bytes that a trace reads.
@@ -46,7 +46,8 @@ pub struct Options {
     /// percentages of the distinct bytes that a trace reads, such as 500GiB or 60%.
     #[arg(long, value_name = "BYTES|PERCENT%", value_delimiter = ',')]
     pub disk_capacity: Vec<DiskCapacity>,
-    /// Write rate in bytes per second up to which the rule "reused, spare writes" also writes chunks that were not reused.
+    /// Disk write budget, in bytes per second. The simulated policy "reused, spare writes" spends any spare budget on chunks
+    /// that were read only once.
     #[arg(long, value_name = "BYTES", default_value = "200MiB", requires = "disk_capacity")]
     pub disk_write_limit: ByteSize,
     /// The report files to write.

@@ -45,57 +45,60 @@ const PEER_DOORS: &str = "duckdb,duckdb-files,duckdb-tables,clickhouse";
 /// The default SQL memory limit of an in-process server, which shares the machine with the other engines.
 const SQL_MEMORY: ByteSize = ByteSize::gib(1);
 
-/// What is asked, and of whom.
+/// Arguments of the `sql` command, which runs a suite of queries on several engines and compares their results and times.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Where the tables lie, each as `NAME.parquet` or `NAME/`: a directory, or a file:// or `s3://bucket/prefix/` URL (settings
-    /// from AWS_* variables).
+    /// Location of the tables: a directory, or a file:// or `s3://bucket/prefix/` URL (settings from AWS_* variables). Each
+    /// table is a file `NAME.parquet` or a folder `NAME/` there.
     #[arg(long, value_name = "PLACE")]
     pub data: String,
     /// The suite of queries to run.
     #[arg(long, value_enum, default_value = "tpch")]
     pub suite: Suite,
-    /// Ask the statements of this file over the suite's tables, such as your own copy of the suite's published queries. A semicolon
-    /// ends each statement. They run as written, on the column types of the Parquet files.
+    /// Run the statements in this file instead of the suite's built-in queries, over the same tables. A semicolon ends each
+    /// statement. They run as written, on the column types of the Parquet files.
     #[arg(long, value_name = "PATH")]
     pub query_file: Option<PathBuf>,
     /// Run only the queries with these numbers, counted from 1.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub queries: Vec<usize>,
-    /// Only the sweep's statements of these kinds.
+    /// With --suite sweep, run only the statements of these kinds.
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     pub kinds: Vec<String>,
-    /// The same seed draws the same statements of the sweep. The default is 7.
+    /// Random seed from which --suite sweep generates its statements. The default is 7.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// With iceberg or delta, the files are copied to memory and get that metadata. Each door then reads them as plain Parquet, as
-    /// tables, and as tables with deleted rows. The default doors are then flight-sql and duckdb.
+    /// The table format. With iceberg or delta, the files are copied to memory, and metadata of that format is added. Each
+    /// engine then reads them as plain Parquet, as tables, and as tables with deleted rows. The default of --doors becomes
+    /// flight-sql and duckdb.
     #[arg(long, value_enum, default_value = "parquet")]
     pub format: Format,
     /// The fraction of each file's rows that is deleted in Iceberg or Delta tables.
     #[arg(long, value_name = "FRACTION", default_value = "0.01", value_parser = fraction)]
     pub deleted: f64,
     /// The engines and interfaces that run the queries, in addition to --reference. With --server-program, the default is all
-    /// sides of `DuckDB` and `ClickHouse`.
+    /// variants of `DuckDB` and `ClickHouse`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "plain,provider")]
     #[arg(default_value_ifs = [("format", "iceberg", TABLE_DOORS), ("format", "delta", TABLE_DOORS)])]
     #[arg(default_value_if("server_program", ArgPredicate::IsPresent, PEER_DOORS))]
     pub doors: Vec<QueryPath>,
-    /// The side whose results are the expected ones: plain, or one of `DuckDB`, which saves the time of plain `DataFusion`.
+    /// The engine whose results count as correct: plain (`DataFusion`), duckdb, duckdb-files or duckdb-tables. Choosing
+    /// `DuckDB` saves the time of running `DataFusion` for this purpose.
     #[arg(long, value_enum, value_name = "DOOR", default_value = "plain", hide_possible_values = true)]
     pub reference: QueryPath,
     #[command(flatten)]
     pub programs: ProgramOptions,
-    /// Whether servers reuse results. Queries repeat, so with `on` the warm times are no measure of computing.
+    /// Whether servers cache query results. Every round repeats the same queries, so with `on` the warm rounds measure the
+    /// result cache instead of query execution.
     #[arg(long, value_enum, default_value = "off")]
     pub reuse: Reuse,
-    /// A directory with the same tables, for the sides that read local files. If plain `DataFusion` is a side, it reads them too, as
-    /// one more side.
+    /// A directory with a copy of the tables, for the engines that read local files. If plain `DataFusion` is among the
+    /// engines, it is also measured on this copy.
     #[arg(long, value_name = "DIRECTORY")]
     pub local: Option<String>,
     #[command(flatten)]
     pub peers: PeerOptions,
-    /// Servers of each cache, as a cluster. Over Flight SQL they are asked in turn.
+    /// Number of servers in each Flightcache cluster. Flight SQL queries are sent to the servers in turn.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub servers: u16,
     /// Capacity of each server's cache.
@@ -110,16 +113,17 @@ pub struct Options {
     /// Memory of each server for SQL [default: 1GiB, and a server program's own default].
     #[arg(long)]
     pub sql_memory: Option<ByteSize>,
-    /// Statements that read more of a table than this run on all servers.
+    /// A statement runs on all servers if it reads more than this many bytes of one table. Otherwise it runs on one server.
     #[arg(long, default_value = "128MiB")]
     pub sql_one_node: ByteSize,
     /// At the end, run all queries once more, and kill one of the servers meanwhile.
     #[arg(long)]
     pub kill: bool,
-    /// Staleness bound of what servers read.
+    /// How stale the servers' cached data may be.
     #[arg(long, default_value = "ttl=60s")]
     pub freshness: Freshness,
-    /// Rounds of all queries, after a first one on empty caches, which is shown as cold, and a warm-up.
+    /// Number of timed rounds of all queries on warm caches. Two extra rounds come first: one on empty caches (reported as
+    /// cold), and one warm-up.
     #[arg(long, default_value_t = 3)]
     pub rounds: u16,
     /// After the rounds, measure statements per second with this many concurrent connections, and with one. Applies to servers
@@ -143,7 +147,7 @@ impl Options {
 /// The format of the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// The files as they are.
+    /// Plain Parquet files, without table metadata.
     Parquet,
     /// Iceberg, format version 2, with position deletes.
     Iceberg,

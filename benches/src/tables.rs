@@ -34,22 +34,22 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 /// Number of untimed rounds before the warm rounds. They are needed because chunks are encoded on their second use.
 const WARM_UP_ROUNDS: u16 = 3;
 
-/// The table's shape, and how it is measured.
+/// Arguments of the `tables` command, which measures query planning on an Iceberg or Delta table with many files.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// The table's format.
     #[arg(long, value_enum)]
     pub format: TableFormat,
-    /// Data files, each with 10 rows and 20 columns.
+    /// Number of data files in the table. Each has 10 rows and 20 columns.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub files: u32,
-    /// Partitions, one for each day.
+    /// Number of partitions in the table, which is partitioned by day.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     pub partitions: u32,
-    /// Commits that append the files in the order of their days. Each adds one Iceberg manifest or one file to the Delta log.
+    /// Number of commits that build the table, oldest day first. Each adds one Iceberg manifest or one file to the Delta log.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     pub commits: u32,
-    /// Warm rounds; medians are shown.
+    /// Number of times that each measurement is repeated on a warm cache; medians are shown.
     #[arg(long, default_value_t = 21, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
     /// The simulated latency and bandwidth of the store.

@@ -34,32 +34,32 @@ use self::tables::{Kind, Table};
 use crate::output::{self, Output};
 use crate::server_program::ServerProgram;
 
-/// What is measured: whole tables over the loopback, unless something else is named.
+/// Arguments of the `wire` command. By default, it measures reads of whole tables over the loopback interface.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Generated tables.
+    /// The kinds of tables to generate and measure.
     #[arg(long, value_name = "KIND", value_delimiter = ',', default_value = "numeric,string,mixed")]
     data: Vec<Kind>,
     /// Number of rows in each generated table. The default fills 256 MiB as Arrow.
     #[arg(long)]
     rows: Option<usize>,
-    /// lineitem of TPC-H as a Parquet file, measured as well.
+    /// A Parquet file with the TPC-H table lineitem, to measure in addition to the generated tables.
     #[arg(long, value_name = "FILE")]
     lineitem: Option<PathBuf>,
     /// Number of rows per batch for the servers other than Flightcache.
     #[arg(long, value_delimiter = ',', default_value = "8192,65536")]
     batch_rows: Vec<usize>,
-    /// Rounds in which each side has its turn; medians are shown.
+    /// Number of times that each pair of server and client is measured; medians are shown.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Bytes that each side reads in a round. The table is read repeatedly to reach this amount.
+    /// Bytes that each client reads in a round. The table is read repeatedly to reach this amount.
     #[arg(long, default_value = "1GiB")]
     bytes: ByteSize,
-    /// Python with pyarrow; without it `$FLIGHTCACHE_VENV/bin/python`, or python3.
+    /// Python interpreter that has pyarrow. The default is `$FLIGHTCACHE_VENV/bin/python`, or else python3.
     #[arg(long, value_name = "PROGRAM")]
     python: Option<PathBuf>,
-    /// Serve with this `flightcache` or `flightcache-server` program instead of this one. Only the sides that end in pyarrow are then
-    /// measured, since the others would measure this program.
+    /// Use this `flightcache` or `flightcache-server` program instead of the benchmark's built-in server. Only pyarrow clients
+    /// are then measured, because the Rust clients belong to the benchmark's own build.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["small", "rss", "link"])]
     server_program: Option<ServerProgram>,
     /// Measure reads of whole tables, even if another measurement is selected.

@@ -115,7 +115,7 @@ enum Command {
     Serve(Box<Flags>),
     /// Check a server's configuration without starting it. Prints one line for each problem, and exits 1 if there is any.
     Check {
-        /// Say for each folder at or below this URL why it is, or is not, a discovered table.
+        /// For each folder at or below this URL, explain why table discovery does or does not treat it as a table.
         #[arg(long, value_name = "URL")]
         folder: Option<String>,
         #[command(flatten)]
@@ -226,7 +226,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Show your running SQL statements on all nodes. With the right to manage, show everyone's.
+    /// Show your running SQL statements on all nodes. If you have the right to manage the server, show those of all users.
     Statements {
         /// Cancel the statement with this id. The first characters are enough.
         #[arg(long, value_name = "ID")]

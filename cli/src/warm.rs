@@ -20,7 +20,8 @@ use crate::terminal::{print_json, print_line};
 pub(crate) struct WarmArgs {
     #[command(flatten)]
     pub(crate) scan: ScanArgs,
-    /// Create a rule that keeps the table cached as it changes. It replaces a created rule of the same name.
+    /// Create a rule that keeps the table cached as it changes. If a rule was already created under the same name, it is
+    /// replaced.
     #[arg(long, conflicts_with = "limit", group = "rules")]
     follow: bool,
     /// Protect the data that the rule loads from eviction.

@@ -188,7 +188,7 @@ impl Cache {
         Ok(shards.into_iter().map(|shard| Shard::new(Arc::clone(&scan.connection), shard)).collect())
     }
 
-    /// Restores a shard from the plan in its pickle.
+    /// Restores a pickled `Shard` (one part of a table's rows) from its saved scan plan.
     #[pyo3(name = "_shard")]
     fn pickled_shard(&self, plan: &Bound<'_, PyAny>) -> PyResult<Shard> {
         Ok(Shard::new(self.open(plan.py())?.0, from_objects("shard", plan)?))
@@ -405,7 +405,8 @@ impl Cache {
         Rows::of_scan(py, self.scan_of(py, text, arguments)?)
     }
 
-    /// Plans a scan and returns its serialized shares, which other processes can read.
+    /// Plans a scan and splits it into parts, called shares. Returns each share serialized, so that another process can read
+    /// its rows.
     #[pyo3(name = "_shares", signature = (url, columns, *, filter = None, version = None, timestamp = None))]
     fn plan_shares<'py>(
         &self,
@@ -421,7 +422,7 @@ impl Cache {
         Ok(shares.iter().map(|share| PyBytes::new(py, share)).collect())
     }
 
-    /// Opens a stream of the rows of one share.
+    /// Opens a stream of the rows in `share`, which is one serialized part of a scan that `_shares` planned.
     #[pyo3(name = "_read_share")]
     fn read_share(&self, py: Python<'_>, share: &[u8]) -> PyResult<Batches> {
         let stream = self.client(py)?.read_share(share).map_err(|e| exception(py, &e))?;

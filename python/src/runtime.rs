@@ -187,7 +187,8 @@ pub(crate) fn hold_threads() {
     }
 }
 
-/// Resumes the parent's threads after a fork. A child has none of these threads, and must not wait for their locks.
+/// Resumes the threads that were paused for a fork. In the child process, the threads do not exist, so their wake-up events are
+/// leaked instead. Setting an event there could block forever on its lock.
 #[pyfunction(name = "_release_threads")]
 pub(crate) fn release_threads(is_child: bool) {
     let holds = std::mem::take(&mut *lock(&HOLDS));

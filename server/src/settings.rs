@@ -62,7 +62,7 @@ const DRAIN_DELAY: Duration = Duration::from_secs(5);
 /// The timeout that stands for no limit. It is small enough to be added to an `Instant` without overflow.
 const NO_SQL_TIMEOUT: Duration = Duration::from_hours(24 * 365 * 10);
 
-/// Everything that can be set. Field names are the keys of the TOML file.
+/// The server's settings. Field names are the keys of the TOML file.
 #[derive(Clone, Debug, Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[expect(clippy::struct_excessive_bools, reason = "they are switches")]
@@ -328,12 +328,12 @@ pub struct Settings {
     #[arg(long = "source", env = "FLIGHTCACHE_SOURCE", value_name = "URL", num_args = 1..)]
     #[serde(rename = "source", skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<SourceSettings>,
-    /// Tables: names, and the URLs they stand for, or the texts of their [`TableDefinition`](crate::table::TableDefinition)s. The
-    /// views of `[views]` are here too, as the texts of their definitions.
+    /// Maps each table name to its URL, or to its [`TableDefinition`](crate::table::TableDefinition) as text. Also maps each
+    /// view in the `[views]` section to its definition as text.
     #[arg(skip)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty", with = "tables")]
     pub tables: BTreeMap<String, String>,
-    /// Rules that keep tables warm.
+    /// Rules that keep tables cached as their files change.
     #[arg(skip)]
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "warm::deserialize")]
     pub warm: Vec<WarmRule>,
@@ -341,7 +341,7 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(rename = "catalog", skip_serializing_if = "Vec::is_empty")]
     pub catalogs: Vec<CatalogSettings>,
-    /// What the object store charges, for the page on the admin port.
+    /// The object store's prices, used for the cost estimates on the admin web page.
     #[arg(skip)]
     pub prices: Prices,
     /// Allow anyone who reaches the server to do everything. To listen beyond this host, set this or an `[access]` section in the
@@ -386,7 +386,7 @@ impl From<&str> for SourceSettings {
     }
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {

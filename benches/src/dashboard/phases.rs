@@ -28,18 +28,18 @@ const FIRST_WITHOUT_BYTES: i64 = 8_000;
 pub(super) const ONE_VIEWER: &str = "1 viewer";
 pub(super) const NOTHING_REPEATS: &str = "nothing repeats";
 
-/// A part of a run.
+/// A phase of the dashboard benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Phase {
-    /// Refreshes for one viewer, each after a new file.
+    /// One viewer refreshes the dashboard repeatedly. A file is appended to the table before each refresh.
     OneViewer,
-    /// One refresh after the newest files were merged.
+    /// One viewer refreshes the dashboard after the table's newest files were merged.
     Compaction,
-    /// One refresh for many viewers at once.
+    /// Many viewers refresh the dashboard at the same time.
     Viewers,
-    /// Statements that repeat nothing. It needs the sides reuse-on and reuse-off.
+    /// Every statement has a unique filter, so no cached result can be reused. Needs both reuse-on and reuse-off in --sides.
     Unrepeated,
-    /// A viewer of six other panels picks filters and drills.
+    /// One viewer changes filters and drills down on a separate dashboard of six panels.
     Clicks,
 }
 

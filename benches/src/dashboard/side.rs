@@ -33,14 +33,15 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const MIN_WARM_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_WARM_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A way to run the panels.
+/// An engine configuration that runs the dashboard's queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SideKind {
-    /// A server that reuses results, over Flight SQL.
+    /// A Flightcache server with result caching on, queried over Flight SQL.
     ReuseOn,
-    /// A server that computes everything.
+    /// A Flightcache server with result caching off.
     ReuseOff,
-    /// A server that reuses results, and follows the tables with warm rules. So it lists and loads a new file before the refresh.
+    /// A Flightcache server with result caching on. It also watches the tables, and loads each new file before the dashboard is
+    /// refreshed.
     WarmRule,
     /// `DuckDB` over S3, with all its caches. It is left out if the Python lacks duckdb, duckdb-extension-httpfs or pyarrow.
     Duckdb,

@@ -13,10 +13,10 @@ use crate::process::Process;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// What the process is told.
+/// Arguments of the server process that the `restart` benchmark starts and kills.
 #[derive(Args, Debug)]
 pub struct ServerOptions {
-    /// Where the data lies.
+    /// Directory or URL of the data files to serve.
     #[arg(long)]
     data: String,
     #[command(flatten)]

@@ -14,14 +14,14 @@ use crate::replay::whole_file::WholeFilesOnDisk;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// A cache to kill.
+/// A kind of cache that the benchmark kills and restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum RestartSide {
     /// The server with a disk tier.
     Disk,
-    /// The server without one.
+    /// The server with an in-memory cache only.
     NoDisk,
-    /// Whole files on local disk, which their reader decodes.
+    /// A cache of whole Parquet files on local disk. The client decodes the files.
     WholeFiles,
     /// Whole files in a cache of the crate `foyer`.
     #[cfg(feature = "foyer")]

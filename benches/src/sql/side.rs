@@ -39,7 +39,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 pub enum QueryPath {
     /// `DataFusion` that reads Parquet from the store.
     Plain,
-    /// `DataFusion` over tables of the client library, with its rules.
+    /// `DataFusion` that reads through the cache, using the client library's table providers and optimizer rules.
     Provider,
     /// `DataFusion` over Parquet in the store, with an optimizer rule that reroutes its scans through the cache.
     Rule,

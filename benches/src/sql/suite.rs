@@ -7,18 +7,18 @@ use datafusion::sql::parser::DFParser;
 
 use super::script::{self, Statement};
 
-/// Queries over tables of one kind.
+/// A suite of benchmark queries, and the tables that they read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Suite {
-    /// 22 queries over 8 tables, as `tpchgen-cli parquet` makes them.
+    /// The 22 queries of TPC-H, over the 8 tables that `tpchgen-cli parquet` generates.
     Tpch,
-    /// The table `hits`: the queries of --query-file, or else Flightcache's own queries of web analytics.
+    /// Web analytics queries over the table `hits`. Flightcache's own queries are used unless --query-file is given.
     Clickbench,
-    /// Windows, sorts, many groups, joins and short statements over page views, as `generate --suite events` makes them.
+    /// Window functions, sorts, large aggregations, joins and short statements, over the tables of `generate --suite events`.
     Events,
     /// The group-by and join tasks of H2O.ai's benchmark, over the tables of `generate --suite h2o`.
     H2o,
-    /// Statements of many kinds that are drawn from --seed, over the tables of `generate --suite sweep`.
+    /// Statements of many kinds, generated at random from --seed, over the tables of `generate --suite sweep`.
     Sweep,
 }
 

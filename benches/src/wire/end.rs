@@ -11,7 +11,7 @@ use flightcache_server::{Server, Settings};
 use super::process::{ReadRequest, ReadResult, ServerReady};
 use super::{arrow_rs, raw, reader, tables, tls};
 
-/// Which end.
+/// Arguments that select the server or reader to run in a child process of the `wire` benchmark.
 #[derive(Args, Debug)]
 pub struct EndOptions {
     #[command(subcommand)]
@@ -20,31 +20,31 @@ pub struct EndOptions {
 
 #[derive(Debug, Subcommand)]
 enum EndCommand {
-    /// Our server.
+    /// Run a Flightcache server.
     Flightcache {
         #[arg(long)]
         listen: IpAddr,
-        /// Directory with a certificate: serve within TLS.
+        /// Serve over TLS, with the certificate in this directory.
         #[arg(long)]
         tls: Option<PathBuf>,
-        /// Where the tables lie.
+        /// The directories that contain the tables to serve.
         directories: Vec<PathBuf>,
     },
-    /// tonic's server with `FlightDataEncoder`.
+    /// Run a baseline Flight server, built from tonic and arrow-flight's `FlightDataEncoder`.
     ArrowRs {
         #[arg(long)]
         listen: IpAddr,
-        /// Arrow IPC, the name of each being its ticket.
+        /// The Arrow IPC files to serve. A client requests a file by sending its name as the Flight ticket.
         files: Vec<PathBuf>,
     },
-    /// Bytes over TCP.
+    /// Run a baseline server that sends raw bytes over TCP.
     Raw {
         #[arg(long)]
         listen: IpAddr,
         #[arg(long)]
         bytes: u64,
     },
-    /// Reads what it is told to.
+    /// Run a client that takes read requests from standard input and prints their results, both as JSON lines.
     Reader { kind: reader::Kind },
 }
 

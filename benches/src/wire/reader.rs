@@ -26,18 +26,18 @@ const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Who reads.
+/// The client implementation that reads from the server in the benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Kind {
-    /// Our client.
+    /// Flightcache's Rust client.
     Flightcache,
-    /// Flightcache's client, which requests all rows of a small object at a time over one `DoExchange` stream.
+    /// Flightcache's client, sending all requests over one `DoExchange` stream. Each request reads all rows of a small object.
     Exchange,
-    /// Only the receiving and decoding code of Flightcache's client, which accepts the tickets of any server.
+    /// Only the receiving and decoding code of Flightcache's client. It can read from any Flight server.
     Receiver,
     /// arrow-flight's client.
     ArrowRs,
-    /// Bytes over TCP.
+    /// A baseline client that reads raw bytes over TCP.
     Raw,
 }
 

@@ -32,16 +32,16 @@ const BYTES: usize = 256 << 20;
 /// The server's cache capacity, which is large enough for all tables.
 pub(super) const CAPACITY: ByteSize = ByteSize::gib(8);
 
-/// A table that is generated.
+/// A kind of generated table, defined by its column types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Kind {
-    /// 16 columns, every other one of integers, every other one of floats.
+    /// 16 columns that alternate between integers and floats.
     Numeric,
     /// 16 columns that no encoding shrinks: one of 32-bit integers, the others of floats.
     Incompressible,
     /// 4 columns of strings.
     String,
-    /// Numbers, strings, times and truth values, some of them null.
+    /// Columns of numbers, strings, times and booleans, with some null values.
     Mixed,
 }
 

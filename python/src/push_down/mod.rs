@@ -38,7 +38,7 @@ use crate::table::{self, Table};
 /// The size of the stack on which a plan is decoded. The decoder recurses with large frames, up to protobuf's limit of nesting.
 const DECODER_STACK_BYTES: usize = 64 << 20;
 
-/// Receives one plan from a session of the `datafusion` package.
+/// Imports one logical plan from a session of the Python `datafusion` package, to run it on this module's own engine.
 #[pyclass(frozen, module = "flightcache")]
 pub(crate) struct PlanReceiver {
     /// A session with the user's settings, DataFusion's defaults and the rules for cached tables.
@@ -72,8 +72,9 @@ impl PlanReceiver {
         PyCapsule::new_with_value(py, codec, c"datafusion_logical_extension_codec")
     }
 
-    /// Decodes a plan that `encoder` has encoded with this codec, and whose result has `schema`. Returns the result as a table,
-    /// and the encoded expressions that give the table's columns their original names and qualifiers.
+    /// Decodes the logical plan in `bytes`, which the session `encoder` serialized with this receiver's codec. `schema` is the
+    /// plan's output schema. Returns a table that runs the plan, and one encoded alias expression per column. The aliases
+    /// restore the columns' original names and qualifiers.
     fn receive(&self, bytes: &[u8], encoder: &Bound<'_, PyAny>, schema: &Bound<'_, PyAny>) -> PyResult<(Table, Vec<Vec<u8>>)> {
         let py = encoder.py();
         let schema = import_schema(schema)?;
@@ -97,7 +98,8 @@ impl PlanReceiver {
         wait(py, Box::pin(async { receive.await.map_err(|e| of_query(&e)) }))
     }
 
-    /// Releases the tables and functions that the codec holds. Its tables refer back to the codec, so dropping is not enough.
+    /// Releases the tables and functions that the codec holds. The tables refer back to the codec, and this reference cycle
+    /// would otherwise leak them.
     fn close(&self) {
         self.codec.clear();
     }
