@@ -106,16 +106,17 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn a_chunk_with_many_concurrent_readers_is_encoded_for_them_once() {
+async fn the_third_reader_of_parquet_pages_waits_until_they_are_encoded() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
     let store = &tiers.engine.store;
     let is_encoded = |chunks: &[PinnedChunk]| matches!(*chunks[0], flightcache_piece::Chunk::Pieces(_));
-    let mut first = tiers.read(1).await;
-    store.encode_if_shared(&tiers.group, &[0], &mut first).await;
-    assert!(!is_encoded(&first));
+    let mut chunks = tiers.read(1).await;
     tiers.read(2).await;
-    let mut readers = vec![first; 8];
-    let [one, other, ..] = &mut readers[..] else { unreachable!() };
+    for _ in 0..2 {
+        store.encode_if_shared(&tiers.group, &[0], &mut chunks).await;
+        assert!(!is_encoded(&chunks));
+    }
+    let [one, other] = &mut [chunks.clone(), chunks];
     tokio::join!(store.encode_if_shared(&tiers.group, &[0], one), store.encode_if_shared(&tiers.group, &[0], other));
     assert!(is_encoded(one) && is_encoded(other));
     assert_eq!(store.metrics().encoded_chunks.get(), 1);

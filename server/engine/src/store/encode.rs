@@ -38,8 +38,8 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 const DELAY_STEP: Duration = Duration::from_millis(5);
 /// Number of cores that a scan keeps busy: one decodes, and one sends.
 const CORES_PER_SCAN: usize = 2;
-/// Minimum number of concurrent readers of a chunk for which encoding it once costs less than decoding it for each reader.
-const MIN_CONCURRENT_READERS: usize = 4;
+/// Number of requests that receive a chunk as Parquet pages before the next request waits for the chunk to be encoded.
+const MAX_PARQUET_READERS: u32 = 2;
 
 /// Maximum number of chunks on disk that wait to be encoded. A chunk that finds the queue full is queued by a later read.
 const MAX_QUEUED: usize = 1_024;
@@ -125,11 +125,13 @@ impl Store {
         }))
     }
 
-    /// Encodes `chunks` immediately if many requests are reading them, and replaces each chunk by its encoded form if that is
-    /// cached. `columns` holds the file column of each chunk. The encoding continues if the caller is cancelled.
+    /// Counts a request that is about to receive `chunks`. If several requests have already received them as Parquet pages, encodes
+    /// them immediately and replaces them by their encoded form, so that a burst of requests decodes the pages only once.
+    ///
+    /// `columns` holds the file column of each chunk. The encoding continues if the caller is cancelled.
     pub(crate) async fn encode_if_shared(self: &Arc<Self>, group: &RowGroupRef, columns: &[usize], chunks: &mut [PinnedChunk]) {
-        // Count the readers by the reference count. The comparison is `>` because one reference belongs to the cache itself.
-        let is_shared = chunks.iter().any(|PinnedChunk(entry)| Arc::strong_count(entry) > MIN_CONCURRENT_READERS);
+        let earlier_readers = chunks.iter().map(|PinnedChunk(entry)| entry.readers.fetch_add(1, Ordering::Relaxed)).max();
+        let is_shared = earlier_readers >= Some(MAX_PARQUET_READERS);
         let Some(object) = group.footer.id.as_ref().filter(|_| is_shared) else { return };
         let mut tasks = Vec::new();
         for (&column, PinnedChunk(entry)) in columns.iter().zip(&*chunks) {

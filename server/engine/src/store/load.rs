@@ -40,6 +40,7 @@ impl ResidentChunk {
             is_reused: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
             awaits_encoding: AtomicBool::new(false),
+            readers: AtomicU32::new(0),
             encoding: tokio::sync::Mutex::new(()),
             stays_parquet: AtomicBool::new(false),
             growth_bytes: 0.into(),

@@ -128,6 +128,8 @@ pub(crate) struct ResidentChunk {
     is_settled: AtomicBool,
     /// Whether encoding is scheduled, and no task has begun it yet.
     awaits_encoding: AtomicBool,
+    /// Number of requests that [`Store::encode_if_shared`] has counted for this chunk.
+    readers: AtomicU32,
     /// Locked while the chunk is being encoded. Only spawned tasks take this lock, so a paused or cancelled request never holds it.
     encoding: tokio::sync::Mutex<()>,
     /// Whether the chunk permanently keeps its Parquet pages, because encoding failed or would make it too large.
