@@ -29,7 +29,7 @@ use crate::{Batches, Expr, Plan};
 const MIN_ROWS: usize = 128 << 10;
 const CHECK_FACTOR: usize = 8;
 /// Maximum size of the rows that all partitions buffer together, in bytes.
-const MAX_BYTES: usize = 512 << 20;
+const MAX_BYTES: usize = 2 << 30;
 
 /// The state that the partitions share. Its lock is held only to read or change these fields.
 #[derive(Default)]
