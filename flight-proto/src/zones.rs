@@ -67,7 +67,8 @@ impl Zones {
     }
 }
 
-/// What a server adds to its [`SlotMapAnswer`] if any node has a zone. Older clients ignore it, and use the server's own map.
+/// The fields that a server adds to its [`SlotMapAnswer`] if any node has a zone. Older clients ignore these fields,
+/// and use the server's own map.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ZoneFields {
     /// The server's zone.

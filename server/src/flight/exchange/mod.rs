@@ -218,7 +218,7 @@ impl Exchange {
             let may_take = outstanding < MAX_OUTSTANDING
                 && rows < MAX_OUTSTANDING_ROWS
                 // Unparsed input counts towards this limit, and would stall the stream forever if it reached the limit alone.
-                // That cannot happen: it is at most one message plus one network read.
+                // Unparsed input stays below the limit, because it is at most one message plus one network read.
                 && self.request_budget.used() < MAX_OUTSTANDING_BYTES;
             if self.is_stopping || !may_take {
                 return Ok(false);

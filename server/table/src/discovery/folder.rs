@@ -74,7 +74,7 @@ pub(super) struct Folder {
     pub(super) gap: Option<String>,
 }
 
-/// What table discovery has learned from listing the objects in a folder's partition subfolders.
+/// The results of listing the objects in a folder's partition subfolders.
 #[derive(Default)]
 pub(super) struct Partitions {
     pub(super) evidence: Evidence,

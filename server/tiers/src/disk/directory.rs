@@ -144,7 +144,7 @@ impl Directory {
         }
         segments.sort_unstable();
         // New records need higher numbers than any existing or invalidated record. Numbering starts at `next_segment << 32`.
-        // That is high enough, because no earlier process has assigned as many as 2^32 numbers.
+        // This starting number is high enough, because no earlier process has assigned as many as 2^32 numbers.
         let after_forgotten = forgotten.end().div_ceil(1 << 32).min(u32::MAX.into()) as u32;
         let next_segment = segments.last().map_or(0, |(number, _)| number + 1).max(after_forgotten);
         let next_record = u64::from(next_segment) << 32;

@@ -100,8 +100,8 @@ impl Ledger {
         times.sort_unstable_by(|a, b| b.cmp(a));
         self.floor = self.floor.max(times.get(MAX_RUNS).copied().unwrap_or_default());
         self.seen.retain(|_, at| *at > self.floor);
-        // Of identical revocations by one server process, keep only the latest. A replica that has seen the latest has also seen
-        // the earlier ones.
+        // If one server process has made the same revocation several times, keep only the latest. A replica that has seen
+        // the latest has also seen the earlier ones.
         let mut kept = BTreeSet::new();
         let latest = self.revoked.into_iter().rev().filter(|Entry(_, run, kind, role)| kept.insert((*run, *kind, role.clone())));
         self.revoked = latest.take(MAX_REVOCATIONS).collect();
