@@ -244,7 +244,7 @@ enum Command {
         #[arg(default_value = "NAME")]
         name: String,
     },
-    /// Move a node's share of the cache to the other nodes. It keeps serving until you stop it.
+    /// Move a node's share of the cache to the other nodes. The node keeps serving until you stop it.
     Drain {
         /// The node's id. The first characters are enough.
         node: String,
@@ -265,7 +265,7 @@ fn transfer() -> impl TypedValueParser<Value = Transfer> {
 
 #[derive(Args)]
 struct OutputArgs {
-    /// The output format. By default, the extension of the output file decides; otherwise it is a table.
+    /// The output format. By default, it follows from the extension of the output file. Without a file, the default is table.
     #[arg(long, value_enum)]
     format: Option<Format>,
     /// Write to this file instead of standard output. Its extension may be .parquet, .csv, .json, .arrow or .txt.
@@ -289,7 +289,7 @@ struct TableArgs {
     /// A Delta version, or an Iceberg snapshot id, tag or branch.
     #[arg(long, allow_negative_numbers = true)]
     version: Option<String>,
-    /// Use an Iceberg or Delta table as it was at this time, such as "2026-12-01 00:00:00". The default zone is UTC.
+    /// Use an Iceberg or Delta table as it was at this time, such as "2026-12-01 00:00:00". The default time zone is UTC.
     #[arg(long, conflicts_with = "version")]
     timestamp: Option<String>,
 }

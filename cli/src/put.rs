@@ -24,7 +24,7 @@ pub(crate) struct PutArgs {
     file: std::path::PathBuf,
     /// `scratch://NAME`, or an object under a writable prefix. To append in the object store, give a prefix that ends in /.
     url: String,
-    /// If the URL already has data, replace overwrites it, append adds to it, and create fails.
+    /// What to do if the URL already has data: "replace" overwrites the data, "append" adds to it, and "create" fails.
     #[arg(long, default_value = "replace")]
     mode: PutMode,
     /// How long a scratch dataset lives, such as 90m or 2d.

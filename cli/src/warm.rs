@@ -36,7 +36,8 @@ pub(crate) struct WarmArgs {
     /// Remove a rule that --follow created, and unpin its data. Give the rule's name in place of the URL.
     #[arg(long, conflicts_with_all = ["columns", "filter", "limit"], group = "rules")]
     unfollow: bool,
-    /// List the rules. Each shows how much of its table is cached, how far behind it is, and any error.
+    /// List the warm rules. For each rule, show how much of its table is cached, how far the cache lags behind the table, and any
+    /// error.
     #[arg(long, conflicts_with_all = ["url", "columns", "filter", "limit", "version", "timestamp"], group = "rules")]
     list: bool,
     /// Print rules as JSON.

@@ -79,8 +79,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_POSTGRES", value_name = "ADDR", value_parser = values::address_or_port)]
     #[serde(with = "keys::address_or_port")]
     pub postgres: Option<SocketAddr>,
-    /// Maximum connections on each port, and on the Unix socket. Further ones wait, except on the --postgres port, which refuses
-    /// them.
+    /// Maximum connections on each port, and on the Unix socket. Additional connections wait, except on the --postgres port,
+    /// which refuses them.
     #[arg(long, env = "FLIGHTCACHE_CONNECTIONS", value_name = "N")]
     pub connections: usize,
     /// Time limit for a new connection to send the HTTP/2 preface. On the admin port, it limits sending the request and reading
@@ -93,7 +93,7 @@ pub struct Settings {
     #[serde(with = "keys::duration")]
     pub reader_timeout: Duration,
     /// Memory for requests in flight (tickets, templates and messages), in addition to the cache. One connection may use at most
-    /// a quarter. Each also has 64 KiB of its own, so that small requests succeed whatever others send.
+    /// a quarter. Each connection also has 64 KiB of its own, so that its small requests succeed whatever other connections send.
     #[arg(skip)]
     #[serde(with = "keys::memory_size")]
     pub request_memory: ByteSize,
@@ -101,15 +101,15 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_ADMIN", value_name = "ADDR", value_parser = values::address_or_port)]
     #[serde(with = "keys::address_or_port")]
     pub admin: SocketAddr,
-    /// Host address of the Flight and admin ports if `listen` is not set. It applies only with `[access]` or `open`. The
-    /// container image sets it to 0.0.0.0.
+    /// IP address on which the Flight and admin ports listen if `listen` is not set. It applies only if `[access]` or `open` is
+    /// set. The container image sets it to 0.0.0.0.
     #[arg(long, env = "FLIGHTCACHE_DEFAULT_HOST", value_name = "IP")]
     pub default_host: Option<IpAddr>,
     /// Flight address that clients and other nodes are told to use, such as `grpc+tcp://cache-0.example:50051` [default: the
     /// listen address, unless that is a wildcard].
     #[arg(long, env = "FLIGHTCACHE_ADVERTISE", value_name = "URI")]
     pub advertise: Option<String>,
-    /// Memory for the cache, such as 4GiB, or 50% of what this process may use.
+    /// Memory for the cache, as a size such as 4GiB, or as a share of this process's memory limit such as 50%.
     #[arg(long, env = "FLIGHTCACHE_CAPACITY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub capacity: ByteSize,
@@ -130,8 +130,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_DISK_WRITE_LIMIT", value_name = "BYTES", value_parser = values::write_limit)]
     #[serde(with = "keys::write_limit")]
     pub disk_write_limit: WriteLimit,
-    /// Whether the disks and the data directory outlive the server. If so, SIGTERM counts as a restart, and moves no cached data
-    /// to other nodes [default: on].
+    /// Whether the disks and the data directory outlive the server. If on, the server treats SIGTERM as a restart, and does not
+    /// move its cached data to other nodes [default: on].
     #[arg(long, env = "FLIGHTCACHE_DISK_PERSISTENT", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub disk_persistent: bool,
@@ -154,7 +154,7 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_DISK_PIN_SHARE", value_name = "0..0.5", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub disk_pin_share: f64,
-    /// Bytes a second that this node loads for all warm rules together.
+    /// Maximum bytes per second that this node loads for all warm rules together.
     #[arg(long, env = "FLIGHTCACHE_WARM_RATE", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub warm_rate: ByteSize,
@@ -162,23 +162,24 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_REUSE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub reuse: bool,
-    /// How stale cached data may be: a time such as 60s, `always` to check the store on each request, or `immutable`. A source
-    /// can set its own.
+    /// How stale cached data may be: a time such as 60s, `always` to check the store on each request, or `immutable`. A source's
+    /// own `freshness` setting overrides this flag.
     #[arg(long, env = "FLIGHTCACHE_FRESHNESS", value_name = "BOUND")]
     #[serde(with = "keys::freshness")]
     pub freshness: Freshness,
     /// Maximum concurrent requests to object stores.
     #[arg(long, env = "FLIGHTCACHE_STORE_REQUESTS", value_name = "N")]
     pub store_requests: usize,
-    /// How long an object store may stay silent during a request, such as 30s. A body that keeps arriving never times out.
+    /// How long a request to an object store may receive no data before it times out, such as 30s. A response that keeps arriving
+    /// never times out.
     #[arg(long, env = "FLIGHTCACHE_STORE_TIMEOUT", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub store_timeout: Duration,
-    /// Times a failed request to an object store is sent again, with jittered exponential backoff.
+    /// Maximum number of retries of a failed request to an object store, with jittered exponential backoff.
     #[arg(long, env = "FLIGHTCACHE_STORE_RETRIES", value_name = "N")]
     pub store_retries: usize,
     /// While a store is down, serve cached data for this long past its freshness limit, such as 10m, and mark responses as stale.
-    /// A source's own `stale_if_error` wins [default: 0, off].
+    /// A source's own `stale_if_error` setting overrides this flag [default: 0, off].
     #[arg(long, env = "FLIGHTCACHE_STALE_IF_ERROR", value_name = "DURATION", value_parser = values::duration_or_off)]
     #[serde(with = "keys::duration_or_off")]
     pub stale_if_error: Duration,
@@ -190,10 +191,11 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_MEMORY_WAIT", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub memory_wait: Duration,
-    /// Maximum concurrent SQL statements. Further ones wait for up to --memory-wait.
+    /// Maximum concurrent SQL statements. Additional statements wait for up to --memory-wait.
     #[arg(long, env = "FLIGHTCACHE_SQL_STATEMENTS", value_name = "N")]
     pub sql_statements: usize,
-    /// How long a SQL statement may run, including the time that its client takes to read, such as 10m; 0 for no limit.
+    /// How long a SQL statement may run, including the time that its client takes to read the result, such as 10m; 0 for no
+    /// limit.
     #[arg(long, env = "FLIGHTCACHE_SQL_TIMEOUT", value_name = "DURATION", value_parser = values::duration_or_off)]
     #[serde(with = "keys::duration_or_off")]
     pub sql_timeout: Duration,
@@ -202,17 +204,19 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SQL_UNWIND", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub sql_unwind: bool,
-    /// Memory for the sorts, joins and aggregates of all SQL statements, beyond the cache. Larger ones spill to disk [default:
-    /// half of the host's or cgroup's memory, after subtracting capacity, reserve and scratch datasets; at least 512 MiB].
+    /// Memory for the sorts, joins and aggregates of all SQL statements, in addition to the cache. Operations that do not fit
+    /// spill to disk [default: half of the host's or cgroup's memory, after subtracting capacity, reserve and scratch datasets;
+    /// at least 512 MiB].
     #[arg(long, env = "FLIGHTCACHE_SQL_MEMORY", value_name = "BYTES", value_parser = values::memory_size)]
     #[serde(with = "keys::memory_size")]
     pub sql_memory: ByteSize,
-    /// In a cluster, a statement runs on all nodes if one of its scans is expected to return more than this, measured as Arrow,
-    /// after filters and partial aggregates. Otherwise it runs on one node. With 1 byte, every statement runs on all nodes.
+    /// In a cluster, a statement runs on all nodes if one of its scans is expected to return more than this many bytes of Arrow
+    /// data, after filters and partial aggregates. Otherwise it runs on one node. If set to 1B, every statement runs on all
+    /// nodes.
     #[arg(long, env = "FLIGHTCACHE_SQL_ONE_NODE", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub sql_one_node: ByteSize,
-    /// Bytes that all running SQL statements together may spill to disk; 0 for none.
+    /// Maximum bytes that all running SQL statements together may spill to disk; 0 disables spilling.
     #[arg(long, env = "FLIGHTCACHE_SQL_SPILL", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub sql_spill: ByteSize,
@@ -228,14 +232,15 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_DRAIN_DELAY", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub drain_delay: Option<Duration>,
-    /// Record each request's reads, for replay, in this file, which must be new or empty.
+    /// Record an access trace in this file, so that the reads of each request can be replayed. The file must be new or empty.
     #[arg(long, env = "FLIGHTCACHE_RECORD", value_name = "FILE")]
     pub record: Option<PathBuf>,
     /// Export spans over OTLP/gRPC to this OpenTelemetry collector, such as `http://collector:4317`.
     #[arg(long, env = "FLIGHTCACHE_OTLP", value_name = "URL")]
     pub otlp: Option<String>,
     /// Headers for the collector, such as an API key: `api-key=SECRET,tenant=lake`, with `%2C` for a comma. The variable
-    /// `OTEL_EXPORTER_OTLP_HEADERS` wins over them. There is no flag for it: others on this host can read a command line.
+    /// `OTEL_EXPORTER_OTLP_HEADERS` overrides them. This setting has no flag, because other users of this host can read a command
+    /// line.
     #[arg(skip)]
     pub otlp_headers: Option<String>,
     /// PEM file of the authorities that may sign the collector's certificate [default: those that this system trusts].
@@ -268,18 +273,19 @@ pub struct Settings {
     /// This node's share of the cached data, relative to the other nodes' weights [default: the capacity in MiB].
     #[arg(long, env = "FLIGHTCACHE_WEIGHT", value_name = "N")]
     pub weight: Option<u64>,
-    /// Number of nodes that cache each row group. If nodes differ, the highest value applies.
+    /// Number of nodes that cache each row group. If nodes have different values, the highest applies.
     #[arg(long, env = "FLIGHTCACHE_REPLICAS", value_name = "N")]
     pub replicas: u32,
     /// This node's zone, such as us-east-1a. Each zone caches its own copy [default: none].
     #[arg(long, env = "FLIGHTCACHE_ZONE", value_name = "NAME")]
     pub zone: Option<String>,
-    /// Maximum bytes per second to fetch from other nodes, at least 1MiB. A read that would wait long goes to the store instead
-    /// [default: no limit].
+    /// Maximum bytes per second to fetch from other nodes, at least 1MiB. A read that this limit would delay by more than 2 s
+    /// goes to the object store instead [default: no limit].
     #[arg(long, env = "FLIGHTCACHE_PEER_BANDWIDTH", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub peer_bandwidth: Option<ByteSize>,
-    /// Bytes a second that this node moves to their new owners in the background. A drain is not limited [default: 64MiB].
+    /// Maximum bytes per second of cached data that this node hands over to other nodes when the cluster rebalances. The limit
+    /// does not apply while the node drains [default: 64MiB].
     #[arg(long, env = "FLIGHTCACHE_MOVE_RATE", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub move_rate: ByteSize,
@@ -287,8 +293,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_GOSSIP_INTERVAL", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub gossip_interval: Duration,
-    /// Longest time to detect a crashed node, such as 5s. Detection takes at least a third of it. It must be at least 21 gossip
-    /// intervals.
+    /// Longest time to detect a crashed node, such as 5s. Detection takes at least a third of this time. The value must be at
+    /// least 21 gossip intervals.
     #[arg(long, env = "FLIGHTCACHE_DETECTION_BOUND", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub detection_bound: Duration,
@@ -297,8 +303,8 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_WRITABLE", value_name = "URL", num_args = 1..)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub writable: Vec<String>,
-    /// This node's quota for `scratch://` datasets, such as 16GiB. They are stored in the data directory. Without one, they use
-    /// memory in addition to the cache [default: 0, off].
+    /// This node's quota for `scratch://` datasets, such as 16GiB. They are stored in the data directory. If there is no data
+    /// directory, they use memory in addition to the cache [default: 0, off].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_CAPACITY", value_name = "BYTES", value_parser = values::size_or_off)]
     #[serde(with = "keys::size_or_off")]
     pub scratch_capacity: ByteSize,
@@ -314,12 +320,12 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_DELAY", value_name = "DURATION", value_parser = values::duration)]
     #[serde(with = "keys::duration")]
     pub scratch_repair_delay: Duration,
-    /// After a restart, serve scratch datasets without waiting for another node. Use it only if all others are gone for good
-    /// [default: off].
+    /// After a restart, serve scratch datasets without first synchronizing with another node. Use it only if all other nodes are
+    /// permanently lost, because deleted datasets may reappear [default: off].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_ALONE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub scratch_alone: bool,
-    /// Bytes a second that this node reads to rebuild shards [default: 64MiB].
+    /// Maximum bytes per second that this node reads to rebuild lost shards of scratch datasets [default: 64MiB].
     #[arg(long, env = "FLIGHTCACHE_SCRATCH_REPAIR_RATE", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub scratch_repair_rate: ByteSize,
@@ -344,8 +350,8 @@ pub struct Settings {
     /// The object store's prices, used for the cost estimates on the admin web page.
     #[arg(skip)]
     pub prices: Prices,
-    /// Allow anyone who reaches the server to do everything. To listen beyond this host, set this or an `[access]` section in the
-    /// config file.
+    /// Give full access to anyone who can reach the server. To listen on an address other than loopback, set either this flag or
+    /// an `[access]` section in the config file.
     #[arg(long, env = "FLIGHTCACHE_OPEN", value_name = "BOOL", value_parser = values::boolean)]
     #[arg(action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub open: bool,
@@ -390,10 +396,10 @@ impl From<&str> for SourceSettings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 

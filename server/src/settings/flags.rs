@@ -28,7 +28,7 @@ pub struct Flags {
     #[arg(long)]
     pub print_config: bool,
     /// Find the tables in the sources, and name them by their paths: `shop/orders/` becomes `shop.orders`. A source's own
-    /// `discover` wins [default: off].
+    /// `discover` setting overrides this flag [default: off].
     #[arg(long, env = "FLIGHTCACHE_DISCOVER", value_name = "BOOL", value_parser = switch_or_empty)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     discover: Option<Switch>,
