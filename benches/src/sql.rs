@@ -113,7 +113,8 @@ pub struct Options {
     /// Memory of each server for SQL [default: 1GiB, and a server program's own default].
     #[arg(long)]
     pub sql_memory: Option<ByteSize>,
-    /// A statement runs on all servers if it reads more than this many bytes of one table. Otherwise it runs on one server.
+    /// A statement runs on all servers if one of its scans is expected to return more than this many bytes, after filters and
+    /// partial aggregates. Otherwise it runs on one server.
     #[arg(long, default_value = "128MiB")]
     pub sql_one_node: ByteSize,
     /// At the end, run all queries once more, and kill one of the servers meanwhile.
@@ -343,7 +344,7 @@ fn notes(options: &Options, name: &str, queries: usize) -> Vec<String> {
             if options.servers == 1 {
                 String::new()
             } else {
-                format!(" Statements that read more than {} of a table run on all of them.", options.sql_one_node.display().iec())
+                format!(" A statement runs on all servers if a scan returns more than {}.", options.sql_one_node.display().iec())
             },
         ),
         format!(
