@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  rows (what the tables hold) → lake (their files: appends, a compaction) ─┐
-//!  panels, clicks (statements over a sliding window) ───────────────────────┴→ phases (turns, times) → side (who computes)
+//!  panels, clicks (statements over a sliding window) ───────────────────────┴→ phases (runs, timing) → side (system under test)
 //!                                                                                   └→ compare (two results), headlines (ratios)
 //! ```
 

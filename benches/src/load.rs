@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! arrivals (when each request is due) --> open_loop --ask--> target (connections, the scan, its check)
-//!                                             |  closed_loop, before, finds the rates
+//!                                             |  closed_loop runs first, to choose the request rates
 //!                                             v
-//!                                        tally (latency from when it was due) --> table, report
+//!                                        tally (latency since each request's scheduled time) --> table, report
 //! ```
 //!
 //! A load generator that waits for each response sends fewer requests to a slow server, and so hides how slow the server is

@@ -1,7 +1,7 @@
 //! The `wire` command: measures the cost of serving cached columns against other servers and clients, each in its own process.
 //!
 //! ```text
-//!  wire (asks in turn, reads both ends' CPU) ─ process ┬─ end, server  (flightcache, arrow-rs, raw TCP) ─┐
+//!  wire (runs each pair, measures CPU usage) ─ process ┬─ end, server  (flightcache, arrow-rs, raw TCP) ─┐
 //!                                                      ├─ end, reader  (ours, arrow-rs, raw TCP) ────────┤ TCP
 //!                                                      └─ pyarrow.py   (server, reader) ─────────────────┘
 //! ```

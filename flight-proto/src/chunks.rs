@@ -2,9 +2,9 @@
 //! receiver decodes.
 //!
 //! ```text
-//!  DoGet, flightcache-accept: chunks=2  -->  schema, then in row order, as the server sees fit:
+//!  DoGet, flightcache-accept: chunks=2  -->  schema, then any mix of the following, in row order:
 //!                                              record batches (Arrow IPC)
-//!                                              chunk sets: some rows of all columns, encoded, in parts that follow each other
+//!                                              chunk sets: encoded columns for a range of rows, sent in consecutive parts
 //! ```
 //!
 //! A server may abandon a partly sent set if its reader has paused and other requests need the memory. The server then sends an

@@ -12,10 +12,10 @@
 //! A server marks each line that it records with the format version, written as that number of tabs after the opening brace.
 //! Tabs are used because JSON ignores them, whereas older readers reject any additional line or field.
 //!
-//! | tabs | a column's `bytes` |
+//! | number of tabs | meaning of a column's `bytes` |
 //! |---|---|
-//! | 2 | its size in memory. Reused results have lines too |
-//! | none | used as given: decoded bytes up to 0.1.2, as in version 2 in 0.1.3, or what a generator or an import stated |
+//! | 2 | the column's size in memory. Requests that reuse a cached result are recorded too |
+//! | none | the decoded size (servers up to 0.1.2), the size in memory (0.1.3), or the size that a generator or an import gave |
 
 use std::collections::{HashMap, HashSet};
 use std::io::{BufRead, Write};

@@ -2,7 +2,7 @@
 //! own directory, which serves as its object store.
 //!
 //! ```text
-//!  DATA/events-1-ROWS/  000000000000-000000500000.parquet …   files by the ids of their rows
+//!  DATA/events-1-ROWS/  000000000000-000000500000.parquet …   each file is named after its range of row ids
 //!                       .tmpXXXXXX/                           the store of a run: events/ and tenants.parquet
 //! ```
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  socket.rs <-UDP-> membership.rs (chitchat) --members--> view.rs --nodes--> map.rs --SlotMap--> Engine
-//!    ^                   ^   seeds.rs (where to look)                                |
+//!    ^                   ^   seeds.rs (seed addresses)                               |
 //!  seal.rs, codec.rs     +---- node.rs: this node's state, epoch and fingerprint <---+
 //! ```
 //!

@@ -3,8 +3,8 @@
 //! | store | how a put ensures that the object is new |
 //! |---|---|
 //! | AWS | `If-None-Match: *`, on the request or on the upload's completion |
-//! | GCS, Azure, S3 with an endpoint | one conditional request, so its size is limited |
-//! | files | a hard link |
+//! | GCS, Azure, S3 with an endpoint | one conditional request, which limits the object's size |
+//! | files | a hard link, which fails if the file exists |
 //!
 //! Each object has the id of its put in its metadata. If the response to a commit is lost, that id shows whether the commit
 //! took effect.

@@ -5,8 +5,8 @@
 //! | write | effect |
 //! |---|---|
 //! | append | adds a part |
-//! | replace, create | adds a part, and raises the floor to its id |
-//! | delete | raises the floor to its id. Without parts, the manifest is a tombstone |
+//! | replace, create | adds a part, and raises the floor (the lowest id of a part that is kept) to the write's id |
+//! | delete | raises the floor to the write's id. Without parts, the manifest is a tombstone |
 //!
 //! A merge takes the higher floor and the union of the parts from there on. If one side of a partition appends 5 and 9 to the part 2, and the
 //! other replaces it with 7, the result has 7 and 9.

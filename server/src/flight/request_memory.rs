@@ -1,9 +1,9 @@
 //! Accounts for request memory, which is the data that clients have sent and that the server keeps until it has responded.
 //!
 //! ```text
-//!  RequestBudget of the server <- one of each connection (a quarter of it at most) <- one of each exchange
+//!  the server's RequestBudget <- each connection's budget (at most a quarter of the server's) <- each exchange's budget
 //!                                                       ^
-//!                              RequestBytes: what one request has sent, given back when it is answered
+//!                              RequestBytes: the bytes of one request, released when the server has responded
 //! ```
 //!
 //! Each connection also has a small allowance outside the server's budget. Small requests therefore succeed even when other

@@ -1,6 +1,6 @@
 //! Deserializes a [`Node`] leniently, converting a value to the expected type if its meaning is unambiguous.
 //!
-//! | asked for | also taken |
+//! | expected type | also accepted |
 //! |---|---|
 //! | a boolean | `1`, `"true"`, `"yes"`, `"on"` and their opposites |
 //! | a number | the number in quotes |

@@ -11,7 +11,7 @@
 //! | `activity/` | The statement is listed, counted and cancelled, on this node and on the other nodes. |
 //! | `catalog/` | The statement may read `information_schema`, `pg_catalog` and `system` besides its tables. |
 //! | `plan/` | **Step 3.** The statement is analysed, its files are chosen, and its operators are planned. Plans are cached. |
-//! | `stages/` | If the statement reads much data, its operators are distributed over the cluster. |
+//! | `stages/` | If a scan is expected to return much data, the statement's operators are distributed over the cluster. |
 //! | `definitions/` | If the statement creates, drops or grants, the change is stored and replicated. |
 //! | `run/` | **Step 4.** The statement is admitted, runs in a job, sends its result, and is retried if that may help. |
 //! | `write/` | If the statement writes, the rows of its query go to the engine. |

@@ -4,7 +4,7 @@
 //!  AggregateExec --> Plan
 //!                     |
 //!  chunks, Selection --Cursor--> vectors --expression/--> keys ------groups/--> group ids --+
-//!                                                     +--> arguments ----------------------+--accumulator/--> states --Merger--> fewer
+//!                                                     +--> arguments ----------------------+--accumulator/--> states --> Merger
 //! ```
 //!
 //! The states have the schema of `DataFusion`'s partial aggregate, and one group may have several rows of states. A shortcut is

@@ -1,8 +1,8 @@
 //! Turns a statement's tokens into its initial logical plan. This crate does not depend on the cache's tables.
 //!
 //! ```text
-//!  tokens --time_travel/, with flightcache_dialect--> syntax tree --identifiers/: planned until its names are found--> plan
-//!         --literals/: constants get the types of what they meet--> plan for the analyzer
+//!  tokens --time_travel/, with flightcache_dialect--> syntax tree --identifiers/: replans until all names resolve--> plan
+//!         --literals/: types each literal to match the other operands--> plan for the analyzer
 //! ```
 //!
 //! Reading order: [`time_travel::parse_statements`], [`identifiers::plan_text`], [`literals`], then [`error`], which says

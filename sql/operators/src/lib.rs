@@ -4,12 +4,12 @@
 //! some of its operators. Each operator keeps its position, schema and properties. An operator that runs out of memory *hands
 //! over*: it passes its rows to the original `DataFusion` operator, which can spill to disk.
 //!
-//! | operator | algorithm | hands over |
+//! | operator | algorithm | what it hands over when it runs out of memory |
 //! |---|---|---|
-//! | `sort/` | keys as fixed-width integers, a radix sort, the other columns last | all rows |
-//! | `window/` | all partitions of a batch at once, from their boundaries | the rows from the partition that did not fit |
-//! | `aggregate/` | groups from the hash table of `keys/` | its states, and the rows that are left |
-//! | `join/` | that table, or a direct one | nothing: it fails as a hash join does, and the statement is planned again |
+//! | `sort/` | encodes keys as fixed-width integers, radix-sorts them, then copies the other columns | all rows |
+//! | `window/` | evaluates all partitions of a batch at once | the rows from the partition that did not fit |
+//! | `aggregate/` | finds groups with the hash table of `keys/` | its partial states, and the remaining input rows |
+//! | `join/` | probes that hash table, or a directly indexed table | nothing: the join fails, and the statement is replanned |
 //!
 //! Aggregates, joins and `row_by_row.rs` evaluate some expressions with the kernels of `shortcuts.rs`. The operators copy rows
 //! with `gather.rs`. `top_rows/` and `compact_batches.rs` are separate operators, which physical optimizer rules insert into a

@@ -2,8 +2,8 @@
 //!
 //! | expression | `DataFusion` | here |
 //! |---|---|---|
-//! | a timestamp as a date | makes a calendar date of each value | divides |
-//! | a timestamp plus an interval without months | the same | adds a duration |
+//! | a timestamp cast to a date | converts each value to a calendar date | divides by the length of a day |
+//! | a timestamp plus an interval without months | converts each value to a calendar date | adds a duration |
 //! | `CASE` of columns, constants and their sums | filters and merges rows for each branch | picks from whole columns |
 //! | a string that equals a short constant | calls `memcmp` for each row | compares two integers |
 

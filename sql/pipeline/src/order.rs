@@ -2,12 +2,12 @@
 //!
 //! Five planner hooks hold per-statement data, so they are added to the statement's own copy of the session:
 //!
-//! | hook | added by | for a statement with | place |
+//! | hook | added by | for a statement with | position |
 //! |---|---|---|---|
 //! | `Widener` | `frontend/src/wide_selects/mod.rs` | a long select list | first of the relation planners |
-//! | `DeferredPlanner` | [`flightcache_dialect::rewrite`] | clauses that need their input's columns | next |
+//! | `DeferredPlanner` | [`flightcache_dialect::rewrite`] | clauses that need their input's columns | after `Widener` |
 //! | `InstantDifferences` | [`functions::set_time_zone`] | a time zone | after the expression planners |
-//! | `Planner` | [`flightcache_postgres::use_dialect`] | that dialect | next |
+//! | `Planner` | [`flightcache_postgres::use_dialect`] | the `PostgreSQL` dialect | after `InstantDifferences` |
 //! | `WideDividends` | `frontend/src/identifiers/mod.rs` | a wide dividend, found in its first plan | last |
 //!
 //! The time zone also appends a rewrite to [`syntax_rewrites`], and the `PostgreSQL` dialect puts one before them. That

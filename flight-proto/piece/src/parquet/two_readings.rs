@@ -2,8 +2,8 @@
 //!
 //! | Parquet | first reading | second reading | result |
 //! |---|---|---|---|
-//! | INTERVAL | days and milliseconds | months | all three |
-//! | INT96 as nanoseconds | nanoseconds, which wrap around silently | microseconds | the first, or an error if they disagree |
+//! | INTERVAL | days and milliseconds | months | months, days and milliseconds |
+//! | INT96 as nanoseconds | nanoseconds, which may wrap around | microseconds | nanoseconds, or an error on a mismatch |
 
 use arrow::array::{
     Array as _, ArrayData, ArrayRef, IntervalDayTimeArray, IntervalMonthDayNanoArray, IntervalYearMonthArray,

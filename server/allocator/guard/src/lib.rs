@@ -5,7 +5,7 @@
 //!  Job --spawns on--> Threads (its own)         watchdog: grace periods, time limits, the resident set
 //!   |                    | each poll                 |
 //!   +-- Guard <----------+ arms the thread           v
-//!         +-- Account <-- Accounted (the allocator) charges it, and refuses once it is stopped
+//!         +-- Account <-- Accounted (the allocator) charges the account, and refuses a stopped job's allocations
 //! ```
 //!
 //! A stopped job is ended by the first of these mechanisms that takes effect:

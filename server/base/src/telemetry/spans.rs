@@ -1,9 +1,9 @@
 //! OpenTelemetry spans, which show a request's path through clients, servers and stores as one trace.
 //!
 //! ```text
-//!  flight/port.rs: a request, with its traceparent --> RequestTrace, which its ScanMeter carries wherever somebody works for it
+//!  flight/port.rs: a request, with its traceparent --> RequestTrace, which the request's ScanMeter passes to its tasks
 //!                                                          |
-//!                              spans of its stages, and its own when the answer ends --> SpanQueue --span_export.rs--> a collector
+//!         a span for each stage, and the request's span when the response ends --> SpanQueue --span_export.rs--> a collector
 //! ```
 //!
 //! - **Without `otlp`** there is no [`SpanQueue`], and meters carry nothing.

@@ -2,12 +2,12 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `settings.rs` | options, variables and the profile, merged |
-//! | `credentials.rs`, `http_client.rs` | finds credentials, by `aws-config` |
-//! | `renewal.rs` | renews credentials before they expire, found ones and vended ones |
-//! | `bucket.rs` | the library's client, in the bucket's region |
+//! | `settings.rs` | merges the source's options, environment variables and the AWS profile |
+//! | `credentials.rs`, `http_client.rs` | finds credentials with `aws-config` |
+//! | `renewal.rs` | renews credentials before they expire, whether `aws-config` found them or a catalog vended them |
+//! | `bucket.rs` | creates the `object_store` client for the bucket's region |
 //! | `store.rs` | chooses between the source's credentials and those that a catalog vends |
-//! | `express.rs` | directory buckets |
+//! | `express.rs` | supports directory buckets (S3 Express One Zone) |
 
 mod bucket;
 mod credentials;

@@ -1,9 +1,9 @@
 //! HTTP to an object store, below `object_store`: retries, deadlines, throttling, and failures without secrets.
 //!
 //! ```text
-//!  request --admission.rs--> attempt --+-- response.rs --> the library
+//!  request --admission.rs--> attempt --+-- response.rs --> object_store
 //!     ^                                |
-//!     +------- retry, hedge -----------+-- failure.rs ---> one sentence
+//!     +------- retry, hedge -----------+-- failure.rs ---> a one-sentence error message
 //! ```
 //!
 //! `object_store` retries no request itself. It only resumes an interrupted body, with a new request through this module.

@@ -1,9 +1,9 @@
 //! Handles `DoExchange`, which multiplexes scans and row reads over one stream and responds in completion order.
 //!
 //! ```text
-//!  requests.rs: gRPC messages --accept.rs--> row_reads.rs: joined by template, a batch for many --+
+//!  requests.rs: gRPC messages --accept.rs--> row_reads.rs: batches requests by their template ----+
 //!                                   |                                                             +--> answers.rs
-//!                                   +-------> scans.rs: some at a time ---------------------------+
+//!                                   +-------> scans.rs: limited concurrency ----------------------+
 //! ```
 //!
 //! A stream is a single task, which runs when the connection is ready for messages. This has three consequences:

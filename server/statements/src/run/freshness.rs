@@ -1,11 +1,11 @@
 //! Records when statements arrived, so that a statement that spans several requests revalidates its tables only once.
 //!
-//! | request | its tables are as fresh as their sources require at |
+//! | request | time at which its tables must satisfy their sources' freshness limits |
 //! |---|---|
-//! | `CreatePreparedStatement` | any time in the last 10 s. It returns no rows |
-//! | `GetFlightInfo` | its arrival |
+//! | `CreatePreparedStatement` | any time in the last 10 s. This request returns no rows |
+//! | `GetFlightInfo` | the arrival of this request |
 //! | the first `DoGet` of that flight on the same node, within 1 s | the arrival of `GetFlightInfo` |
-//! | any other run | its own arrival |
+//! | any other execution | the arrival of that request |
 //!
 //! Only arrival times are kept. Each request resolves its names and checks its rights itself.
 

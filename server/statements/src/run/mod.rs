@@ -1,8 +1,8 @@
 //! Step 4: admits a statement, runs its jobs, and sends its result.
 //!
 //! ```text
-//!  supervisor.rs: a turn --> Runner::until_done --attempt--> a job: parse, plan, execution.rs --> channel.rs --> the reader
-//!                                 ^------- retry.rs <--failure--+
+//!  supervisor.rs: admission --> Runner::until_done --attempt--> a job: parse, plan, execution.rs --> channel.rs --> the reader
+//!                                    ^------- retry.rs <--failure--+
 //! ```
 //!
 //! `prepare.rs` and `partitions.rs` only plan a statement, under the same limits.

@@ -1,7 +1,7 @@
 //! Discovers tables that nobody has declared, by listing the sources.
 //!
 //! ```text
-//!  source --walk.rs--> folder.rs --verdict.rs--> locations --naming.rs--> names, which the registry shows behind all others
+//!  source --walk.rs--> folder.rs --verdict.rs--> locations --naming.rs--> names, with the lowest precedence in the registry
 //! ```
 //!
 //! Each node searches independently, and persists nothing. The first search starts with the server. A later search starts when a

@@ -1,10 +1,10 @@
 //! Finds the delete files that apply to a data file, and combines them into one bitmap.
 //!
-//! | kind | applies to data files of | with a sequence number |
+//! | kind of delete file | applies to the data files in | if the data file's sequence number is |
 //! |---|---|---|
-//! | deletion vector | the path that it names, for which position deletes are then ignored | up to its own |
-//! | position deletes | its partition | up to its own |
-//! | equality deletes | its partition, or all partitions if it is unpartitioned | below its own |
+//! | deletion vector | the path that it names, for which position deletes are then ignored | at most the delete file's |
+//! | position deletes | its partition | at most the delete file's |
+//! | equality deletes | its partition, or all partitions if it is unpartitioned | less than the delete file's |
 //!
 //! A bitmap's cache key is its data file and the deletes that apply, so snapshots share the bitmap until another delete applies.
 

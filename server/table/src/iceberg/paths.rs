@@ -1,10 +1,10 @@
 //! Resolves the paths in a table's metadata to URLs.
 //!
-//! | the metadata | the table's location | its paths |
+//! | if the metadata | the table's location is | paths are |
 //! |---|---|---|
-//! | lies in the location that it states, or is a copy that names the original's files | the stated one | as they are |
-//! | states another location than that of its manifest lists | its own directory | as they are |
-//! | states a relative location, or the table is declared as moved | its own directory | rebased from the stated location |
+//! | is in the location that it states, or is a copy that refers to the original's files | the stated location | unchanged |
+//! | states a location that does not contain its manifest lists | the parent of `metadata/` | unchanged |
+//! | states a relative location, or the table is declared as moved | the parent of `metadata/` | rebased onto that parent |
 
 use std::borrow::Cow;
 

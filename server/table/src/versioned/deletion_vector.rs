@@ -1,6 +1,6 @@
 //! Decodes deletion vectors, which Delta and Iceberg store in the same format:
 //!
-//! | bytes | |
+//! | bytes | content |
 //! |---|---|
 //! | 4 | the length of the next two parts, big-endian |
 //! | 4 | `D1 D3 39 64` |

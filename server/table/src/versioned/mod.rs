@@ -2,7 +2,7 @@
 //! overwritten.
 //!
 //! ```text
-//!  location --head: the newest metadata, as fresh as the source asks--> TableState --pruning.rs--> DataFiles --> Snapshot
+//!  location --head: the newest metadata, within the freshness limit---> TableState --pruning.rs--> DataFiles --> Snapshot
 //!  ticket ----------------- PinnedState: one state, on any node ---------^
 //! ```
 //!

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //!  DiskCache::write --> Directory --queue--> writer.rs --> segment.rs: records, then their index, then the file's name
-//!  DiskCache::read  --> Directory --index.rs: where--> a thread of the disk's --> a record, checked and parsed
-//!  DiskCache::forget -> Directory --tombstones.rs--> gone, after a restart as well
-//!  DiskCache::erase --> Directory --queue--> writer.rs --> erase.rs: the bytes of what is gone become zeros
+//!  DiskCache::read  --> Directory --index.rs: location--> one of the disk's I/O threads --> a record, checked and parsed
+//!  DiskCache::forget -> Directory --tombstones.rs--> the record is invalidated, and stays so after a restart
+//!  DiskCache::erase --> Directory --queue--> writer.rs --> erase.rs: overwrites invalidated records with zeros
 //! ```
 //!
 //! - **Correctness.** Records are looked up by object, version, row group and column, and are verified when they are

@@ -5,7 +5,7 @@
 //!             lookup(key)                      permit.complete(value)
 //!  request ------------------> Partition <--------------------------- load task
 //!            Hit | Wait | Lead  probation, protected LRU, ghosts, in-flight records
-//!                                   |  all partitions of all caches, one
+//!                                   |  all partitions of all caches share one budget
 //!                                 Memory: resident + in-flight + streaming bytes
 //! ```
 //!

@@ -1,7 +1,7 @@
 //! Corrections of single expressions, and of the rules that simplify them.
 //!
 //! ```text
-//!  expression --casts.rs, floats.rs, operands.rs: for good--> --shields.rs--> DataFusion's simplifier --shields removed-->
+//!  expression --casts.rs, floats.rs, operands.rs (permanent)--> --shields.rs--> DataFusion's simplifier --shields removed-->
 //! ```
 //!
 //! `simplifier.rs` runs this pipeline in each optimizer pass, so it also covers the joins and aggregates that other rules

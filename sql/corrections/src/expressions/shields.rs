@@ -5,11 +5,11 @@
 //! | `k IN (1, 2) AND k IN (3, 4)`, and other pairs of lists | `false` | a NULL in `k` or in a list, and items that are columns |
 //! | `xor(k, k)` | `0` | NULL |
 //! | `s ~ '.*'` | `s IS NOT NULL` | NULL |
-//! | `s ~ 'a\\b'` | `s LIKE '%a\b%'` | the backslash, which then escapes |
+//! | `s ~ 'a\\b'` | `s LIKE '%a\b%'` | the backslash, which `LIKE` treats as an escape character |
 //! | `d % 1`, `d * 0` | `0` | the fraction and the type of a decimal |
 //! | `power(2, log(2, x))`, `log(x, x)` | `x`, `1` | numbers without a logarithm |
 //! | `floor(random() * 9) = 3` | two comparisons | a volatile operand |
-//! | `year(ts) < 9999` | `ts < NULL` | a year that nanoseconds do not reach |
+//! | `year(ts) < 9999` | `ts < NULL` | a year outside the range of nanosecond timestamps |
 //! | a boolean `CASE` | `AND` and `OR` | a cast that fails for the rows that the `CASE` excludes |
 
 use arrow::datatypes::DataType;

@@ -3,14 +3,14 @@
 //!
 //! | operator | false claim |
 //! |---|---|
-//! | outer join | a constant of a side stays one when that side is padded with NULLs |
-//! | union | a column that is constant in each input needs no sorting, even for the first rows of all |
+//! | outer join | a constant column of one input stays constant when that input is padded with NULLs |
+//! | union | a column that is constant in each input needs no sorting, even to find the first rows of the whole union |
 //! | union | an input that is sorted by one of two equal columns counts as sorted by the other |
 //! | sort-merge join | a projection may move below it without a change to its filter |
-//! | window | its input stays constant, or sorted by an equal column, whatever later rules and other nodes know of that |
+//! | window | a partition key that is constant, or equal to a sorted column, is still known as such to later rules and nodes |
 //! | grouping sets | keys keep their order, value and partition, although each set replaces some by NULL |
-//! | limit | a sort above it may move below it, and then needs no more rows than the limit returns |
-//! | offset | it needs no order |
+//! | limit | a sort above the limit may move below it, and then needs no more rows than the limit returns |
+//! | offset | the order of its input does not matter |
 //!
 //! A projection wraps each affected column in `_opaque`, an identity function that the planner cannot see through.
 

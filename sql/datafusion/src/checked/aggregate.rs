@@ -1,7 +1,7 @@
 //! Checked replacements for `sum` and `avg` that keep their names. For types that cannot overflow, they use `DataFusion`'s
 //! accumulators and states.
 //!
-//! | argument | total, which is the state |
+//! | argument type | type of the running total (the aggregate's state) |
 //! |---|---|
 //! | integer, duration, `Decimal32`, `Decimal64` | `Decimal128` of 38 digits. Only the result is checked, so the order of rows does not matter |
 //! | `Decimal128` of more than 25 digits, `Decimal256`, interval | the result's type. Each addition is checked |

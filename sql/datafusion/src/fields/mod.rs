@@ -3,9 +3,9 @@
 //!
 //! | expression | column | type |
 //! |---|---|---|
-//! | `bbox.xmin` | `bbox.xmin` | the field's |
-//! | the field `x` of each struct in the list `points` | `points.x` | a list of the field's |
-//! | `v.user.id::BIGINT` of a variant | `v.user.id::BIGINT` | the cast's |
+//! | `bbox.xmin` | `bbox.xmin` | the field's type |
+//! | the field `x` of each struct in the list `points` | `points.x` | a list of the field's type |
+//! | `v.user.id::BIGINT` of a variant | `v.user.id::BIGINT` | the cast's target type |
 //!
 //! In a plan, these remain expressions over the table's own columns. They become columns only in a request (`columns.rs`).
 //! `pushdown/` moves them from the operators of a plan to its scans. Expensive calls become columns in the same way (`calls.rs`).

@@ -2,12 +2,12 @@
 //!
 //! ADBC sends values in their own types. The JDBC driver converts them to the announced type, and does not report what that loses:
 //!
-//! | announced | the driver | so |
+//! | if the announced type is | the driver | workaround |
 //! |---|---|---|
 //! | a timestamp or time | writes milliseconds, whatever the unit | milliseconds are announced |
-//! | an integer | keeps the low bits, and drops a fraction | 64 bits are announced; a double for a factor |
+//! | an integer | keeps the low bits, and drops a fraction | a 64-bit integer is announced, or a double for `quantity * ?` |
 //! | a decimal | takes only a `BigDecimal` of exactly that scale | a double is announced where it holds all digits |
-//! | an interval | binds nothing | text is announced |
+//! | an interval | cannot bind a value | text is announced |
 //! | a large string, a view, Null | fails | plain text or bytes are announced |
 
 use std::collections::HashMap;

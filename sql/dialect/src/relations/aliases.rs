@@ -1,10 +1,10 @@
 //! Resolves references to the aliases of a select list from other expressions of the same `SELECT`.
 //!
-//! | a name that is both a column and an alias, in | means |
+//! | clause | a name that is both a column and an alias refers to |
 //! |---|---|
 //! | the select list, `WHERE`, and the arguments of aggregates | the column |
 //! | `HAVING`, `QUALIFY`, window functions, and an expression in `DISTINCT ON` | the column, unless grouping has removed it |
-//! | an expression in `ORDER BY` | the alias. `PostgreSQL`'s dialect and `DISTINCT ON` take it as `HAVING` does |
+//! | an expression in `ORDER BY` | the alias. In `PostgreSQL`'s dialect or with `DISTINCT ON`, the rule for `HAVING` applies |
 //!
 //! The planner confuses an alias with a column of the same name, so such an alias gets an internal name while the `SELECT` is
 //! planned. In clauses where the planner does not resolve aliases, they are inlined: `SELECT a + 1 AS b, b * 2` becomes

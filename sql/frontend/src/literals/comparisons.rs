@@ -7,7 +7,7 @@
 //! | written | becomes |
 //! |---|---|
 //! | `t < TIMESTAMP '2031-04-05 12:00:00.0004'` | `t < 12:00:00.001` |
-//! | `t = TIMESTAMP '2031-04-05 12:00:00.0004'` | `t > ` the greatest value: false, or NULL where `t` is |
+//! | `t = TIMESTAMP '2031-04-05 12:00:00.0004'` | `t > ` the type's maximum, which is false, or NULL if `t` is NULL |
 //! | `t = TIMESTAMP '9999-12-31'` | `t = 9999-12-31`, in milliseconds |
 
 use arrow::datatypes::DataType;

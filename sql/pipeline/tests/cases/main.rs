@@ -4,7 +4,7 @@
 //! | variable | meaning |
 //! |---|---|
 //! | `SQL_ENGINE` | runs the files elsewhere: `reference` (chosen by dialect), `duckdb`, `postgres`, `server`, `cluster` or `python` |
-//! | `SQL_RECORD` | writes a reference's rows into the files, instead of comparing them |
+//! | `SQL_RECORD` | writes the reference engine's results into the files, instead of comparing them |
 
 mod cells;
 mod outside;

@@ -6,7 +6,7 @@
 //! | `[1]`, `[-1]` | the first and the last item |
 //! | no target, or `::VARIANT` | the value itself |
 //! | `::BIGINT`, `::DECIMAL(9,2)`, `::DATE[]`, `::STRUCT(a JSON)` | a cast |
-//! | `::TRY(DATE)`, `::DATE AT TIME ZONE 'Asia/Tokyo'` | one that gives NULL instead of failing, and one in a time zone |
+//! | `::TRY(DATE)`, `::DATE AT TIME ZONE 'Asia/Tokyo'` | a cast that gives NULL instead of failing, and a cast in a time zone |
 //! | the words of [`OTHER_TARGETS`] | the other targets |
 
 use std::fmt::{self, Display, Formatter};

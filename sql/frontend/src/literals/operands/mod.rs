@@ -1,13 +1,13 @@
 //! Chooses the common type of operands, based on where their values come from. This runs on the initial plan, before parameters
 //! are bound.
 //!
-//! | operands | meet as |
+//! | operands | common type |
 //! |---|---|
 //! | a decimal, and a literal with a point | decimals: `amount * 0.15` is exact. A quotient stays a double, as in `DuckDB` |
-//! | a decimal and a float, as results or keys | floats. `DataFusion`'s decimal of 15 places has no 1e-20 and no NaN |
+//! | a decimal and a float, as results or keys | floats. `DataFusion`'s decimal of 15 places cannot hold 1e-20 or NaN |
 //! | two ranks that are subtracted | signed integers |
 //! | text and a decimal that are compared, in `PostgreSQL`'s dialect | numbers that keep the text's digits. `DataFusion` rounds it to the decimal's places |
-//! | a date or a time, and a number | an error. `DataFusion` takes the number for days since 1970 |
+//! | a date or a time, and a number | an error. `DataFusion` would treat the number as days since 1970 |
 //!
 //! Converting a double expression to a decimal never introduces an overflow. If the value needs more than 38 digits, it is
 //! computed in 256 bits and returned as a double. It is also cast back to a double for any function that is not known to accept
