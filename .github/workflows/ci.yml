@@ -134,7 +134,7 @@ jobs:
             cargo build "${options[@]}" --target "$TARGET"
             module=lib_native.dylib
           else
-            # jemalloc then runs on kernels with pages of up to 64 KiB.
+            # This page size setting lets jemalloc run on kernels with pages of up to 64 KiB.
             JEMALLOC_SYS_WITH_LG_PAGE=16 cargo zigbuild "${options[@]}" --target "$TARGET.2.28"
             module=lib_native.so
           fi

@@ -76,10 +76,10 @@ where today.total_ms > 1.1 * today.usual_ms order by today.total_ms desc, 1, 2, 
 
 -- Sorts
 
--- 12. A page deep in the order of URLs.
+-- 12. Pagination with a large offset, ordered by URL.
 select url, id from views order by url, id limit 20 offset 1000000;
 
--- 13. A page deep in the order of durations.
+-- 13. Pagination with a large offset, ordered by duration.
 select id, duration_ms, country from views order by duration_ms desc, id limit 50 offset 500000;
 
 -- 14. The ten best views, with all columns.

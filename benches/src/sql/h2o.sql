@@ -3,20 +3,20 @@
 --
 -- `few_*` have 100 values, and `many_*` one for each 100 rows. A statement ends with a semicolon at the end of a line.
 
--- 1. A sum by a text of few values.
+-- 1. A sum grouped by a low-cardinality string.
 select count(*) as n, sum(a) as a from (select few_text, sum(stars) as a from measures group by few_text) as t;
 
--- 2. A sum by two such texts.
+-- 2. A sum grouped by two low-cardinality strings.
 select count(*) as n, sum(a) as a from (select few_text, other_text, sum(stars) as a from measures group by few_text, other_text) as t;
 
--- 3. A sum and a mean by a text of many values.
+-- 3. A sum and a mean grouped by a high-cardinality string.
 select count(*) as n, sum(a) as a, sum(b) as b from (select many_text, sum(stars) as a, avg(weight) as b from measures group by many_text) as t;
 
--- 4. Three means by a number of few values.
+-- 4. Three means grouped by a low-cardinality number.
 select count(*) as n, sum(a) as a, sum(b) as b, sum(c) as c
 from (select few_number, avg(stars) as a, avg(points) as b, avg(weight) as c from measures group by few_number) as t;
 
--- 5. Three sums by a number of many values.
+-- 5. Three sums grouped by a high-cardinality number.
 select count(*) as n, sum(a) as a, sum(b) as b, sum(c) as c
 from (select many_number, sum(stars) as a, sum(points) as b, sum(weight) as c from measures group by many_number) as t;
 
@@ -24,7 +24,7 @@ from (select many_number, sum(stars) as a, sum(points) as b, sum(weight) as c fr
 select count(*) as n, sum(a) as a, sum(b) as b
 from (select few_number, other_number, median(weight) as a, stddev(weight) as b from measures group by few_number, other_number) as t;
 
--- 7. A range by a text of many values.
+-- 7. A range grouped by a high-cardinality string.
 select count(*) as n, sum(a) as a from (select many_text, max(stars) - min(points) as a from measures group by many_text) as t;
 
 -- 8. The two greatest values of each of many groups.
@@ -46,11 +46,11 @@ select count(*) as n, sum(facts.weight) as a, sum(small.weight) as b, max(small.
 -- 12. An inner join with a medium table.
 select count(*) as n, sum(facts.weight) as a, sum(medium.weight) as b, max(medium.label) as c from facts join medium on medium_key = medium.key;
 
--- 13. An outer join with it.
+-- 13. An outer join with the medium table.
 select count(*) as n, sum(facts.weight) as a, sum(medium.weight) as b, max(medium.label) as c
 from facts left join medium on medium_key = medium.key;
 
--- 14. An inner join with it, by text.
+-- 14. An inner join with the medium table, on a string key.
 select count(*) as n, sum(facts.weight) as a, sum(medium.weight) as b from facts join medium on medium_label = medium.label;
 
 -- 15. An inner join with a table of the same size.

@@ -173,7 +173,7 @@ from (
     from hits group by "OS", "UserAgent")
 where place = 1 order by os, browser;
 
--- 37. Views that a feature would not reach.
+-- 37. Views from browsers that lack a feature.
 select 'cookies' as feature, count(*) as views from hits where "CookieEnable" = 0
 union all select 'scripts', count(*) from hits where "JavascriptEnable" = 0
 union all select 'true colour', count(*) from hits where "ResolutionDepth" < 24

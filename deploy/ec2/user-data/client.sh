@@ -12,7 +12,7 @@ for server in $servers; do
   timeout 600 bash -c "until curl --fail --silent --show-error --max-time 5 http://$server:50052/readyz; do sleep 1; done"
   locations+=${locations:+,}grpc://$server:50051
 done
-# All begin at the same time, within a second or two.
+# Wait for the other clients, so that all start within a second or two of each other.
 echo ready | aws s3 cp - "$objects/ready/client-$number"
 for ((tries = 0; tries < 600; tries++)); do
   [[ $(aws s3 ls "$objects/ready/" | wc -l) -lt $clients ]] || break

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154 # the variables stand before this, in what `cluster` sends
 # The beginning of every instance's user data.
 set -euo pipefail
-# Whoever forgets an instance does not pay for it for ever: it ends when it shuts down.
+# Schedule a shutdown, which terminates the instance, so that a forgotten instance stops costing money.
 shutdown -h "+$minutes"
 for program in aws curl; do
   command -v "$program" >/dev/null || { apt-get update -qq && apt-get install -qq -y awscli curl; }

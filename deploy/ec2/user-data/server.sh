@@ -1,22 +1,22 @@
 # shellcheck shell=bash disable=SC2154 # the variables stand before this, in what `cluster` sends
 # Installs the server and starts it with systemd.
 programs flightcache-server flightcache
-# An instance store, if the instance has one: a cache below the memory that is warm after a restart.
+# Use the instance store, if there is one, for the disk cache, which stays warm across server restarts.
 store=$(lsblk --nodeps --noheadings --output NAME,MODEL | awk '/Instance Storage/ {print "/dev/" $1; exit}')
 # SQL statements spill to the cache's disk, because Debian's /tmp is memory.
 spill_mib=8192
 if [[ $store ]]; then
   mkfs.ext4 -q -E nodiscard "$store"
-  # Where systemd keeps the cache of a user that it makes up, and shows it as /var/cache/flightcache.
+  # systemd keeps a dynamic user's cache here, and exposes it as /var/cache/flightcache.
   install -d -m 0700 /var/cache/private
   install -d /var/cache/private/flightcache
   mount -o noatime "$store" /var/cache/private/flightcache
-  # The file system keeps a twentieth to itself.
+  # The file system reserves 5% of the disk.
   disk="disk = [\"/var/cache/flightcache\"]
 disk_capacity = \"$(($(blockdev --getsize64 "$store") * 9 / 10 / 2 ** 20 - spill_mib))MiB\"
 sql_spill = \"${spill_mib}MiB\""
 else
-  # The root volume is small: at most half of its free space.
+  # The root volume is small, so spill files may use at most half of its free space.
   free_mib=$(df --block-size=1M --output=avail /var/cache | tail -n 1)
   disk="sql_spill = \"$((free_mib / 2 < spill_mib ? free_mib / 2 : spill_mib))MiB\""
 fi

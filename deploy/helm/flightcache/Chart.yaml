@@ -4,5 +4,5 @@ description: A shared columnar cache in front of Parquet on S3, GCS and Azure, s
 type: application
 version: 0.1.5
 appVersion: 0.1.5
-# The volume claims' retention policy and the sleep before SIGTERM.
+# Required for the volume claims' retention policy and for the preStop sleep action.
 kubeVersion: ">=1.32.0-0"

@@ -1,16 +1,16 @@
 # Alerts for Prometheus. `prometheusRule.enabled` has the chart install them; elsewhere name this file under `rule_files`.
-# Each cluster is one scrape job: what is said of a cluster is said of a `job`, within its `namespace` if there is one.
+# The rules assume one scrape job for each cluster. They identify a cluster by `job`, and by `namespace` if that label exists.
 groups:
   - name: flightcache
     rules:
-      # The share of the bytes asked for that did not come from the object store. Reused results count for the bytes that they stand for.
+      # The share of requested bytes that did not come from the object store. A reused result counts as the bytes that it saved reading.
       - record: job:flightcache_hit_ratio:rate1h
         expr: |
           sum by (namespace, job) (rate(flightcache_store_bytes_saved_total[1h]))
             /
           sum by (namespace, job) (rate(flightcache_store_bytes_saved_total[1h]) + rate(flightcache_store_bytes_total[1h]))
 
-      # A server that is down has no metrics of its own: its job is known by those that it, or another server, had in the last three days.
+      # A server that is down exports no metrics. Its job is recognised by the Flightcache metrics of the last three days.
       - alert: FlightcacheServerDown
         expr: up == 0 and on (namespace, job) last_over_time(flightcache_cache_capacity_bytes[3d])
         for: 5m
@@ -128,7 +128,7 @@ groups:
           description: >-
             Clients and other nodes refuse an expired certificate. Renew it and replace its files. The server reloads them without a restart.
 
-      # Both: a quiet day has a low hit rate too, and costs nothing.
+      # Store traffic must have risen too, because a quiet day also has a low hit rate, but costs nothing.
       - alert: FlightcacheHitRateFell
         expr: |
           job:flightcache_hit_ratio:rate1h < job:flightcache_hit_ratio:rate1h offset 1d - 0.2
@@ -154,7 +154,7 @@ groups:
             Its table cannot be listed or loaded, so new files are not cached before their first reader. `flightcache warm --list` shows the
             error. Check that the table and the rule's columns still exist, and that the store and the disks work.
 
-      # A rule that keeps up is behind by one interval, and by the time that a turn takes. A failing rule has the alert above.
+      # A healthy warm rule lags by one interval plus the duration of one run. The alert above covers failing rules.
       - alert: FlightcacheWarmRuleBehind
         expr: |
           max by (namespace, job, rule) (flightcache_warm_behind_seconds > 2 * flightcache_warm_interval_seconds + 300)
@@ -168,7 +168,7 @@ groups:
             Files arrive faster than they are loaded, so readers of new files wait for the store. `flightcache warm --list` shows what is still
             to load. Raise `warm_rate`, narrow the rule's columns or filter, or add nodes.
 
-      # A directory that fails is tried again after 10 minutes at most, and counts as on until it fails again.
+      # A failed disk directory is retried within 10 minutes, and is reported as enabled until it fails again.
       - alert: FlightcacheDiskOff
         expr: max_over_time(flightcache_disk_directories_off[15m]) > 0
         for: 30m
@@ -190,7 +190,7 @@ groups:
             A device is smaller than its share of `disk_capacity`, or other files fill it. The cache uses the room that there is, and so holds less
             than planned. The log names the directory. Free or enlarge the device, or lower `disk_capacity`.
 
-      # Nodes that see each other agree on the epoch. That of a server without a cluster is 1.
+      # Nodes that can reach each other have the same slot map epoch. A standalone server has the epoch 1.
       - alert: FlightcacheClusterSplit
         expr: |
           max by (namespace, job) (flightcache_cluster_epoch > 1)
@@ -227,7 +227,7 @@ groups:
             and both values. Give all nodes the same configuration and version, and restart those that have the old one. If the
             setting is `roles and tokens`, some node may still accept a revoked token.
 
-      # The autoscaler ignores differences of up to a tenth, and so does this.
+      # Like the autoscaler, this alert ignores differences of up to 10%.
       - alert: FlightcacheTooFewNodes
         expr: |
           max by (namespace, job) (flightcache_recommended_nodes)

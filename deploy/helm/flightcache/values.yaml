@@ -5,15 +5,16 @@ image:
   repository: flightcache
   # Its tag; empty for the chart's appVersion.
   tag: ""
-  # When the host fetches it: Always, IfNotPresent or Never.
+  # The image pull policy: Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
   # Names of Secrets with the registry's credentials.
   pullSecrets: []
 
-# Nodes, without the autoscaler; with it, between autoscaling.minNodes and maxNodes.
+# Number of nodes. With autoscaling, the number is between autoscaling.minNodes and maxNodes instead.
 nodes: 3
 
-# What may be read: url (s3://, gs://, az://, abfss://), and if wanted any key of [[source]], such as freshness, full_schema or options.
+# Locations that the server may read. Each has a url (s3://, gs://, az://, abfss://), and optionally any key of [[source]], such
+# as freshness, full_schema or options.
 # discover: true finds the tables of a source, and false excludes it (docs/reference/discovery.md).
 # No secrets here: see credentialsSecret.
 # The option int96: ns keeps the nanoseconds of INT96 timestamps.
@@ -25,12 +26,13 @@ writable: []
 
 # Datasets in the cluster, at scratch://NAME. Their TTLs and repair are keys of `settings`, such as scratch_max_ttl.
 scratch:
-  # Each node's quota, such as 16GiB; empty for no scratch datasets. With it, `sources` may be empty.
+  # Each node's quota, such as 16GiB; empty for no scratch datasets. If it is set, `sources` may be empty.
   capacity: ""
-  # Class of claimed volumes, on which shards survive their pod. The data directory then needs a claim too. Empty for an emptyDir.
+  # Storage class for persistent volumes, on which shards outlive their pod. The data directory then needs a persistent volume
+  # too. Empty for an emptyDir.
   storageClass: ""
 
-# How long cached data is served beyond its freshness while its store is down, such as 1h. Empty for not at all.
+# How long cached data is served beyond its freshness while its store is down, such as 1h. Empty turns this off.
 staleIfError: ""
 
 # Tables of SQL, by name. A change restarts no pod. Each is a URL, or has url and any other key of a table (docs/reference/tables.md):
@@ -43,64 +45,66 @@ tables: {}
 #   zones: {query: SELECT DISTINCT zone FROM trips, owner: steward, grants: [analysts]}
 views: {}
 
-# Whether BI tools can connect as to PostgreSQL, at port 5432 of the Service: docs/reference/postgres.md.
+# Whether to serve the PostgreSQL protocol for BI tools, on port 5432 of the Service: docs/reference/postgres.md.
 postgres: false
 
 # Who may do what: docs/guides/security.md.
 access:
   # Whether the nodes authenticate their callers. If not, whoever reaches the nodes may read, evict and drain.
   enabled: true
-  # true where a service mesh encrypts: the nodes then speak no TLS, and need no certificate.
+  # Set to true if a service mesh encrypts the traffic. The nodes then use no TLS, and need no certificate.
   plaintext: false
   # Secret with the nodes' certificate: tls.crt, tls.key and ca.crt, as cert-manager writes them. Empty for RELEASE-tls.
   certificateSecret: ""
-  # Issuer of cert-manager, as name and kind: the chart then asks it for the certificate.
+  # The name and kind of a cert-manager issuer. If set, the chart requests the certificate from that issuer.
   certificateIssuer: {}
-  # Secret by which the nodes know each other: its key `secret` has one a line. Empty for one that the chart makes, which takes Helm itself:
-  # where something else applies what Helm renders (Argo CD), name one of yours.
+  # Name of the Secret with which the nodes authenticate each other. Its key `secret` holds one secret per line. If empty, the
+  # chart generates the Secret, which works only if Helm installs the release. With a tool such as Argo CD, provide your own.
   clusterSecret: ""
-  # OpenID Connect issuer whose tokens are taken, such as https://login.example/
+  # OpenID Connect issuer whose tokens are accepted, such as https://login.example/
   issuer: ""
-  # Audience that these tokens name.
+  # The audience that the issuer's tokens must have.
   audience: flightcache
-  # Rights, and who has them: each has the keys of [[access.role]], such as name, read and tokens.
+  # Roles, which grant rights to users. Each has the keys of [[access.role]], such as name, read and tokens.
   roles: []
 
-# Name of a Secret of yours whose key flightcache.toml is the whole configuration. The chart then makes none; memory and times still follow
-# `settings`. `helm template` shows what the chart would have made.
+# Name of your own Secret whose key flightcache.toml holds the whole configuration. The chart then generates no configuration, but
+# still derives the pods' memory and grace period from `settings`. `helm template` shows what it would have generated.
 configSecret: ""
 
 networkPolicy:
-  # Lets nobody else reach the nodes, if the cluster's network heeds such policies.
+  # Blocks all traffic to the nodes that is not allowed below, if the cluster's network enforces network policies.
   enabled: true
-  # Who reaches the Flight and PostgreSQL ports beside the nodes, as Kubernetes writes `from`: all pods of the release's namespace.
+  # Who may reach the Flight and PostgreSQL ports besides the nodes, as a NetworkPolicy `from` list. The default is all pods in
+  # the release's namespace.
   clients:
     - podSelector: {}
-  # Who reads metrics: all pods of the cluster.
+  # Who may read metrics. The default is all pods in the cluster.
   metrics:
     - namespaceSelector: {}
 
-# Keys of the server's TOML file, also catalog, warm and prices; `flightcache-server --print-config` shows them. The chart itself sets listen, admin, gossip,
-# advertise, cluster (the release's name), seed, data_directory, cores, open and access. Sizes here are in MiB, GiB or TiB, for the memory limit is made of them.
+# Keys of the server's TOML file, including catalog, warm and prices; `flightcache-server --print-config` shows them. The chart
+# itself sets listen, admin, gossip, advertise, cluster (the release's name), seed, data_directory, cores, open and access. Write
+# sizes in MiB, GiB or TiB, because the chart computes the memory limit from them.
 settings:
-  # Bytes of cached chunks, on each node. `reserve` comes on top: by default a quarter of it, at least 256MiB.
+  # Memory for the cache on each node. `reserve` is additional: by default a quarter of the capacity, at least 256MiB.
   capacity: 4GiB
   # Memory of all running SQL statements together.
   sql_memory: 512MiB
-  # What they may spill to the node's disk, in an emptyDir.
+  # Maximum bytes that SQL statements may spill to the node's disk, in an emptyDir.
   sql_spill: 8GiB
   # How long running requests may go on after SIGTERM, in seconds.
   drain: 30s
-  # How old an answer may be: immutable, ttl=TIME or always.
+  # How stale cached data may be: immutable, ttl=TIME or always.
   freshness: ttl=60s
-  # Owners of each slot. 2 keeps every chunk twice, and no query fails when one node does.
+  # Number of nodes that own each hash slot. With 2, every chunk is cached twice, and no query fails if one node fails.
   replicas: 1
-  # text, or json for one object a line.
+  # The log format: text, or json for one JSON object per line.
   log_format: json
 
 # Variables for the server, as name: value: AWS_REGION, AWS_ENDPOINT_URL, AZURE_STORAGE_ACCOUNT_NAME and the like. No secrets, and no settings.
 env:
-  # The AWS region that is tried first. A bucket in another one is found by itself.
+  # The AWS region that is tried first. A bucket in another region is found automatically.
   AWS_REGION: us-east-1
 
 # Name of a Secret in the same namespace whose keys become variables: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
@@ -115,34 +119,35 @@ serviceAccount:
   annotations: {}
 
 resources:
-  # CPU that a node asks for. Rounded up, it is the number of cores that the server uses.
-  # There is no limit: a throttled node answers late, to everybody.
+  # Each node's CPU request. Rounded up, it is the number of cores that the server uses.
+  # There is no CPU limit, because throttling would delay all of a node's responses.
   cpu: "2"
-  # Memory, asked for and limit alike: capacity + reserve + sql_memory + this.
+  # Additional memory for each node. The memory request and limit are both capacity + reserve + sql_memory + overhead.
   overhead: 1GiB
 
-# A disk below the memory: larger, and warm after a restart. Its data can be had again, so it needs no volume that outlives the pod.
+# The disk cache, which is larger than memory and stays warm across restarts. Its data can be reloaded from the object store, so
+# it needs no persistent volume.
 disk:
-  # Bytes on it, such as 400GiB; empty for no disk. The node's local NVMe is the place: an emptyDir lies where the kubelet keeps its files.
+  # Size of the disk cache, such as 400GiB; empty for none. Local NVMe is best. An emptyDir is on the disk that holds the kubelet's files.
   capacity: ""
-  # Class of local volumes, where those are offered: then the cache also survives the pod, which stays on its host. Empty for an emptyDir.
+  # Storage class for local persistent volumes. The cache then outlives the pod, which is tied to its host. Empty for an emptyDir.
   storageClass: ""
 
 # The data directory: a node's identity, and the created tables, views, grants and warm rules. It holds no cached data.
 # With the default emptyDir they are lost if all pods are replaced at once: docs/guides/backup.md.
 volume:
   # true claims a persistent volume for each node, false uses an emptyDir. With auto, a new release claims one only if storageClass is set,
-  # and an upgrade keeps what the release has. That takes Helm itself: where something else applies what Helm renders (Argo CD), set true or false.
+  # and an upgrade keeps what the release has. auto works only if Helm installs the release. With a tool such as Argo CD, set true or false.
   claim: auto
-  # Its size.
+  # Size of the volume.
   size: 1Gi
   # Class of the claimed volumes. Empty for the cluster's default class, which a new EKS cluster does not have.
   storageClass: ""
 
 spread:
-  # Over hosts as evenly as possible (ScheduleAnyway), or evenly or not at all (DoNotSchedule).
+  # Whether an even spread of pods over hosts is preferred (ScheduleAnyway) or required (DoNotSchedule).
   hosts: ScheduleAnyway
-  # Likewise over zones.
+  # The same choice for the spread over zones.
   zones: ScheduleAnyway
 
 # Each zone caches its own copy of the data, and requests stay in their zone. It needs the label topology.kubernetes.io/zone on pods, which
@@ -151,24 +156,26 @@ cachePerZone: false
 
 # Labels of the hosts where nodes may run.
 nodeSelector: {}
-# Taints of hosts that they tolerate, as Kubernetes writes tolerations.
+# Kubernetes tolerations for the pods.
 tolerations: []
 
-# Nodes that may be away at a time by drained hosts and the like. With settings.replicas 1, more than one costs cold reads only.
+# Maximum number of nodes that voluntary disruptions, such as host drains, may take down at once. With settings.replicas 1, a
+# higher value only causes more cache misses.
 maxUnavailable: 1
 
 autoscaling:
-  # Follows flightcache_recommended_nodes, which prometheus-adapter has to serve: docs/guides/kubernetes.md has its rule.
+  # Scales to the metric flightcache_recommended_nodes, which prometheus-adapter must serve. docs/guides/kubernetes.md has the
+  # adapter's rule.
   enabled: false
-  # Never fewer.
+  # Minimum number of nodes.
   minNodes: 3
-  # Never more.
+  # Maximum number of nodes.
   maxNodes: 12
 
 serviceMonitor:
-  # For the Prometheus operator, if there is one.
+  # Creates a ServiceMonitor for the Prometheus operator.
   enabled: false
-  # How often it reads the metrics.
+  # The scrape interval.
   interval: 15s
   # Labels that the operator's Prometheus selects by.
   labels: {}

@@ -1,4 +1,4 @@
-{{- /* Whether the nodes speak TLS: a word, or nothing. */}}
+{{- /* Renders a non-empty string if the nodes use TLS. */}}
 {{- define "flightcache.tls" -}}
 {{- if and .Values.access.enabled (not .Values.access.plaintext) }}yes{{ end -}}
 {{- end }}
@@ -8,12 +8,12 @@
 {{- .Values.access.certificateSecret | default (print .Release.Name "-tls") -}}
 {{- end }}
 
-{{- /* The Secret with what the nodes know each other by. */}}
+{{- /* The name of the Secret with which the nodes authenticate each other. */}}
 {{- define "flightcache.cluster" -}}
 {{- .Values.access.clusterSecret | default (print .Release.Name "-cluster") -}}
 {{- end }}
 
-{{- /* The server's settings, but for [tables], [views] and [access]: what the nodes are restarted for. */}}
+{{- /* The settings whose change restarts the nodes: all except [tables], [views] and [access]. */}}
 {{- define "flightcache.settings" -}}
 # IPv4 and IPv6.
 listen = "[::]:50051"
@@ -63,7 +63,7 @@ stale_if_error = {{ toJson . }}
 {{- end }}
 {{- end }}
 
-{{- /* Names for SQL. The server reloads them when they change. */}}
+{{- /* Named tables. The server reloads them when they change. */}}
 {{- define "flightcache.tables" }}
 [tables]
 {{- range $name, $table := .Values.tables }}
@@ -101,7 +101,7 @@ audience = {{ toJson $.Values.access.audience }}
 {{- end }}
 {{- end }}
 
-{{- /* A line for each key of a map. No value is tested, since a template takes false, 0 and what is empty for missing. */}}
+{{- /* Renders a line for each key of a map. It skips no value, because a template's `if` treats false, 0 and "" as missing. */}}
 {{- define "flightcache.keys" }}
 {{- range $key, $value := . }}
 {{ $key }} = {{ include "flightcache.toml" $value }}

@@ -1,7 +1,7 @@
-{{- /* What the chart keeps of a running release. `lookup` finds nothing under `helm template`, a client-side dry run, and Argo CD. */}}
+{{- /* Preserves the volume choices of an installed release. `lookup` finds nothing under `helm template`, a client-side dry run, and Argo CD. */}}
 
 {{- /*
-Whether each node claims a volume for its data directory: a word, or nothing.
+Renders a non-empty string if each node claims a volume for its data directory.
 Kubernetes refuses any change to a StatefulSet's claims, so an installed StatefulSet decides.
 */}}
 {{- define "flightcache.claim" -}}
@@ -25,7 +25,7 @@ Kubernetes refuses any change to a StatefulSet's claims, so an installed Statefu
 {{- if $claim }}yes{{ end -}}
 {{- end }}
 
-{{- /* Whether the disk cache has a claimed volume: a word, or nothing. */}}
+{{- /* Renders a non-empty string if the disk cache has a persistent volume claim. */}}
 {{- define "flightcache.diskClaim" -}}
 {{- if and .Values.disk.capacity .Values.disk.storageClass }}yes{{ end -}}
 {{- end }}

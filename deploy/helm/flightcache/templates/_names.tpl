@@ -1,4 +1,4 @@
-{{- /* What selects the nodes. */}}
+{{- /* The selector labels of the server pods. */}}
 {{- define "flightcache.selector" -}}
 app.kubernetes.io/name: flightcache
 app.kubernetes.io/instance: {{ .Release.Name }}

@@ -1,10 +1,10 @@
-{{- /* A size of the settings, such as 4GiB, in MiB. */}}
+{{- /* Converts a size such as 4GiB to a number of MiB. */}}
 {{- define "flightcache.mib" -}}
 {{- $mib := get (dict "MiB" 1 "GiB" 1024 "TiB" 1048576) (regexFind "[MGT]iB$" .) -}}
 {{- mul (regexFind "^[0-9]+" . | int) $mib -}}
 {{- end }}
 
-{{- /* Memory of a node in MiB: all that the settings allow, and what runs around it. The reserve's default is the server's. */}}
+{{- /* A node's memory in MiB: the limits in the settings, plus overhead. `reserve` has the same default as in the server. */}}
 {{- define "flightcache.memory" -}}
 {{- $capacity := include "flightcache.mib" .Values.settings.capacity | int -}}
 {{- $reserve := max 256 (div $capacity 4) -}}

@@ -2,9 +2,9 @@
 
 const BARS = 60;
 const SAMPLE_MS = 10000;
-/** A larger cache is advised if it would have spared this share of the last hour's bytes from the store, and of the memory's size. */
+/** A larger cache is advised if it would have saved more than this share of both the last hour's store reads and the current capacity. */
 const WORTHWHILE_SHARE = 0.1;
-/** The chart's parts, which are those of the hit rate: a sample's key, a colour and a name. */
+/** The series of the hit rate chart. Each has its key in a sample, a colour and a label. */
 const ORIGINS = [["saved_bytes", "memory", "the cache"], ["store_bytes", "store", "the store"]];
 
 const percent = (share) => `${(share * 100).toFixed(0)} %`;
@@ -25,7 +25,7 @@ function showVerdicts(figures) {
 }
 
 function helps({ tiers, stats, bill, sizing, nodes, history }) {
-  // Only the sizing curve has the totals of a cluster. Its point at the scale 1 is measured.
+  // Only the sizing curve has the totals of a cluster. Its point at scale 1 (the current capacity) is measured, not estimated.
   const all = nodes.length > 1 && sizing.points.find((point) => point.scale === 1 && point.asked_bytes);
   const asked = all ? all.asked_bytes : tiers.saved_bytes + stats.store_bytes;
   const saved = all ? Math.max(0, asked - all.store_bytes) : tiers.saved_bytes;
@@ -43,7 +43,7 @@ function helps({ tiers, stats, bill, sizing, nodes, history }) {
   ];
 }
 
-/** Only the store's bytes count, so hits on what fits in any case change nothing. */
+/** Judges whether the working set fits in the cache. Only bytes read from the store count, so cache hits do not affect the verdict. */
 function fits({ tiers, stats, sizing, nodes }) {
   const points = sizing.points.filter((point) => point.asked_bytes);
   const real = points.filter((point) => point.scale === 1);
@@ -113,13 +113,13 @@ function shape(name, attributes) {
   return element;
 }
 
-/** The top of a scale for so many bytes: a power of two. */
+/** Returns the maximum of a chart's axis: `highest` bytes, rounded up to a power of two. */
 const scaleTop = (highest) => 2 ** Math.ceil(Math.log2(Math.max(2, highest)));
 
 /** Bars of the bytes from the cache and from the store, from the oldest sample to now. The last bar is still growing. */
 function showHits(samples) {
   const [first, last] = [samples[0], samples.at(-1)];
-  // The last sample is of now, and not one of the regular ones.
+  // The last sample holds the current values, and is not taken at the regular interval.
   const step = Math.max(1, Math.ceil((samples.length - 2) / BARS));
   const bars = [];
   for (let at = 0; at < samples.length - 1; at += step) {
@@ -152,7 +152,7 @@ function showHits(samples) {
   byId("hits-summary").textContent = all ? `${percent(sums[0][2] / all)} of ${bytes(all)} came from the cache in the last ${span}.` : `Nothing was read in the last ${span}.`;
 }
 
-/** For each tier, a bar of the hit rate at each capacity, above what the store would have been asked. */
+/** For each tier, draws a bar for the hit rate at each capacity, with the estimated store traffic below it. */
 function showSizing({ points, missing_nodes }) {
   const plots = ["memory", "disk"].flatMap((tier) => {
     const bars = points.filter((point) => point.tier === tier && point.asked_bytes).map((point) => {

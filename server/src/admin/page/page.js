@@ -1,5 +1,5 @@
 "use strict";
-// The page of one server. It shows what `api/figures` says, every few seconds, and never takes text for markup.
+// The admin page of one server. It polls `api/figures` every few seconds, and never interprets text as HTML.
 // The server sends this file, overview.js, sql.js and sidebar.js as one script.
 
 const INTERVAL_MS = 5000;
@@ -9,7 +9,7 @@ const FOLDED_CHARS = 200;
 
 const byId = (id) => document.getElementById(id);
 
-/** An element with attributes, and with text or a list of children. Text stays text. */
+/** Creates an element with attributes, and with text or a list of children. Text is never parsed as HTML. */
 function make(name, content = "", attributes = {}) {
   const element = document.createElement(name);
   if (content !== "") element.append(...[content].flat());
@@ -17,7 +17,7 @@ function make(name, content = "", attributes = {}) {
   return element;
 }
 
-/** Calls the server, and throws its refusal. Other websites cannot send these headers. */
+/** Sends a request to the server, and throws on an error response. Other websites cannot send these headers, which prevents CSRF. */
 async function send(path, body, signal, headers = { "x-flightcache-page": "1" }) {
   const options = body === undefined ? {} : { method: "POST", body: JSON.stringify(body) };
   // The page's own address may hold a password, which `fetch` refuses.
@@ -30,7 +30,7 @@ const call = async (...request) => (await send(...request)).json();
 
 const drawn = new WeakMap();
 
-/** Replaces a place's children only if they differ, so that a selection and the focus outlast a refresh. */
+/** Replaces an element's children only if they differ, so that a selection and the focus outlast a refresh. */
 function update(place, children) {
   const markup = children.map((child) => child.outerHTML).join("");
   if (drawn.get(place) !== markup) place.replaceChildren(...children);
@@ -56,13 +56,13 @@ function duration(ms) {
 
 const count = (number) => number.toLocaleString("en");
 const counted = (number, one, many = `${one}s`) => `${count(number)} ${number === 1 ? one : many}`;
-/** Less than a cent keeps two digits, so that a small bill can be compared with its savings. */
+/** An amount below one cent keeps two significant digits, so that a small bill can be compared with its savings. */
 const dollars = (cost) => cost.toLocaleString("en", { style: "currency", currency: "USD", ...(cost && Math.abs(cost) < 0.01 && { maximumSignificantDigits: 2 }) });
-/** A node by the first part of its UUID. One that is alone has an address instead. */
+/** Shortens a node's id to the first part of its UUID. A standalone node's id is its address. */
 const shortNode = (id) => id.split("-")[0];
 const clock = (ms) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
 
-/** Replaces what a place shows by a table, or by a sentence if there are no rows. Cells are text, numbers or elements. */
+/** Replaces the content of `place` with a table, or with the text `none` if there are no rows. Cells are text, numbers or elements. */
 function table(place, heads, rows, none) {
   // The focus stays with the button of the same id, and never moves to another.
   const focused = place.contains(document.activeElement) && document.activeElement.id;
@@ -90,7 +90,7 @@ function table(place, heads, rows, none) {
   if (focused) (byId(focused) ?? place).focus({ preventScroll: true });
 }
 
-/** The share of the bytes asked for that did not come from the store. Older nodes report no savings. */
+/** The share of the requested bytes that did not come from the store. Older nodes report no savings. */
 function hitRate(saved, read) {
   return saved !== null && saved + read ? `${((saved / (saved + read)) * 100).toFixed(1)} %` : "–";
 }
@@ -135,7 +135,7 @@ function showSources(sources) {
   update(byId("sources"), items.length ? items : [make("li", "There is no source that you may read.", { class: "quiet" })]);
 }
 
-/** What a problem with a table is called, by its code. Any other code is that of a warning. */
+/** The label for each error code of a table. Any other code is a warning. */
 const FAILURES = { unreadable: "unreadable", missing_tables: "missing tables", ambiguous_name: "ambiguous" };
 
 function showTableProblems(problems) {
@@ -162,7 +162,7 @@ function showDatasets(scratch, nowMs) {
   ]), "None that you may read.");
 }
 
-/** A statement that shows only its beginning until it is opened. It stays open across refreshes by its `id`. */
+/** Creates a collapsed element that shows the start of a statement. `id` keeps an expanded element open across refreshes. */
 function folded(id, text) {
   const characters = [...text];
   if (characters.length <= FOLDED_CHARS) return { long: text };
@@ -210,7 +210,7 @@ function showStatements(statements) {
 
 function showSlow(requests) {
   const ms = (us) => ({ number: us ? duration(us / 1000) : "–" });
-  // These three are left out where they are zero.
+  // The server omits these three counters when they are zero.
   const reused = (stats) => stats.answers_reused ? { number: "answer" } : (stats.masks_reused ?? 0) + (stats.states_reused ?? 0);
   table(byId("slow"), ["took", "at", "who", "request", "rows", "hit", "missed", "reused", "fetch", "decode", "filter", "encode", "ended"], requests.map((request) => {
     const { stats } = request;
@@ -270,7 +270,7 @@ async function refresh() {
   show(latest);
 }
 
-/** Shows the view that the address names. */
+/** Shows the view that the page's URL selects. */
 function showView() {
   const links = [...document.querySelectorAll("nav a")];
   const current = links.find((link) => link.hash === location.hash) ?? links[0];

@@ -75,7 +75,7 @@ function showTables() {
   byId("tables").replaceChildren(...(branches.length ? branches : [make("p", "No table matches.", { class: "quiet" })]));
 }
 
-/** Changes the history, and shows it. Where users log in, it ends with the tab, so that the browser's next user does not see it. */
+/** Updates and shows the history. If users log in, the history lasts only until the tab closes, so that the next user cannot see it. */
 function changeHistory(change) {
   let statements = [];
   try {
@@ -98,7 +98,7 @@ function showConnections({ ports, has_tls, needs_token }) {
   if (!ports) return;
   const split = (address) => /^(?:.*\/\/)?(.*?)(?::(\d+))?\/?$/.exec(address).slice(1);
   const advertised = ports.advertise ? split(ports.advertise) : [];
-  // The name by which the browser reached this page also reaches a port that listens on the same address, or on all.
+  // If a port listens on the admin port's address or on all addresses, this page's host name reaches it too.
   const reach = (address, advertisedPort) => {
     const [host, port] = split(address);
     const isBeside = ["0.0.0.0", "[::]", split(ports.admin)[0]].includes(host);

@@ -9,7 +9,7 @@ const sendWhole = (request, format, signal) => send("api/sql", request, signal, 
 const query = async (statement) => (await sendWhole({ statement }, "json")).json();
 const notice = (text, tone = "") => make("p", text, { class: `notice ${tone}` });
 
-/** Aborts the request in flight. That closes its connection, at which the server ends the statement. */
+/** Aborts the request in flight. That closes its connection, which makes the server cancel the statement. */
 let running;
 /** The query whose rows are shown, with its dialect. */
 let shownQuery;
@@ -98,7 +98,7 @@ byId("editor").addEventListener("submit", (event) => {
   const statement = value.slice(selectionStart, selectionEnd).trim() || value.trim();
   if (statement) perform("Running", (signal) => run(statement, signal));
 });
-// The address holds the dialect, so that links and reloads keep it. An unknown one selects nothing, which the server refuses.
+// The URL holds the dialect, so that links and reloads keep it. An unknown dialect leaves the selection empty, which the server rejects.
 byId("dialect").value = new URLSearchParams(location.search).get("dialect") ?? "flightcache";
 byId("dialect").addEventListener("change", ({ target }) => history.replaceState(null, "", `?dialect=${target.value}#sql`));
 byId("stop").addEventListener("click", () => running?.abort());
