@@ -43,8 +43,9 @@ use crate::writes::{Place, Refresh, WriteRouter};
 
 /// How long a statement that lists tables waits for the server's catalogs.
 const CATALOG_WAIT: Duration = Duration::from_secs(30);
-/// How long the server may wait for table listings when a statement names an unknown table. The length does not matter, but it
-/// must not be zero. Any nonzero wait makes the server search for new tables, if table discovery is enabled.
+/// How long the server may wait for table listings when a statement names an unknown table. Any nonzero wait makes the server
+/// search for new tables, if table discovery is enabled. The wait must be exactly 1 ms, because only then does the server also
+/// return the discovered tables that its listings normally omit.
 const DISCOVERY_WAIT: Duration = Duration::from_millis(1);
 
 tokio::task_local! {

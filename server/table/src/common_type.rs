@@ -1,7 +1,8 @@
 //! Chooses the type of a table's column when the table's files have different types for it.
 //!
-//! Types widen within their kind, and integers widen to decimals. An integer or a decimal that is combined with a float becomes
-//! the nearest double. This is the only conversion that can lose information.
+//! Types widen within their kind, and integers widen to decimals. Two conversions can lose information. An integer or a decimal
+//! that is combined with a float becomes the nearest double. Nanoseconds that are combined with another unit become microseconds
+//! if some timestamps may lie outside the range of nanoseconds.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -45,7 +46,8 @@ pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> 
     Some(Field::new(a.name(), common_type(a.data_type(), b.data_type(), is_far)?, is_nullable).with_metadata(metadata))
 }
 
-/// Returns a type that can hold the values of both types, or `None` if there is no such type.
+/// Returns the type to which both types are converted, or `None` if there is no such type. An integer or a decimal that is
+/// combined with a float may lose digits, and so may a timestamp in nanoseconds if `is_far` is set.
 pub(super) fn common_type(a: &DataType, b: &DataType, is_far: bool) -> Option<DataType> {
     use DataType::{Date32, Date64, Duration, Interval, Map, Null, Struct, Time32, Time64, Timestamp};
     Some(match (a, b) {

@@ -142,8 +142,8 @@ impl GroupedMoments {
     pub(super) fn of(function: &str) -> Option<Self> {
         let new = |columns, result: fn(&Moments) -> Option<f64>| Self { columns, result: Some(result), groups: Vec::new() };
         Some(match function {
-            // The planner renames `corr` to `_plain_corr`, because `DataFusion`'s own `corr` uses a different state format with
-            // `GROUP BY`.
+            // The planner renames `corr` to `_plain_corr`, because the `GroupsAccumulator` of `DataFusion`'s own `corr` loses the
+            // digits of large values. That accumulator also has a different state format, so `corr` is not matched here.
             "_plain_corr" => new(CORRELATION, Moments::correlation),
             "var" => new(VARIANCE, Moments::sample_variance),
             "stddev" => new(VARIANCE, |of| of.sample_variance().map(f64::sqrt)),

@@ -1,7 +1,7 @@
 //! Serves cached footers while their object store is down (see `object/revalidation.rs`).
 //!
-//! [`FooterCache::get`] takes a footer that is within the stale-if-error window from memory, from disk or from another server, each with its true
-//! age. If that footer is not fresh, it is revalidated here.
+//! [`FooterCache::get`] takes a footer that is within the stale-if-error window from memory, from disk or from another server,
+//! each with its true age. If that footer is not fresh, it is revalidated here.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -43,8 +43,9 @@ pub(crate) struct Family {
     /// remaining filter. `None` marks a variant that should not be computed. The lock is held while a variant is planned, so
     /// that each is recorded only once.
     wider: Mutex<Vec<(u64, Option<Arc<Aggregate>>)>>,
-    /// Number of row groups whose wider aggregate had too many groups to cache, minus the number whose wider aggregate was
-    /// cached. A wider aggregate also groups by the filter's columns.
+    /// A score that rises when a row group's wider aggregate cannot be cached or used, and falls by one when it is cached. An
+    /// aggregate with far too many groups adds `MAX_EXCESS_BYPASSES` at once. A wider aggregate also groups by the filter's
+    /// columns.
     pub(in crate::scan) excess_bypasses: Arc<AtomicIsize>,
     /// Total size in bytes of this statement's partial aggregates that have filter columns as extra group keys, whether they
     /// were computed or reused.

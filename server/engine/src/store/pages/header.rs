@@ -14,7 +14,7 @@ use parquet::file::serialized_reader::SerializedPageReader;
 /// Maximum size of a page header in bytes.
 pub(super) const MAX_HEADER_BYTES: u64 = 64 << 10;
 
-/// The kind and the size of a page, according to its header.
+/// The kind of a page and its number of values or rows, according to its header.
 pub(super) enum Content {
     Dictionary,
     /// The number of values in a data page of version 1. Each value is a row, unless the column is a list.

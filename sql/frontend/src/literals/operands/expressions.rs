@@ -338,8 +338,9 @@ impl Pass<'_> {
         }
         let mut own = operands.iter_mut().take(arguments);
         let restored = std::mem::take(expr).map_children(|mut child| {
-            // For `avg` and `array_agg`, cast `Decimal256` arguments back to doubles. Their average would have few decimal
-            // places, and few clients can read a list of `Decimal256`.
+            // If the function takes no decimals, cast the arguments that were converted from doubles to decimals back to doubles.
+            // For `avg` and `array_agg`, do so if such an argument is a `Decimal256`. Its average would have few decimal places,
+            // and few clients can read a list of `Decimal256`.
             let is_restored =
                 |operand: &&mut Operand| !takes_decimals || matches!(&*name, "avg" | "array_agg") && operand.is_wide();
             if let Some(operand) = own.next().filter(is_restored) {
