@@ -16,7 +16,7 @@ spec:
       app.kubernetes.io/instance: flightcache
   policyTypes: [Ingress]
   ingress:
-    # The nodes, from each other.
+    # Allow traffic between the nodes.
     - from:
         - podSelector:
             matchLabels:
@@ -26,7 +26,7 @@ spec:
         - port: flight
         - port: gossip
           protocol: UDP
-    # Clients, and whoever reads metrics.
+    # Allow traffic from clients and metrics scrapers.
     - from:
         - namespaceSelector: {}
       ports:
@@ -47,7 +47,7 @@ metadata:
     app.kubernetes.io/version: "0.1.5"
 spec:
   maxUnavailable: 1
-  # A node that is not ready anyway does not keep a host from being drained.
+  # A pod that is not ready may always be evicted, so that it cannot block the drain of a host.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
@@ -66,7 +66,7 @@ metadata:
 automountServiceAccountToken: false
 ---
 # Source: flightcache/templates/secrets.yaml
-# A Secret, since it says who may read what.
+# The configuration is stored in a Secret, because it contains the access rules.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -106,7 +106,7 @@ stringData:
     cluster_secret = "/run/flightcache/cluster/secret"
 ---
 # Source: flightcache/templates/services.yaml
-# For clients: any node answers, and tells where the rest is.
+# The service for clients. Any node can respond, and gives the client the addresses of the other nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -126,7 +126,7 @@ spec:
       appProtocol: https
 ---
 # Source: flightcache/templates/services.yaml
-# For the nodes, one by one: gossip finds them by this name, clients reach them as NODE.flightcache-nodes, Prometheus reads their metrics.
+# The headless service. Gossip and Prometheus use it to find the nodes, and clients reach a node as NODE.flightcache-nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -168,9 +168,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: flightcache-nodes
-  # One broken node keeps no other from starting. Updates are one by one all the same.
+  # Start the pods in parallel, so that a broken pod cannot block the others. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  # A node that stays ready for this long has taken its slots; then the next one is updated.
+  # Give an updated node this much time to take over its slots before the next node is updated.
   minReadySeconds: 15
   # Every node has all created tables, so scaling down loses none. Uninstalling deletes them.
   persistentVolumeClaimRetentionPolicy:
@@ -186,14 +186,14 @@ spec:
         app.kubernetes.io/name: flightcache
         app.kubernetes.io/instance: flightcache
       annotations:
-        # Changed settings replace the pods. Tables and roles are reloaded without that.
+        # A change of the settings replaces the pods. Tables and roles are reloaded without a restart.
         checksum/config: 4206bb115702e1be1e1d092ca5e881592e3a27b5a18f3bab5de34e8da47ac1ce
     spec:
       serviceAccountName: flightcache
       automountServiceAccountToken: false
-      # The variables that Kubernetes makes of a service named flightcache would look like settings.
+      # For a service named flightcache, Kubernetes would set FLIGHTCACHE_* variables, which the server would read as settings.
       enableServiceLinks: false
-      # The sleep before SIGTERM, the time to drain, and half a minute for hot chunks to be handed over.
+      # The grace period covers the sleep before SIGTERM, the drain, and 30 seconds to hand over hot chunks.
       terminationGracePeriodSeconds: 65
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
@@ -235,7 +235,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # What differs from node to node: where clients, and where other nodes reach it.
+            # These variables differ between nodes. They set the addresses at which clients and other nodes reach this node.
             - name: FLIGHTCACHE_ADVERTISE
               value: grpc+tls://$(POD_NAME).flightcache-nodes.$(POD_NAMESPACE).svc:50051
             - name: FLIGHTCACHE_GOSSIP
@@ -256,7 +256,7 @@ spec:
             - name: gossip
               containerPort: 50053
               protocol: UDP
-          # Two minutes to start; then the port for Flight must take requests to get any, and the process must answer to stay.
+          # The server has two minutes to start. It receives traffic while its Flight port accepts requests, and is restarted if it stops responding.
           startupProbe:
             httpGet: {path: /healthz, port: admin, scheme: HTTPS}
             periodSeconds: 2
@@ -272,7 +272,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           lifecycle:
-            # Until the client service has forgotten the node: after SIGTERM it takes no new requests.
+            # Wait until the client service stops routing to this pod, because the server rejects new requests after SIGTERM.
             preStop:
               sleep:
                 seconds: 5
@@ -311,11 +311,11 @@ spec:
         - name: data
           emptyDir:
             sizeLimit: 1Gi
-        # SQL statements spill here, and nothing else is written: their bound, and a little.
+        # This volume holds only the spill files of SQL statements, so it is slightly larger than the spill limit.
         - name: spill
           emptyDir:
             sizeLimit: 8448Mi
-        # On the host's local disk. It lasts as long as the pod: through crashes, not through updates.
+        # This volume is on the host's local disk. It survives a crash of the container, but not a replacement of the pod.
         - name: disk
           emptyDir:
             sizeLimit: 33856Mi

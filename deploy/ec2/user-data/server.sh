@@ -47,7 +47,7 @@ Wants=network-online.target
 After=network-online.target
 
 [Service]
-# What a killed server had spilled.
+# Remove any spill files that a killed server left behind.
 ExecStartPre=/bin/rm -rf /var/cache/flightcache/spill
 ExecStart=/usr/local/bin/flightcache-server --config /etc/flightcache/flightcache.toml
 Environment=AWS_REGION=$region
@@ -60,7 +60,7 @@ ProtectHome=yes
 NoNewPrivileges=yes
 LimitNOFILE=65536
 Restart=always
-# The time to drain, and half a minute for hot chunks to be handed over.
+# Allow time for the drain, plus 30 seconds to hand over hot chunks.
 TimeoutStopSec=60
 
 [Install]

@@ -13,7 +13,7 @@ spec:
   minReplicas: {{ .Values.autoscaling.minNodes }}
   maxReplicas: {{ .Values.autoscaling.maxNodes }}
   metrics:
-    # The metric is a number of nodes for the whole cluster. An average of one for each pod makes it the number of pods.
+    # The metric is the number of nodes that the cluster needs. With a target of 1 per pod, the autoscaler runs that many pods.
     - type: Object
       object:
         describedObject:
@@ -26,14 +26,14 @@ spec:
           type: AverageValue
           averageValue: "1"
   behavior:
-    # A new node takes its slots warm, which costs the others: not many at once.
+    # Add few nodes at a time, because the existing nodes must send cached data to each new node.
     scaleUp:
       stabilizationWindowSeconds: 60
       policies:
         - type: Pods
           value: 2
           periodSeconds: 120
-    # A leaving node hands its hot chunks over: one after another, and only when the need has been low for long.
+    # A leaving node must hand over its hot chunks, so remove one node at a time, and only after demand has stayed low.
     scaleDown:
       stabilizationWindowSeconds: 1800
       policies:

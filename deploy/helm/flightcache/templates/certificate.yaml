@@ -13,7 +13,7 @@ spec:
     algorithm: ECDSA
     encoding: PKCS8
     rotationPolicy: Always
-  # What clients call the service, and what the nodes advertise.
+  # The names of the client service, and the names that the nodes advertise.
   dnsNames:
     - {{ .Release.Name }}.{{ .Release.Namespace }}.svc
     - {{ .Release.Name }}.{{ .Release.Namespace }}.svc.cluster.local

@@ -6,7 +6,7 @@ metadata:
     {{- include "flightcache.labels" . | nindent 4 }}
 spec:
   maxUnavailable: {{ .Values.maxUnavailable }}
-  # A node that is not ready anyway does not keep a host from being drained.
+  # A pod that is not ready may always be evicted, so that it cannot block the drain of a host.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:

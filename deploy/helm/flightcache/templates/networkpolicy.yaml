@@ -11,7 +11,7 @@ spec:
       {{- include "flightcache.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # The nodes, from each other.
+    # Allow traffic between the nodes.
     - from:
         - podSelector:
             matchLabels:
@@ -20,7 +20,7 @@ spec:
         - port: flight
         - port: gossip
           protocol: UDP
-    # Clients, and whoever reads metrics.
+    # Allow traffic from clients and metrics scrapers.
     {{- range $port, $from := dict "flight" .Values.networkPolicy.clients "admin" .Values.networkPolicy.metrics }}
     {{- with $from }}
     - from:

@@ -1,5 +1,5 @@
 {{- if not .Values.configSecret }}
-# A Secret, since it says who may read what.
+# The configuration is stored in a Secret, because it contains the access rules.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -28,6 +28,6 @@ metadata:
   labels:
     {{- include "flightcache.labels" . | nindent 4 }}
 data:
-  # An upgrade keeps what is there.
+  # An upgrade keeps the existing value.
   secret: {{ lookup "v1" "Secret" .Release.Namespace (include "flightcache.cluster" .) | dig "data" "secret" (randAlphaNum 64 | b64enc) }}
 {{- end }}

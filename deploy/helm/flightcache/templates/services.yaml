@@ -1,4 +1,4 @@
-# For clients: any node answers, and tells where the rest is.
+# The service for clients. Any node can respond, and gives the client the addresses of the other nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,7 +25,7 @@ spec:
   sessionAffinity: ClientIP
   {{- end }}
 ---
-# For the nodes, one by one: gossip finds them by this name, clients reach them as NODE.{{ .Release.Name }}-nodes, Prometheus reads their metrics.
+# The headless service. Gossip and Prometheus use it to find the nodes, and clients reach a node as NODE.{{ .Release.Name }}-nodes.
 apiVersion: v1
 kind: Service
 metadata:

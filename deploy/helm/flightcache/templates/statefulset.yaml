@@ -19,9 +19,9 @@ spec:
   replicas: {{ .Values.nodes }}
   {{- end }}
   serviceName: {{ .Release.Name }}-nodes
-  # One broken node keeps no other from starting. Updates are one by one all the same.
+  # Start the pods in parallel, so that a broken pod cannot block the others. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  # A node that stays ready for this long has taken its slots; then the next one is updated.
+  # Give an updated node this much time to take over its slots before the next node is updated.
   minReadySeconds: 15
   # Every node has all created tables, so scaling down loses none. Uninstalling deletes them.
   persistentVolumeClaimRetentionPolicy:
@@ -39,7 +39,7 @@ spec:
         azure.workload.identity/use: "true"
         {{- end }}
       annotations:
-        # Changed settings replace the pods. Tables and roles are reloaded without that.
+        # A change of the settings replaces the pods. Tables and roles are reloaded without a restart.
         checksum/config: {{ include "flightcache.settings" . | sha256sum }}
         {{- with $identity }}
         # A pod gets its cloud identity when it is created.
@@ -48,9 +48,9 @@ spec:
     spec:
       serviceAccountName: {{ .Release.Name }}
       automountServiceAccountToken: false
-      # The variables that Kubernetes makes of a service named flightcache would look like settings.
+      # For a service named flightcache, Kubernetes would set FLIGHTCACHE_* variables, which the server would read as settings.
       enableServiceLinks: false
-      # The sleep before SIGTERM, the time to drain, and half a minute for hot chunks to be handed over.
+      # The grace period covers the sleep before SIGTERM, the drain, and 30 seconds to hand over hot chunks.
       terminationGracePeriodSeconds: {{ add 5 $drain 30 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
@@ -100,7 +100,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # What differs from node to node: where clients, and where other nodes reach it.
+            # These variables differ between nodes. They set the addresses at which clients and other nodes reach this node.
             - name: FLIGHTCACHE_ADVERTISE
               value: grpc+{{ ternary "tls" "tcp" $tls }}://$(POD_NAME).{{ .Release.Name }}-nodes.$(POD_NAMESPACE).svc:50051
             - name: FLIGHTCACHE_GOSSIP
@@ -139,7 +139,7 @@ spec:
             - name: postgres
               containerPort: 5432
             {{- end }}
-          # Two minutes to start; then the port for Flight must take requests to get any, and the process must answer to stay.
+          # The server has two minutes to start. It receives traffic while its Flight port accepts requests, and is restarted if it stops responding.
           startupProbe:
             httpGet: {path: /healthz, port: admin, scheme: {{ ternary "HTTPS" "HTTP" $tls }}}
             periodSeconds: 2
@@ -155,7 +155,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           lifecycle:
-            # Until the client service has forgotten the node: after SIGTERM it takes no new requests.
+            # Wait until the client service stops routing to this pod, because the server rejects new requests after SIGTERM.
             preStop:
               sleep:
                 seconds: 5
@@ -219,12 +219,12 @@ spec:
           emptyDir:
             sizeLimit: {{ include "flightcache.scratch" . }}Mi
         {{- end }}
-        # SQL statements spill here, and nothing else is written: their bound, and a little.
+        # This volume holds only the spill files of SQL statements, so it is slightly larger than the spill limit.
         - name: spill
           emptyDir:
             sizeLimit: {{ add (include "flightcache.mib" .Values.settings.sql_spill | int) 256 }}Mi
         {{- if and .Values.disk.capacity (not .Values.disk.storageClass) }}
-        # On the host's local disk. It lasts as long as the pod: through crashes, not through updates.
+        # This volume is on the host's local disk. It survives a crash of the container, but not a replacement of the pod.
         - name: disk
           emptyDir:
             sizeLimit: {{ include "flightcache.disk" . }}Mi
