@@ -6,6 +6,7 @@
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{ArrayData, ArrayRef, ArrowNativeTypeOp as _, ArrowPrimitiveType, AsArray as _, make_array};
+use arrow::compute::cast;
 use arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Float32Type, Float64Type, IntervalMonthDayNano,
     IntervalMonthDayNanoType, IntervalUnit,
@@ -42,7 +43,8 @@ pub fn unhidden(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Marker {
-    /// Hides the operand from statistics, sort order analysis and the simplifier.
+    /// Hides the operand from statistics, sort order analysis and the simplifier. If the operand evaluates to a scalar list, this
+    /// marker also restores the metadata of the list's items, which `DataFusion` drops.
     Opaque,
     /// Normalizes a value for comparison. For floats, also within lists and structs, -0.0 becomes 0.0, and every NaN becomes the
     /// same positive NaN, which Arrow sorts after all numbers. For intervals, 24 hours carry into a day, and 30 days into a
@@ -173,6 +175,11 @@ impl ScalarUDFImpl for MarkerFunction {
                 Ok(ScalarValue::try_from_array(&canonical(value.to_array()?), 0)?.into())
             }
             (Marker::Dividend, value) => value.cast_to(args.return_field.data_type(), None),
+            (Marker::Opaque, ColumnarValue::Scalar(ScalarValue::List(list)))
+                if let declared @ DataType::List(_) = args.return_field.data_type() =>
+            {
+                Ok(ScalarValue::List(Arc::new(cast(&*list, declared)?.as_list().clone())).into())
+            }
             (_, value) => Ok(value),
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! `DataFusion` drops a cast from a comparison with a constant, so `TRY_CAST(n AS TINYINT) > 100` is true for 4000. It also
 //! assumes that casting the minimum gives the minimum result, and that rows sorted by a timestamp are sorted by its time of day.
+//!
+//! The same marker corrects casts and subqueries that return a list of an extension type, such as `uuid[]`.
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue};
@@ -23,9 +25,16 @@ pub(super) fn hide(expr: &mut Expr, schema: &DFSchema) {
             while Marker::Opaque.remove(expr) {}
             Marker::Opaque.put(expr);
         }
-        _ if may_change_order(expr, schema).unwrap_or(false) => Marker::Opaque.put(expr),
+        _ if may_change_order(expr, schema).unwrap_or(false) || may_lose_item_metadata(expr, schema) => Marker::Opaque.put(expr),
         _ => {}
     }
+}
+
+/// Returns whether `expr` may evaluate to a scalar list whose items should have metadata. `DataFusion` drops that metadata, and
+/// the statement then fails because the value does not have its column's type.
+fn may_lose_item_metadata(expr: &Expr, schema: &DFSchema) -> bool {
+    matches!(expr, Expr::Cast(_) | Expr::TryCast(_) | Expr::ScalarSubquery(_))
+        && matches!(expr.get_type(schema), Ok(DataType::List(item)) if !item.metadata().is_empty())
 }
 
 fn may_change_order(expr: &Expr, schema: &DFSchema) -> Option<bool> {

@@ -61,8 +61,18 @@ pub(super) fn nullable_if_empty(plan: LogicalPlan, names: &Names) -> Result<Logi
     let Some(column) = plan.schema().columns().pop().filter(|_| !has_one_row(&plan)) else {
         return Ok(plan);
     };
-    let (plan, [rows, value]) = any_value(plan, Vec::new(), column.clone().into(), names)?;
-    project(plan, vec![only_value(rows, value)?.alias(column.name)])
+    let selected = Expr::from(column.clone());
+    let declared = selected.get_type(plan.schema())?;
+    // An aggregate without groups drops the metadata of a list's items, and then fails. So it receives the list without metadata.
+    let plain = match &declared {
+        DataType::List(item) if !item.metadata().is_empty() => DataType::new_list(item.data_type().clone(), true),
+        other => other.clone(),
+    };
+    let selected = selected.cast_to(&plain, plan.schema())?;
+    let (plan, [rows, value]) = any_value(plan, Vec::new(), selected, names)?;
+    let value = only_value(rows, value)?;
+    let value = if plain == declared { value } else { value.cast_to(&declared, plan.schema())? };
+    project(plan, vec![value.alias(column.name)])
 }
 
 fn has_one_row(plan: &LogicalPlan) -> bool {

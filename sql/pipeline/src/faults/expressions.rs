@@ -1,5 +1,8 @@
 //! Reproduces the `DataFusion` bugs that the corrections in `expressions/` work around.
 
+use arrow::datatypes::{DataType, Field};
+use datafusion::common::ScalarValue;
+
 use super::assert_needed;
 
 #[tokio::test]
@@ -33,4 +36,16 @@ async fn expressions_are_wrong() {
         ("`array_has` of expressions/calls.rs", "SELECT array_has([1, NULL], n) FROM t WHERE n = 120", "false"),
     ];
     assert_needed(&tables, &cases).await;
+}
+
+#[test]
+fn a_scalar_list_loses_the_metadata_of_its_items() {
+    let item = Field::new_list_field(DataType::Utf8, true).with_metadata([("key".to_owned(), "value".to_owned())].into());
+    let declared = DataType::List(item.into());
+    let list = ScalarValue::List(ScalarValue::new_list_nullable(&[], &DataType::Utf8));
+    assert_ne!(
+        list.cast_to(&declared).unwrap().data_type(),
+        declared,
+        "delete `may_lose_item_metadata`, and the casts of lists in `Marker::Opaque` and `nullable_if_empty`"
+    );
 }
