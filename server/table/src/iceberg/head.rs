@@ -226,10 +226,12 @@ async fn window(reader: &MetadataReader, name: &str, looks_ahead: bool) -> Resul
     if !looks_ahead || beginning == "v" {
         return list(reader, beginning, if beginning == "v" { "" } else { name }, MAX_WINDOW_KEYS).await;
     }
+    // A colon sorts after all digits. Later names with the same beginning, such as `670a…`, are the UUIDs of manifests.
+    let end = format!("{beginning}:");
     for limit in [KEYS_AHEAD, PAGE_KEYS] {
         let mut keys = Vec::new();
         reader.visit(FOLDER, NameRange { beginning: "", after: name, limit }, |key| keys.push(key)).await?;
-        if keys.get(limit - 1).is_none_or(|last| !last.name.starts_with(beginning)) {
+        if keys.get(limit - 1).is_none_or(|last| last.name > end) {
             return Ok(Some(keys.into_iter().filter(is_commit).collect()));
         }
     }
