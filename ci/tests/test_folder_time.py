@@ -123,8 +123,8 @@ def test_a_parameter_chooses_the_folder(store, doors, door):
 @pytest.mark.slow
 def test_a_cached_statement_sees_a_new_folder_and_opens_no_other(store, doors):
     for last in (5, 6):
-        bucket.put(store, "growing", {f"2026-05-0{d}/a.parquet": by_pyarrow({"v": [d]}) for d in range(1, last + 1)})
-        text = "SELECT * FROM 's3://lake/growing/' WHERE folder_time = (SELECT max(folder_time) FROM 's3://lake/growing/')"
+        url = bucket.put(store, f"growing{len(doors.nodes)}", {f"2026-05-0{d}/a.parquet": by_pyarrow({"v": [d]}) for d in range(1, last + 1)})
+        text = f"SELECT * FROM '{url}/' WHERE folder_time = (SELECT max(folder_time) FROM '{url}/')"
         assert opened(store, doors, by_http, doors, text) == ([(last,)], 2)
 
 

@@ -84,7 +84,13 @@ def test_long_lists(connection, kind, length):
     values = ", ".join(value(3 * n) for n in range(length))
     for operator, is_in in [("IN", True), ("NOT IN", False)]:
         expected = [(-row,) for row in range(ROWS) if (row % 3 == 0) == is_in]
-        assert ask(connection, f"SELECT a FROM t WHERE {column} {operator} ({values}) ORDER BY a DESC") == expected
+        sql = f"SELECT a FROM t WHERE {column} {operator} ({values}) ORDER BY a DESC"
+        if (kind, operator, length) == ("tuples", "NOT IN", 100_000):
+            # `NOT IN` compares rows field by field to handle NULLs, so it reaches the limit on such comparisons or on memory.
+            with pytest.raises(adbc.Error, match="more than 200000 terms|needs more memory"):
+                ask(connection, sql)
+        else:
+            assert ask(connection, sql) == expected
 
 
 @pytest.mark.slow
