@@ -84,7 +84,7 @@ enum PeerMessage {
     Release(String),
     /// Requests the node's statistics for each rule.
     Figures,
-    /// Requests the node's latest listing for the warm rule of this name.
+    /// Requests the node's latest listing of the table that the named cache warming rule keeps loaded.
     LastTurn(String),
 }
 

@@ -169,7 +169,7 @@ impl SizingState {
         let memory = |scale: f64| {
             let policy = Box::new(SegmentedLru { protected_share: real.guarded_share().unwrap_or(0.0) });
             let capacity_bytes = (real.capacity_bytes() as f64 * scale) as u64;
-            // The models hold no data for readers, so the reserve is unlimited and only the capacity causes evictions.
+            // A simulated cache serves no requests, so its memory for requests in flight (the reserve) needs no limit.
             let config = MemoryConfig { capacity_bytes, reserve_bytes: u64::MAX, reserve_timeout: Duration::ZERO, policy };
             Cache::new(&Memory::new(config), 1)
         };

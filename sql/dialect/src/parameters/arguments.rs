@@ -36,7 +36,7 @@ const CHOOSE_A_VALUE: &[&str] = &[
 pub(super) enum Role {
     /// The function may return this argument, so all arguments with this role have the same type.
     Value,
-    /// The argument becomes an item of the resulting list.
+    /// The function returns a list of its arguments, as `make_array` does, and this argument is one of the items.
     Item,
     Count,
     Condition,

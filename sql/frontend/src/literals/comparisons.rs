@@ -137,7 +137,8 @@ impl Rewriter<'_> {
     /// Returns the type of `column` if it is a timestamp, date, time or UUID. A constant that is compared with the column is
     /// converted to this type.
     ///
-    /// Returns `None` if `column` is itself a constant, except for a literal beyond the year 2262.
+    /// `column` may be any expression. The result is `None` for a constant expression. A literal beyond the year 2262 is treated
+    /// like a column, because it does not fit a timestamp in nanoseconds.
     fn column_type(&self, column: &Expr) -> Option<DataType> {
         use DataType::{Date32, FixedSizeBinary, Time32, Time64, Timestamp};
         let data_type = column.get_type(self.schema).ok()?;

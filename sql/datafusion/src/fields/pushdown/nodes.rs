@@ -79,8 +79,8 @@ pub(super) fn named(expr: Expr, column: Column) -> Expr {
     SavedName::Saved { relation: column.relation, name: column.name }.restore(expr)
 }
 
-/// Returns `needs` with each path cut before its first cast that may fail. The result is safe to compute for rows that are later
-/// removed.
+/// Shortens each chain of field accesses and casts in `needs`, so that it ends before its first cast that may fail. A scan can
+/// then evaluate the chains without failing on rows that a later operator would have removed.
 pub(super) fn without_casts(needs: &[Vec<Path>]) -> Needs {
     needs.iter().map(|paths| distinct(paths.iter().map(|path| infallible(path)))).collect()
 }
