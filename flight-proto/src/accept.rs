@@ -8,6 +8,10 @@ pub const ACCEPT_HEADER: &str = "flightcache-accept";
 /// If the versions differ, the requester receives Arrow batches, or reads from the object store itself.
 pub const CHUNKS: &str = "chunks=2";
 
+/// A value of the accept header that extends [`CHUNKS`] to the chunks of nested fields, such as `device.os`. Clients before 0.1.3
+/// cannot decode these chunks.
+pub const FIELD_CHUNKS: &str = "field-chunks";
+
 /// A value of the accept header for `GetFlightInfo` or `GetSchema` of a SQL statement. The server then returns the exact Arrow
 /// types instead of converting them for Flight SQL drivers, and omits the metadata meant for drivers.
 pub const EXACT_TYPES: &str = "exact-types";

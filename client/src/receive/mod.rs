@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use bytes::{BufMut as _, Bytes};
-use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, MAX_SET_HEADER};
+use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, FIELD_CHUNKS, MAX_SET_HEADER};
 use flightcache_proto::action::{NodeScanStats, StoreReads};
 use flightcache_proto::cause::{CAUSE_METADATA, Cause, CausedError};
 use flightcache_proto::chunks::ChunkSetPart;
@@ -186,6 +186,7 @@ where
     let takes_chunks = cfg!(feature = "encoded") && transfer == Transfer::Chunks;
     if takes_chunks {
         request.headers_mut().insert(ACCEPT_HEADER, HeaderValue::from_static(CHUNKS));
+        request.headers_mut().append(ACCEPT_HEADER, HeaderValue::from_static(FIELD_CHUNKS));
         if let Some(memory) = &memory {
             request.headers_mut().insert(MAX_SET_HEADER, HeaderValue::from(memory.max_set_bytes()));
         }

@@ -7,8 +7,8 @@ use std::time::Instant;
 use arrow::buffer::Buffer;
 use arrow_flight::Ticket as FlightTicket;
 use bytes::{Buf as _, Bytes};
-use flightcache_engine::scan::ResponsePart;
-use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, MAX_SET_HEADER};
+use flightcache_engine::scan::{AcceptedChunks, ResponsePart};
+use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, FIELD_CHUNKS, MAX_SET_HEADER};
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::chunks::MAX_SET_BYTES;
 use flightcache_proto::relay::{NOTE_HEADER, Note, ShareOptions};
@@ -56,8 +56,9 @@ pub(super) async fn respond(
 ) -> http::Response<AnyBody> {
     let caller = &ours.caller;
     let meter = Arc::clone(&ours.meter);
-    let (max_set_bytes, epoch, peer_request) =
-        (max_set_bytes(request.headers()), epoch(request.headers()), peer_request(request.headers()));
+    let chunks = accepted_chunks(request.headers());
+    let epoch = epoch(request.headers());
+    let peer_request = peer_request(request.headers());
     let opened = async {
         let ticket = ticket(request.into_body()).await?;
         if sql::is_flight_sql(&ticket) {
@@ -75,13 +76,13 @@ pub(super) async fn respond(
             engine.peers().check_route(&ticket, epoch)?;
         }
         match peer_request {
-            Some(peer_request) if max_set_bytes > 0 || peer_request == PeerRequestKind::Warm => {
+            Some(peer_request) if chunks.max_set_bytes > 0 || peer_request == PeerRequestKind::Warm => {
                 open_for_peer(engine, &ticket, peer_request, caller, &meter).await
             }
             Some(_) => Err(Error::new(ErrorKind::Unsupported, "this server uses another version of the chunk transfer format")),
             None => {
                 let read_at = if epoch.is_some() { ReadAt::Here } else { ReadAt::Owners };
-                open(engine, (&ticket, options?), max_set_bytes, read_at, caller, &meter).await
+                open(engine, (&ticket, options?), chunks, read_at, caller, &meter).await
             }
         }
     };
@@ -109,14 +110,16 @@ pub(super) fn describe(what: &str, request: &ScanRequest, caller: &Caller, meter
     }
 }
 
-/// Returns the maximum size of a set of column chunks that the client accepts in their cached encoding, or 0 if it accepts none.
-fn max_set_bytes(headers: &HeaderMap) -> u64 {
-    let mut values = headers.get_all(ACCEPT_HEADER).into_iter().filter_map(|value| value.to_str().ok());
-    if !values.any(|value| value.split(',').any(|form| form.trim() == CHUNKS)) {
-        return 0;
+/// Returns which column chunks the client accepts in their cached encoding.
+fn accepted_chunks(headers: &HeaderMap) -> AcceptedChunks {
+    let values = || headers.get_all(ACCEPT_HEADER).into_iter().filter_map(|value| value.to_str().ok());
+    let accepts = |wanted: &str| values().any(|value| value.split(',').any(|form| form.trim() == wanted));
+    if !accepts(CHUNKS) {
+        return AcceptedChunks::default();
     }
     let stated = headers.get(MAX_SET_HEADER).and_then(|bytes| bytes.to_str().ok()?.parse::<u64>().ok());
-    stated.map_or(MAX_SET_BYTES, |bytes| bytes.min(MAX_SET_BYTES))
+    let max_set_bytes = stated.map_or(MAX_SET_BYTES, |bytes| bytes.min(MAX_SET_BYTES));
+    AcceptedChunks { max_set_bytes, has_fields: accepts(FIELD_CHUNKS) }
 }
 
 /// Returns the version (epoch) of the routing table that the client used to choose this server.
@@ -197,7 +200,7 @@ async fn open_for_peer(
 async fn open(
     engine: &Arc<Engine>,
     (ticket, options): (&Ticket, Option<ShareOptions>),
-    max_set_bytes: u64,
+    chunks: AcceptedChunks,
     read_at: ReadAt,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
@@ -205,8 +208,7 @@ async fn open(
     let started_at = Instant::now();
     let plan = engine.plan_to_read(Purpose::Read, ticket, caller, meter).await?;
     // Column chunks are not compressed even if the request asks for it, as they are small already.
-    let parts =
-        engine.scanner().respond(Arc::clone(&plan), (ticket, options), caller, Arc::clone(meter), max_set_bytes, read_at)?;
+    let parts = engine.scanner().respond(Arc::clone(&plan), (ticket, options), caller, Arc::clone(meter), chunks, read_at)?;
     answer(engine, &plan, caller, meter, started_at, parts)
 }
 

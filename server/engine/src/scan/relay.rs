@@ -18,7 +18,7 @@ use flightcache_proto::{Error, Ticket};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
-use super::{AnswerPart, Delivery, ReadAt, ScanEvent, Scanner};
+use super::{AcceptedChunks, AnswerPart, Delivery, ReadAt, ScanEvent, Scanner};
 use crate::plan::{ScanPlan, Unit};
 
 /// A part of the response to a ticket.
@@ -39,10 +39,10 @@ impl Scanner {
         (ticket, options): (&Ticket, Option<ShareOptions>),
         caller: &Caller,
         meter: Arc<ScanMeter>,
-        max_set_bytes: u64,
+        chunks: AcceptedChunks,
         read_at: ReadAt,
     ) -> Result<ResponseParts> {
-        let delivery = Delivery { max_set_bytes, takes_slices: true, ..Delivery::default() };
+        let delivery = Delivery { chunks, takes_slices: true, ..Delivery::default() };
         Ok(match options {
             Some(options) if options.relay.is_some() => {
                 caller.check_server()?;

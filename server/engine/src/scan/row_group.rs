@@ -26,7 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::piece_slices::{aligned_batch_rows, piece_slices};
 use super::selection::Selected;
 use super::values::Loaded;
-use super::{Batch, Delivery, PlannedUnit, Scanner, record_batch};
+use super::{AcceptedChunks, Batch, Delivery, PlannedUnit, Scanner, record_batch};
 use crate::plan::{ScanPlan, panicked};
 use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
 
@@ -159,7 +159,7 @@ impl Scanner {
         mut rest: Selected,
         delivery: Delivery,
     ) -> Result<OpenRowGroup, CausedError> {
-        let Delivery { max_set_bytes, takes_slices, .. } = delivery;
+        let Delivery { chunks: AcceptedChunks { max_set_bytes, has_fields }, takes_slices, .. } = delivery;
         let rows = group.rows();
         let sources = &plan.objects[object].columns;
         if rest.rows.is_empty() {
@@ -171,7 +171,7 @@ impl Scanner {
         let is_whole =
             rest.rows.len() == rows && plan.request.limit.is_none() && !plan.output.is_empty() && !plan.has_row_index();
         let as_chunk = |&column: &usize| match sources[column] {
-            ColumnSource::File(column) if group.footer.may_send_chunks(column) => Some(column),
+            ColumnSource::File(column) if group.footer.may_send_chunks(column, has_fields) => Some(column),
             _ => None,
         };
         let files: Option<Vec<usize>> = plan.output.iter().map(as_chunk).collect();
@@ -193,6 +193,9 @@ impl Scanner {
         {
             let mut chunks = self.store.chunks(&rows.group, &files).await?;
             rows.group.keep_only(&[]);
+            if plain_bytes(&chunks) >= MIN_SET_BYTES {
+                self.store.encode_viewed_fields(&rows.group, &files, &mut chunks).await;
+            }
             if chunk_set_benefit(&chunks) == Some(ChunkSetBenefit::ClientDecodes) {
                 self.store.encode_if_shared(&rows.group, &files, &mut chunks).await;
             }
@@ -387,10 +390,14 @@ enum ChunkSetBenefit {
     ClientDecodes,
 }
 
+/// Returns the approximate size of `chunks` as Arrow, in bytes.
+fn plain_bytes(chunks: &[PinnedChunk]) -> u64 {
+    chunks.iter().map(|chunk| chunk.row_bytes().saturating_mul(chunk.rows() as u64)).fold(0, u64::saturating_add)
+}
+
 /// Returns why `chunks` should be sent as they are, or `None` if record batches are faster.
 fn chunk_set_benefit(chunks: &[PinnedChunk]) -> Option<ChunkSetBenefit> {
-    let plain_bytes =
-        chunks.iter().map(|chunk| chunk.row_bytes().saturating_mul(chunk.rows() as u64)).fold(0, u64::saturating_add);
+    let plain_bytes = plain_bytes(chunks);
     let bytes: u64 = chunks.iter().map(|chunk| chunk.weight_bytes() as u64).sum();
     let is_smaller = bytes <= plain_bytes - plain_bytes / MIN_SAVED_SHARE;
     let has_parquet = chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_)));

@@ -3,6 +3,7 @@
 //!
 //! - A field whose column is cached is a view of that chunk, and takes no memory of its own.
 //! - If that column is too large to be encoded, a field that is read from it is copied out and encoded by itself.
+//! - If that column is cached as Arrow, a field that is sent to a client as a chunk is encoded by itself too.
 //! - A column reuses the pages of its resident fields, and replaces these fields in the cache.
 
 use std::sync::Arc;
@@ -91,6 +92,35 @@ impl Store {
             let copy = ResidentChunk::new(Chunk::Parquet(pages.clone().into_own_memory()));
             let weight_bytes = copy.weight_bytes();
             self.settle_later(&key, &self.chunks.put(&key, group.request, copy, weight_bytes), group);
+        }
+    }
+
+    /// Replaces each of `chunks` that is a view of a field in cached Arrow arrays by an encoded copy, and caches the copy.
+    /// `columns` holds the file column of each chunk. Nested types have no encoding, so their fields would be sent uncompressed.
+    ///
+    /// A view stays if its copy cannot be cached, because every request would have to encode it again. If the caller is cancelled
+    /// or the encoder panics, nothing is cached.
+    pub(crate) async fn encode_viewed_fields(&self, group: &RowGroupRef, columns: &[usize], chunks: &mut [PinnedChunk]) {
+        let Some(object) = group.footer.id.as_ref().filter(|_| group.populate == Populate::Auto) else { return };
+        for (&field, chunk) in columns.iter().zip(chunks) {
+            let ResidentChunk { chunk: Chunk::Pieces(view), _viewed: Some(PinnedChunk(held)), .. } = &**chunk.0 else { continue };
+            let key = group.key(object, field);
+            // The enclosing column leaves memory when its object is invalidated, and the copy must not be cached after that.
+            let is_current =
+                || group.footer.with_enclosing(field).any(|outer| self.is_in_memory(&group.key(object, outer), held));
+            let is_flat = !group.footer.field(field).data_type().is_nested();
+            if !(is_flat && is_current() && self.chunks.may_grow(&key, view.weight_bytes() as u64)) {
+                continue;
+            }
+            let view = view.clone();
+            let encode =
+                |piece: &Piece| if let Piece::Arrow(array) = piece { Piece::new(Arc::clone(array)) } else { piece.clone() };
+            let encoded = self.compute(group.meter.payer(), move || view.as_slice().iter().map(encode).collect()).await;
+            if let Some(pieces) = encoded.ok().filter(|_| is_current()) {
+                let copy = ResidentChunk::new(Chunk::Pieces(pieces));
+                let weight_bytes = copy.weight_bytes();
+                *chunk = PinnedChunk(self.chunks.put(&key, group.request, copy, weight_bytes));
+            }
         }
     }
 
