@@ -18,6 +18,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ExpressionPlacement, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
     Signature, TypeSignature,
 };
+use datafusion::physical_expr::ScalarFunctionExpr;
 use flightcache_frontend::literals::{item_type, with_items};
 
 use crate::calendar;
@@ -119,6 +120,17 @@ pub fn null_of_null(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<Co
 /// Returns the `DataFusion` function inside a wrapper from this module or `calendar.rs`. Returns any other function unchanged.
 pub fn built_in(function: &ScalarUDF) -> &ScalarUDF {
     function.inner().downcast_ref::<Amended>().map_or_else(|| calendar::built_in(function), |amended| &amended.built_in)
+}
+
+/// Returns whether a scan would compute other values for `call` than the plan would. That is so if the plan calls `DataFusion`'s
+/// own function with arguments for which scans amend it. `calendar/near.rs` decides for the functions of time.
+pub(crate) fn differs_in_scans(call: &ScalarFunctionExpr) -> bool {
+    let is_amended_in_scans = match call.name() {
+        "log" => true,
+        "round" | "trunc" => call.args().len() > 1 && call.return_type().is_floating(),
+        _ => false,
+    };
+    is_amended_in_scans && !call.fun().inner().is::<Amended>()
 }
 
 /// Computes `round` or `trunc`, and repairs results that overflowed. `DataFusion` scales a float by a power of ten, which

@@ -6,6 +6,7 @@
 
 mod abbreviations;
 mod intervals;
+mod near;
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
@@ -20,6 +21,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
 };
 
+pub(crate) use self::near::may_reach_distant_times;
 #[doc(hidden)]
 pub use self::{abbreviations::offset_of_abbreviation, intervals::scale_interval};
 use crate::error::{Because as _, Cause};

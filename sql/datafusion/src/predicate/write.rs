@@ -241,7 +241,9 @@ impl<'a> Writer<'a> {
             Kind::Case(Box::new(self.case(case, deeper)?))
         } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             // A user-defined function may have the name of a built-in, so compare the functions too.
-            BUILT_IN.get(call.fun().name()).filter(|known| built_in(known) == built_in(call.fun()))?;
+            BUILT_IN
+                .get(call.fun().name())
+                .filter(|known| built_in(known) == built_in(call.fun()) && !amended::differs_in_scans(call))?;
             for (functions, version) in [(&LATER_FUNCTIONS[..], HINTS_VERSION), (&CHECKED_FUNCTIONS[..], CHECKED_VERSION)] {
                 if functions.contains(&call.fun().name()) {
                     if self.server_version < version {

@@ -36,6 +36,7 @@ pub(crate) use self::routed_files::file_url;
 use self::routed_opener::RoutedOpener;
 use crate::aggregate::PushedAggregate;
 use crate::cache::Cache;
+use crate::calendar::may_reach_distant_times;
 use crate::checked;
 use crate::fields::has_costly_call;
 use crate::join_keys::ScanFilter;
@@ -117,6 +118,9 @@ impl CachedSource {
         source.projection = SplitProjection::new(source.table_schema.file_schema(), parquet.projection()?);
         if let Some(filter) = parquet.filter() {
             let is_exact = parquet.table_parquet_options().global.pushdown_filters;
+            if may_reach_distant_times(&filter, &|_| None) {
+                return (!is_exact).then_some(source);
+            }
             if is_exact && (source.table.predicate_version < predicate::FIRST_VERSION || !source.can_say_too([&filter])) {
                 return None;
             }
@@ -326,6 +330,9 @@ impl FileSource for CachedSource {
         for (at, filter) in filters.into_iter().enumerate() {
             answers.push(if self.table.predicate_version < predicate::FIRST_VERSION || self.aggregate.is_some() {
                 // Either the server supports no predicates, or the filters are over aggregate states.
+                PushedDown::No
+            } else if may_reach_distant_times(&filter, &|column| self.table.column_statistics(column)) {
+                is_one_left = true;
                 PushedDown::No
             } else if DynamicFilterTracking::classify(&filter).contains_dynamic_filter() {
                 source.dynamic.push(filter);

@@ -25,6 +25,7 @@ use super::grouping::{FinerKeys, Grouping, replace_parts};
 use super::scan_rows::{ScanRows, passed_on};
 use super::{Expr, Plan};
 use crate::aggregate::{PushedAggregate, can_say};
+use crate::calendar::may_reach_distant_times;
 use crate::fields::{has_costly_call, name_of_call};
 use crate::markers::unhidden;
 
@@ -164,7 +165,10 @@ impl Pushdown<'_> {
         let may_end_early = |enough: usize| estimator.as_ref().is_none_or(|known| known.most_groups(&over_table) > enough as f64);
         let hardly_reduces =
             |known: &Estimator<'_>| known.rows >= SMALL_REQUEST_ROWS && known.most_reduction(&over_table) < MIN_REDUCTION;
+        let column_statistics = |column: usize| scan.config.statistics().column_statistics.get(column).cloned();
+        let mut computed = over_table.keys.iter().map(|(key, _)| key).chain(over_table.operands()).chain(&scan.filters);
         if scan.has_hidden_rows
+            || computed.any(|expr| may_reach_distant_times(expr, &column_statistics))
             || self.enough_groups.is_some_and(may_end_early)
             || estimator.as_ref().is_some_and(hardly_reduces)
             // Skip the pushdown for a local cache if a key is sparse, like a random id. The cache groups such keys no faster,
