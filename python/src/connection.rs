@@ -222,7 +222,7 @@ impl Cache for Connection {
         stats: SharedScanStats,
     ) -> BoxStream<'static, datafusion::common::Result<RecordBatch>> {
         match self.client() {
-            Ok(client) => client.read_typed(share, typed, top, stats),
+            Ok(client) => crate::push_down::interruptible(client.read_typed(share, typed, top, stats)),
             Err(error) => err(to_datafusion(error)).into_stream().boxed(),
         }
     }

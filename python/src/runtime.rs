@@ -25,6 +25,11 @@ use crate::errors::{Failure, exception};
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
 /// Maximum time that a fork waits for busy threads to pause. A thread that is still computing does not endanger the fork.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Stack size of the runtime's threads. A plan's operators and expressions call each other, as deeply as `push_down` lets them nest.
+const STACK_BYTES: usize = 16 << 20;
+/// Maximum number of threads besides the workers. Each Python function that runs or waits in a plan occupies one
+/// (`push_down/tasks.rs`), and requests need further threads. So this must exceed the partitions of all running plans.
+const MAX_BLOCKING_THREADS: usize = 1 << 16;
 
 /// The most recently created runtime. Runtimes are never dropped, because dropping waits for threads that a forked child lacks.
 static RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
@@ -100,6 +105,8 @@ impl ProcessRuntime {
         let runtime = Builder::new_multi_thread()
             .enable_all()
             .thread_name("flightcache")
+            .thread_stack_size(STACK_BYTES)
+            .max_blocking_threads(MAX_BLOCKING_THREADS)
             .on_thread_start(move || _ = threads.fetch_add(1, Ordering::SeqCst))
             .on_thread_stop(move || _ = threads.fetch_sub(1, Ordering::SeqCst))
             .build()

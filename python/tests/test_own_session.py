@@ -254,6 +254,84 @@ def test_the_sessions_memory_limit_holds(lake):
         pushed(lake, ctx, "SELECT a.note, b.note FROM events a JOIN events b USING (id)").collect()
 
 
+@pytest.mark.parametrize(("runtime", "pool"), [
+    (datafusion.RuntimeEnvBuilder().with_greedy_memory_pool(1_900 << 10), "1900.0 KB"),
+    (datafusion.RuntimeEnvBuilder().with_fair_spill_pool(1_900 << 10), "1900.0 KB"),
+    (datafusion.RuntimeEnvBuilder().with_greedy_memory_pool(1_900 << 10).with_disk_manager_disabled(), "2.0 MB"),
+    (datafusion.RuntimeEnvBuilder().with_greedy_memory_pool(1_900 << 20), "1900.0 MB"),
+])
+def test_the_pool_is_as_large_as_the_sessions(lake, runtime, pool):
+    config = datafusion.SessionConfig().set("datafusion.execution.sort_spill_reservation_bytes", str(1 << 40))
+    ctx = datafusion.SessionContext(config, runtime)
+    ctx.register_table("staff", lake.cache.table("s3://lake/staff/"))
+    settings = repr(ctx)
+    with pytest.raises(Exception, match=f"pool_size: {pool}"):
+        pushed(lake, ctx, "SELECT id FROM staff ORDER BY id").collect()
+    assert repr(ctx) == settings
+
+
+def test_metadata_reaches_the_result_and_functions(lake):
+    _, ctx = sessions(lake, ["staff"])
+    unit = {"unit": "person"}
+    doubled = (datafusion.col("id") * 2).alias("a", unit)
+    named = ctx.table("staff").select(doubled, datafusion.literal_with_metadata(1, unit).alias("b"), "boss")
+    totals = named.aggregate([datafusion.col("a")], [datafusion.functions.sum(datafusion.col("boss")).alias("total", {"of": "bosses"})])
+    ctx.register_view("named", named)
+    read = ctx.sql("SELECT a, arrow_metadata(a, 'unit') AS of_a, arrow_metadata(b, 'unit') AS of_b FROM (SELECT * FROM named ORDER BY a LIMIT 2)")
+    for df in (named, named.union(named).union(named), totals, read):
+        result = lake.cache.push_down(ctx, df)
+        found, expected = result.to_arrow_table(), df.to_arrow_table()
+        assert result is not df and rows(found) == rows(expected)
+        assert [field.metadata for field in found.schema] == [field.metadata for field in result.schema()] == [field.metadata for field in df.schema()]
+        assert found.schema.field("a").metadata == {b"unit": b"person"}
+
+
+@pytest.mark.parametrize("text", [
+    "SELECT * FROM tagged",
+    "SELECT tags['a'], map_keys(tags), [tags], named_struct('t', tags) FROM tagged WHERE id > 0",
+    "SELECT md5(id::TEXT), md5(NULL), sha256(id::TEXT), count(*) FROM tagged WHERE md5(id::TEXT) <> md5('1') GROUP BY 1, 2, 3",
+])
+def test_maps_and_hash_functions_are_no_obstacle(lake, text):
+    tags = pa.array([[("a", 1)], None, []], pa.map_(pa.string(), pa.int64()))
+    lake.store.put("tagged/0.parquet", parquet(pa.table({"id": range(3), "tags": tags}), store_schema=False))
+    check_same(lake, sessions(lake, ["tagged"])[1], text)
+
+
+@pytest.mark.parametrize(("steps", "name"), [(45, "c{}"), (200, "c{}"), (45, "id"), (200, "id")])
+def test_long_chains_of_columns_are_pushed_down(lake, steps, name):
+    _, ctx = sessions(lake, ["staff"])
+    df, last = ctx.table("staff"), "id"
+    for step in range(steps):
+        df = df.with_column(name.format(step), datafusion.col(last) * 1 + 1)
+        last = name.format(step)
+    result = lake.cache.push_down(ctx, df)
+    assert result is not df and sorted(result.to_pydict()[last]) == [steps + number for number in range(1, 6)]
+
+
+@pytest.mark.parametrize(("text", "cause"), [
+    ("SELECT * FROM picked", "it reads no table of Cache.table"),
+    ("SELECT digest(id::TEXT, 'md5') FROM staff", "the function digest runs only in your session"),
+    ("SELECT id FROM staff UNION ALL SELECT * FROM deep", "its plan is nested too deeply"),
+    ("COPY staff TO 'never.csv'", "DataFusion cannot serialise its plan"),
+])
+def test_a_warning_is_one_short_sentence(lake, caplog, text, cause):
+    _, ctx = sessions(lake, ["staff"])
+    deep = datafusion.col("id")
+    for _ in range(260):
+        deep = deep * 3 + 1
+    ctx.register_view("deep", ctx.table("staff").select(deep.alias("id")))
+    df = ctx.sql(text)
+    assert lake.cache.push_down(ctx, df) is df
+    assert caplog.messages == [f"push_down returns the DataFrame unchanged: {cause}"]
+
+
+def test_explain_shows_what_is_pushed_down(lake, capfd):
+    _, ctx = sessions(lake, ["events"])
+    pushed(lake, ctx, "SELECT date_bin(INTERVAL '1 day', ts), sum(cents) FROM events WHERE id > 7 GROUP BY 1").explain()
+    shown = capfd.readouterr().out
+    assert "aggregate=[sum(events.cents)]" in shown and "predicate=id@0 > 7" in shown
+
+
 GENERATE_TPCDS = """
 import duckdb, json, pathlib, sys
 duckdb.load_extension(str(next(pathlib.Path(sys.argv[1]).rglob("tpcds.duckdb_extension"))))

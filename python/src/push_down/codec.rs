@@ -3,6 +3,7 @@
 
 use std::any::Any;
 use std::ffi::CStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arrow::datatypes::SchemaRef;
@@ -10,6 +11,7 @@ use datafusion::catalog::TableProvider;
 use datafusion::common::{Result, TableReference, internal_datafusion_err, not_impl_err, plan_datafusion_err};
 use datafusion::execution::{FunctionRegistry as _, TaskContext};
 use datafusion::logical_expr::{AggregateUDF, Extension, LogicalPlan, ScalarUDF, WindowUDF};
+use datafusion_ffi::table_provider::ForeignTableProvider;
 use datafusion_ffi::udaf::FFI_AggregateUDF;
 use datafusion_ffi::udf::FFI_ScalarUDF;
 use datafusion_ffi::udwf::FFI_WindowUDF;
@@ -28,11 +30,18 @@ pub(super) struct HandleCodec {
     built_in: Arc<TaskContext>,
     /// An instance of `Functions` in `flightcache/_push_down.py`.
     functions: Py<PyAny>,
+    /// Whether a function or a table of the user's session was decoded.
+    has_foreign_code: AtomicBool,
 }
 
 impl HandleCodec {
     pub(super) fn new(built_in: Arc<TaskContext>, functions: Py<PyAny>) -> Self {
-        Self { encoded: Mutex::default(), built_in, functions }
+        Self { encoded: Mutex::default(), built_in, functions, has_foreign_code: AtomicBool::new(false) }
+    }
+
+    /// Returns whether the decoded plan has a function or a table of the user's session, which may be written in Python.
+    pub(super) fn may_call_python(&self) -> bool {
+        self.has_foreign_code.load(Ordering::Relaxed)
     }
 
     pub(super) fn clear(&self) {
@@ -53,7 +62,7 @@ impl HandleCodec {
     }
 
     /// Decodes a reference to the function `name`. Returns `built_in` if it refers to the DataFusion built-in of that name, and
-    /// otherwise returns the user-defined function.
+    /// otherwise returns the session's function. That includes the built-ins that this module lacks, such as `md5`.
     fn function<F: 'static, Ffi: From<Arc<F>> + Send + 'static>(
         &self,
         (kind, capsule_name): (&str, &'static CStr),
@@ -65,13 +74,16 @@ impl HandleCodec {
         let function = Ffi::from(self.get(handle)?);
         let identified: PyResult<Option<usize>> = Python::attach(|py| {
             let capsule = PyCapsule::new_with_value(py, function, capsule_name)?;
-            self.functions.bind(py).call_method1("identify", (kind, name, capsule, handle))?.extract()
+            self.functions.bind(py).call_method1("identify", (kind, name, capsule, handle, built_in.is_ok()))?.extract()
         });
         match identified.map_err(|e| plan_datafusion_err!("{e}"))? {
             // Reuse the wrapper from the function's first occurrence. Separate FFI wrappers never compare equal, even if they
             // wrap the same function.
-            Some(first_handle) => self.get(first_handle),
-            None => built_in.map_err(|_| plan_datafusion_err!("this package was built without the function {name}")),
+            Some(first_handle) => {
+                self.has_foreign_code.store(true, Ordering::Relaxed);
+                self.get(first_handle)
+            }
+            None => built_in,
         }
     }
 }
@@ -96,7 +108,9 @@ impl LogicalExtensionCodec for HandleCodec {
         _: SchemaRef,
         _: &TaskContext,
     ) -> Result<Arc<dyn TableProvider>> {
-        self.get(handle_of(buf)?)
+        let table: Arc<dyn TableProvider> = self.get(handle_of(buf)?)?;
+        self.has_foreign_code.fetch_or(table.is::<ForeignTableProvider>(), Ordering::Relaxed);
+        Ok(table)
     }
 
     fn try_encode_table_provider(&self, _: &TableReference, table: Arc<dyn TableProvider>, buf: &mut Vec<u8>) -> Result<()> {

@@ -3,19 +3,22 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::datatypes::Schema;
+use arrow::datatypes::{FieldRef, Schema};
 use datafusion::catalog::TableProvider;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{Result, plan_err};
 use datafusion::datasource::listing::{ListingTable, ListingTableUrl};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{Expr, FetchType, Limit, LogicalPlan, LogicalPlanBuilder, TableScan, TableType};
+use datafusion::logical_expr::{
+    Aggregate, Expr, ExprSchemable as _, FetchType, Limit, LogicalPlan, LogicalPlanBuilder, TableScan, TableType,
+};
 use datafusion::optimizer::Optimizer;
 use datafusion::optimizer::push_down_limit::PushDownLimit;
 use datafusion_ffi::proto::logical_extension_codec::FFI_LogicalExtensionCodec;
 use datafusion_ffi::table_provider::ForeignTableProvider;
+use flightcache_datafusion::aggregate::extremes;
 
 use crate::exact::ExactTable;
 
@@ -47,20 +50,41 @@ pub(super) fn adapt(
             };
             Ok(Transformed::yes(adapted))
         }
+        LogicalPlan::Aggregate(aggregate) => with_local_extremes(aggregate),
         node => Ok(Transformed::no(node)),
     };
     let plan = plan.transform_up_with_subqueries(adapt_node)?.data;
     if !reads_cache {
         return plan_err!("it reads no table of Cache.table");
     }
-    let columns = |schema: &Schema| -> Vec<_> {
-        schema.fields().iter().map(|field| (field.name().clone(), field.data_type().clone())).collect()
+    // The names of nested fields are not compared, because `expected` comes through pyarrow, which renames the entries of a map.
+    let is_same = |(ours, theirs): (&FieldRef, &FieldRef)| {
+        ours.name() == theirs.name() && ours.data_type().equals_datatype(theirs.data_type())
     };
-    if columns(plan.schema().as_arrow()) != columns(expected) {
+    let columns = plan.schema().fields();
+    if columns.len() != expected.fields().len() || !columns.iter().zip(expected.fields()).all(is_same) {
         return plan_err!("its columns change when DataFusion serialises its plan");
     }
     // Protobuf drops the limits of scans, so they are pushed down again.
     Optimizer::with_rules(vec![Arc::new(PushDownLimit::new())]).optimize(plan, state, |_, _| {})
+}
+
+/// Keeps `min` and `max` of floats and nested values in this process. The server orders NaN and NULL elements differently, and
+/// DataFusion's result beside NaN depends on the order of the rows, so no partial result can reproduce it.
+fn with_local_extremes(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
+    let input = Arc::clone(aggregate.input.schema());
+    let disguise = |mut expr: Expr| {
+        if matches!(&expr, Expr::AggregateFunction(call) if extremes::replacement(&call.func).is_some())
+            && expr.get_type(&*input).is_ok_and(|values| values.is_floating() || values.is_nested())
+            && let Expr::AggregateFunction(call) = &mut expr
+        {
+            // The wrapper that adds aliases computes the same, but the rules take it for a user's function.
+            call.func = Arc::new(call.func.as_ref().clone().with_aliases([]));
+            return Ok(Transformed::yes(expr));
+        }
+        Ok(Transformed::no(expr))
+    };
+    LogicalPlan::Aggregate(aggregate).map_expressions(|expr| expr.transform_up(disguise))
 }
 
 /// Rewrites `scan` to read `table` directly, without its [`ExactTable`] wrapper. The unwrapped table may return rows that fail
@@ -90,12 +114,12 @@ fn other_scan(mut scan: TableScan, table: &Arc<dyn TableProvider>, codec: &FFI_L
         scan.source = provider_as_source(Arc::new(ForeignTableProvider(foreign)));
     } else if let Some(files) = table.downcast_ref::<ListingTable>() {
         if files.table_paths().iter().any(|path| path.scheme() != "file") {
-            return plan_err!("{name} needs an object store of the session; register it with Cache.table instead");
+            return plan_err!("{name} needs an object store of the session, so register it with Cache.table");
         }
         // Serializing a plan reduces a glob to its folder. A scan of a folder is therefore rejected, because it could read
         // files that the user's glob excluded.
         if files.table_paths().iter().any(ListingTableUrl::is_collection) {
-            return plan_err!("{name} is a local folder or glob; register a single file, or a pyarrow dataset");
+            return plan_err!("{name} is a local folder or glob, so register it as a pyarrow dataset");
         }
         if files.options().format.compression_type().is_some_and(|compression| compression.is_compressed()) {
             return plan_err!("{name} has compressed text files");
