@@ -7,6 +7,7 @@ import struct
 import types
 
 import adbc_driver_flightsql.dbapi as adbc
+import asyncpg
 import conftest
 import psycopg
 import pyarrow as pa
@@ -194,6 +195,54 @@ def test_the_messages_of_postgres_js_which_needs_the_error_before_bind_complete(
     # The second preparation succeeds on any connection.
     other = Client(lake.url)
     assert other(parse("s", sql), describe_statement("s"), bind("s", 3), EXECUTE)[-1] == {"v": 2**40}
+
+
+def kinds_and_error(client, *messages):
+    """Sends messages, and returns the kinds of the responses, without repetitions, and the fields of the error among them."""
+    client.socket.sendall(b"".join([*messages, message("S")]))
+    kinds, error = {}, {}
+    while (head := client.input.read(5))[:1] != b"Z":
+        body = client.input.read(struct.unpack("!i", head[1:])[0] - 4)
+        kinds[chr(head[0])] = None
+        if head[:1] == b"E":
+            error = {field[0]: field[1:] for field in body.decode().split("\0") if field}
+    client.input.read(1)
+    return "".join(kinds), error
+
+
+def with_late_fraction(lake, rows):
+    """A table whose `v` is a bigint, but for day 2. There only the last of `rows` doubles has a fraction. Returns its statement."""
+    table = Table(lake, {"id": [0], "v": [7]})
+    [file] = (table.path / "day=2").iterdir()
+    file.unlink()
+    values = pa.concat_arrays([pa.repeat(1.0, rows - 1), pa.array([1.5])])
+    pq.write_table(pa.table({"id": pa.arange(0, rows), "v": values}), file.with_name("late.parquet"))
+    return f"SELECT id, v FROM {table.sql} WHERE day = $1 ORDER BY id"
+
+
+@pytest.mark.parametrize(("rows", "fetched", "kinds"), [(20_000, 0, "E"), (20_000, 10, "2DsE"), (300_000, 0, "2DE")])
+def test_no_error_asks_for_another_run_after_a_row_was_sent(lake, rows, fetched, kinds):
+    client = Client(lake.url)
+    client(parse("s", with_late_fraction(lake, rows)), describe_statement("s"))
+    first_rows = [message("E", "", struct.pack("!i", fetched)), message("H")] if fetched else []
+    found, error = kinds_and_error(client, bind("s", 2), *first_rows, EXECUTE)
+    assert (found, error["C"], error.get("R")) == (kinds, "0A000", None if "D" in kinds else "RevalidateCachedQuery")
+    # The application's own retry makes the driver prepare the statement again.
+    with pytest.raises(Outdated):
+        client(bind("s", 2), EXECUTE)
+    assert client.kinds == "E"
+
+
+@pytest.mark.parametrize("rows", [20_000, pytest.param(400_000, marks=pytest.mark.slow)])
+def test_drivers_get_each_row_once_if_a_late_value_does_not_fit(lake, driver, rows):
+    sql = with_late_fraction(lake, rows)
+    assert driver(sql, 1) == [{"id": 0, "v": 7}]
+    try:
+        found = driver(sql, 2)
+    except (Outdated, asyncpg.FeatureNotSupportedError):
+        assert rows > 20_000
+        found = driver(sql, 2)
+    assert (len(found), found[-1]) == (rows, {"id": rows - 1, "v": 1.5})
 
 
 def test_a_widened_description_reaches_no_client_that_does_not_expect_it(lake):

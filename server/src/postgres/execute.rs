@@ -156,7 +156,9 @@ impl Connection {
                 let required = self.required_description(statement, is_describing).await?;
                 let rows = portal.rows.insert(self.start_query(sql, &portal.text).await?);
                 if let Some(required) = required {
-                    return rows.send_as(&required, !statement.parameters.is_empty());
+                    rows.send_as(&required, !statement.parameters.is_empty())?;
+                    rows.hold_converted_rows(RequestBytes::new(&self.budget));
+                    return Ok(());
                 }
                 self.widen_for_later_runs(statement, rows).await?;
                 // `Bind` gave one format for each column of the previous description, so the column count must not change.
@@ -172,11 +174,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns `outcome` unchanged. If it is an error because the result did not match the client's `RowDescription`, this
-    /// first records the actual column types, so that the client's retry can succeed.
-    async fn with_recovery<T>(&mut self, portal: &mut Portal, outcome: Result<T>) -> Result<T> {
-        if outcome.as_ref().is_err_and(|failure| failure.is_outdated) {
+    /// Returns `outcome`. If it is an error because the result did not match the client's `RowDescription`, this first records
+    /// the actual column types, so that the client's retry can succeed.
+    async fn with_recovery<T>(&mut self, portal: &mut Portal, mut outcome: Result<T>) -> Result<T> {
+        if let Err(failure @ Failure { is_outdated: true, .. }) = &mut outcome {
             if let (Command::Query(sql), Some(statement), Some(rows)) = (&portal.command, &portal.statement, portal.rows.take()) {
+                // Do not invite a retry once the client has rows. postgres.js would append the second run's rows to them.
+                failure.is_outdated = !rows.has_written || self.writer.can_retract();
                 self.prepare_recovery(statement, sql, rows).await;
             } else {
                 self.writer.retract();

@@ -21,8 +21,8 @@ pub(super) struct Failure {
     pub(super) message: String,
     /// Whether this error closes the connection.
     pub(super) is_fatal: bool,
-    /// Whether the result no longer matches the `RowDescription` that the client has cached, so that the client must prepare
-    /// the statement again.
+    /// Whether the result no longer matches the `RowDescription` that the client has cached, so that its driver should prepare
+    /// and run the statement again. This is never reported after a row of the result was sent.
     pub(super) is_outdated: bool,
 }
 

@@ -5,7 +5,8 @@
 //!
 //! 1. Each `Describe` of a statement or of its portal is recorded in [`ClientView`].
 //! 2. The rows of each execution are converted to that description (`description.rs`). If that is impossible, the execution
-//!    fails with [`Failure::outdated`], and the driver prepares the statement again.
+//!    fails with [`Failure::outdated`], and the driver prepares the statement again. If rows were sent already, the error
+//!    does not ask for that, and the driver reports it.
 //! 3. The node stores a description with wider types, which fits the failed execution, in [`WidenedDescriptions`]. The next
 //!    `Describe` returns the wider description.
 //!

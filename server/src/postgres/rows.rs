@@ -17,7 +17,11 @@ use super::copy::{BINARY_HEADER, CopyFormat};
 use super::description::{DescribedColumn, Description};
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result};
 use super::wire::Writer;
+use crate::flight::RequestBytes;
 use crate::request::Response;
+
+/// Maximum bytes of output that are held back while a later value may turn out not to fit its described type.
+const MAX_HELD_BYTES: usize = 8 << 20;
 
 /// The format codes from `Bind`, one for each column. An empty list means text, and a single code applies to all columns.
 #[derive(Clone, Debug, Default)]
@@ -63,6 +67,10 @@ pub(super) struct Rows {
     positions: Vec<Option<usize>>,
     /// The last batch, if its values could not be converted to the column types that the client expects.
     unfit_batch: Option<RecordBatch>,
+    /// The memory reservation of the output that is held back. `None` if rows are sent as soon as they fill the write buffer.
+    held: Option<RequestBytes>,
+    /// Whether any row was passed to the writer.
+    pub(super) has_written: bool,
     zone: Tz,
     interval_style: IntervalStyle,
     source: Source,
@@ -100,6 +108,8 @@ impl Rows {
             description,
             positions: (0..schema.fields().len()).map(Some).collect(),
             unfit_batch: None,
+            held: None,
+            has_written: false,
             schema,
             zone,
             interval_style: IntervalStyle::Postgres,
@@ -118,6 +128,27 @@ impl Rows {
             self.description = description.clone();
         }
         Ok(())
+    }
+
+    /// Holds back the first rows if some column is converted to another type, and counts their bytes in `reservation`. If a value
+    /// then does not fit, the client has seen no row yet, and its driver can safely run the statement again.
+    pub(super) fn hold_converted_rows(&mut self, reservation: RequestBytes) {
+        let is_converted = |(column, position): (&DescribedColumn, &Option<usize>)| {
+            position.is_some_and(|position| Type::of_field(self.schema.field(position)) != column.sent_as)
+        };
+        if self.description.columns().iter().zip(&self.positions).any(is_converted) {
+            self.held = Some(reservation);
+        }
+    }
+
+    /// Returns whether the writer's buffer must be sent before it takes another row.
+    fn must_flush(&mut self, writer: &Writer) -> bool {
+        if !writer.is_full() {
+            return false;
+        }
+        let bytes = writer.buffer.len();
+        self.held.take_if(|held| !writer.can_retract() || bytes > MAX_HELD_BYTES || held.resize(bytes).is_err());
+        self.held.is_none()
     }
 
     /// Stops a statement whose rows did not match their description. Returns its actual schema, and the offending batch if one
@@ -194,19 +225,20 @@ impl Rows {
             let before = count;
             let mut bytes = 0;
             while count < limit
-                && !writer.is_full()
+                && !self.must_flush(writer)
                 && let Some(at) = self.left.next()
             {
                 bytes += send(&Row { rows: self, at }, writer)?;
                 count += 1;
+                self.has_written = true;
             }
             if let Source::Running(response) = &self.source {
                 response.count(count - before, bytes);
             }
-            if writer.is_full() {
+            if self.must_flush(writer) {
                 writer.flush().await?;
-                tokio::task::consume_budget().await;
             }
+            tokio::task::consume_budget().await;
         }
         Ok(count)
     }

@@ -179,6 +179,10 @@ impl Writer {
         self.mark.take().map(|mark| self.buffer.truncate(mark)).is_some()
     }
 
+    pub(super) fn can_retract(&self) -> bool {
+        self.mark.is_some()
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.buffer.len() >= WRITE_BYTES
     }
