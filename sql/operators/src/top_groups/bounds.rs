@@ -9,6 +9,7 @@ use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::{RandomState, create_hashes};
 
+use super::failures::Checks;
 use crate::Expr;
 use crate::gather::fill_nulls;
 use crate::keys::{KeyTable, MULTIPLIER};
@@ -48,6 +49,7 @@ pub(super) struct Ranking {
     pub(super) options: SortOptions,
     /// Number of top groups that the query needs: the k of top-k.
     pub(super) places: usize,
+    pub(super) checks: Checks,
 }
 
 /// Buffered rows with the hash bucket of each row, and an upper bound on the aggregate value of the groups in each bucket.
@@ -55,6 +57,8 @@ pub(super) struct Ranking {
 pub(super) struct BucketedRows {
     pub(super) batches: Vec<(RecordBatch, Vec<u16>)>,
     bounds: Vec<i64>,
+    /// The sum of [`Checks::range_share`] over the batches.
+    range_share: f64,
 }
 
 /// The upper bound of each hash bucket over all partitions.
@@ -96,7 +100,9 @@ impl Ranking {
     }
 
     /// Adds a batch to `rows`. Returns false, and adds nothing, if no upper bound can be computed for its values.
+    /// Fails if the aggregate would fail for one of the rows.
     pub(super) fn add(&self, rows: &mut BucketedRows, batch: &RecordBatch) -> Result<bool> {
+        rows.range_share += self.checks.range_share(batch)?;
         let Some((mut scores, nulls)) = self.scores(batch, 1.0)? else { return Ok(false) };
         // With `NULLS FIRST`, a group that has only NULLs ranks first. So NULL gets the highest score, and its bucket is always
         // kept.
@@ -120,7 +126,7 @@ impl Ranking {
     }
 
     /// Merges the upper bounds of all `parts`, and picks the buckets with the highest bounds. Returns `None` if there are too few
-    /// groups for pruning to pay.
+    /// groups for pruning to pay, or if a sum may overflow.
     pub(super) fn merged_bounds(&self, parts: &[&BucketedRows]) -> Option<MergedBounds> {
         let mut bounds = vec![EMPTY; BUCKETS];
         for part in parts {
@@ -129,7 +135,7 @@ impl Ranking {
             }
         }
         let mut used: Vec<usize> = (0..BUCKETS).filter(|&bucket| (EMPTY + 1..i64::MAX).contains(&bounds[bucket])).collect();
-        if used.len() < MIN_USED_BUCKETS {
+        if used.len() < MIN_USED_BUCKETS || parts.iter().map(|part| part.range_share).sum::<f64>() >= 1.0 {
             return None;
         }
         let mut is_best = vec![false; BUCKETS];
@@ -216,8 +222,15 @@ mod tests {
     /// 15,000 groups with the value 1.
     fn kept(measure: Measure, options: SortOptions, special: &[(i64, Option<i64>)]) -> Option<Vec<i64>> {
         let column = |at| Arc::new(Column::new("", at)) as Expr;
-        let ranking =
-            Ranking { keys: vec![column(0)], key_types: vec![DataType::Int64], value: column(1), measure, options, places: 2 };
+        let ranking = Ranking {
+            keys: vec![column(0)],
+            key_types: vec![DataType::Int64],
+            value: column(1),
+            measure,
+            options,
+            places: 2,
+            checks: Checks::default(),
+        };
         let parts = [100, 20_000].map(|first| {
             let (keys, values): (Vec<_>, Vec<_>) =
                 (first..first + 15_000).map(|key| (key, Some(1))).chain(special.to_vec()).unzip();

@@ -9,10 +9,11 @@
 //! 3. Only the rows of the buckets whose bound reaches the threshold are passed on to the aggregate.
 //!
 //! All rows are passed on if memory is short, or if the bounds rule out few buckets. This file places the operator of `exec.rs`
-//! in a plan, and `bounds.rs` decides which rows it keeps.
+//! in a plan, and `bounds.rs` decides which rows it keeps. `failures.rs` ensures that dropping a group hides no error.
 
 mod bounds;
 mod exec;
+mod failures;
 
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ use datafusion::physical_plan::{ExecutionPlanProperties as _, InputOrderMode};
 
 use self::bounds::{Measure, Ranking};
 use self::exec::TopGroupsExec;
+use self::failures::{Checks, may_fail};
 use crate::codes::{as_partial, column, is_exchange, result_before_decoding};
 use crate::keys::KeyTable;
 use crate::sort::words::has_words;
@@ -51,6 +53,7 @@ pub(crate) fn keep_top_groups(plan: Plan) -> Result<Plan> {
             Some(merge) => Some(merge.expr()),
             None => plan.downcast_ref().map(SortExec::expr).filter(|_| plan.output_partitioning().partition_count() == 1),
         };
+        let order = order.filter(|order| !order.iter().any(|key| may_fail(&key.expr, &plan.schema())));
         let top = order.zip(plan.fetch().filter(|places| (1..=MAX_PLACES).contains(places)));
         let rewritten = top.and_then(|(order, places)| with_input(&plan, below(plan.children()[0], order.first(), places)?));
         Ok(rewritten.map_or(Transformed::no(plan), Transformed::yes))
@@ -66,6 +69,9 @@ fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
 /// plan.
 fn below(plan: &Plan, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+        if projection.expr().iter().any(|column| may_fail(&column.expr, &projection.input().schema())) {
+            return None;
+        }
         let key = PhysicalSortExpr::new(projection.projection_expr().unproject_expr(&key.expr).ok()?, key.options);
         return with_input(plan, below(projection.input(), &key, places)?);
     }
@@ -139,5 +145,13 @@ fn ranking(aggregate: &AggregateExec, at: usize, key: &PhysicalSortExpr, places:
         && !is_volatile(value)
         && (!is_partial || aggregate.filter_expr()[at].is_none());
     let value = key_over(&key.expr, Arc::clone(value))?;
-    qualifies.then_some(Ranking { keys, key_types, value, measure, options: key.options, places })
+    qualifies.then_some(Ranking {
+        keys,
+        key_types,
+        value,
+        measure,
+        options: key.options,
+        places,
+        checks: Checks::of(aggregate, &inputs),
+    })
 }
