@@ -18,7 +18,7 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 pub use self::expressions::{ChooseTypes, GuardedSimplifier, NumberDraws, OrientFilters, WidenDividends, simplify_filter};
 pub use self::operators::{
     AvoidFaultyStreams, CheckWindows, ComputeSortKeys, CorrectCalls, HideDependencies, HideFalseProperties, NameGroupingKeys,
-    NameJoinKeys, logical, physical,
+    NameJoinKeys, ShiftDefaults, logical, physical,
 };
 pub use self::repeated::{CorrectedPlanner, RepeatedPlanner, mark_repeated, prefix_repeated};
 pub use self::subqueries::UnnestSubqueries;

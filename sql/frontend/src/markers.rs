@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{ArrayData, ArrayRef, ArrowNativeTypeOp as _, ArrowPrimitiveType, AsArray as _, make_array};
 use arrow::compute::cast;
 use arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Float32Type, Float64Type, IntervalMonthDayNano,
+    DECIMAL128_MAX_PRECISION, DataType, Field, FieldRef, Float16Type, Float32Type, Float64Type, IntervalMonthDayNano,
     IntervalMonthDayNanoType, IntervalUnit,
 };
 use datafusion::common::utils::take_function_args;
@@ -185,8 +185,17 @@ impl ScalarUDFImpl for MarkerFunction {
     }
 }
 
-fn canonical(array: ArrayRef) -> ArrayRef {
+type Half = <Float16Type as ArrowPrimitiveType>::Native;
+
+fn canonical_half(value: Half) -> Half {
+    Half::from_f32(canonical_float(value.to_f32()))
+}
+
+/// Normalizes values for comparison, as [`Marker::Canonical`] does.
+#[doc(hidden)]
+pub fn canonical(array: ArrayRef) -> ArrayRef {
     match array.data_type() {
+        DataType::Float16 => mapped::<Float16Type>(array, canonical_half),
         DataType::Float32 => mapped::<Float32Type>(array, canonical_float),
         DataType::Float64 => mapped::<Float64Type>(array, canonical_float),
         DataType::Interval(IntervalUnit::MonthDayNano) => mapped::<IntervalMonthDayNanoType>(array, justified),
@@ -206,8 +215,7 @@ fn canonical(array: ArrayRef) -> ArrayRef {
 /// Returns whether [`Marker::Canonical`] changes floats in values of a type, at any depth.
 #[doc(hidden)]
 pub fn has_floats(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Float32 | DataType::Float64)
-        || children(data_type).iter().any(|child| has_floats(child.data_type()))
+    data_type.is_floating() || children(data_type).iter().any(|child| has_floats(child.data_type()))
 }
 
 /// Normalizes an interval, with 24-hour days and 30-day months, so that all its parts have the same sign. Arrow's ordering by

@@ -44,7 +44,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 use futures::stream::BoxStream;
 
-pub use self::aggregate::groups_accumulator;
+pub use self::aggregate::{Quantile, groups_accumulator, moments_accumulator};
 pub use self::compact_batches::{CompactBatchesExec, InsertCompactBatches, own};
 pub use self::keys::group_values;
 pub use self::sort::sort_once;

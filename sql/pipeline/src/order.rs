@@ -63,6 +63,7 @@ pub(crate) fn expression_planners(profile: Profile) -> Vec<Arc<dyn ExprPlanner>>
         datafusion::functions_aggregate::planner::AggregateFunctionPlanner,
         datafusion::functions_window::planner::WindowFunctionPlanner,
         functions::Expansion,
+        corrections::ShiftDefaults,
         functions::Operators,
         flightcache_dialect::parameters::OperandPlanner => profile != Profile::Filter,
         checked::CheckConstants => profile != Profile::Filter,

@@ -13,7 +13,7 @@ use flightcache_datafusion::aggregate::extremes;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use flightcache_frontend::markers::Marker;
 
-use super::plain::{PlainAggregates, is_mergeable};
+use super::plain::{PlainAggregates, is_always_replaced, is_mergeable};
 use super::rules::Rewritten;
 use crate::expressions::is_interval;
 
@@ -77,7 +77,7 @@ impl CorrectCalls {
         let is_ordered = !params.order_by.is_empty();
         if (params.distinct && (is_ordered || func.name().starts_with("bit_")))
             || (is_ordered && func.name() == "string_agg")
-            || matches!(func.name(), "corr" | "percentile_cont")
+            || is_always_replaced(func.name())
         {
             replacement = self.0.get(func);
         }
@@ -88,7 +88,8 @@ impl CorrectCalls {
         let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun else { return false };
         let is_whole_partition = call.params.order_by.is_empty() && call.params.window_frame.is_ever_expanding();
         let is_exact = matches!(function.name(), "sum" | "avg") && !has_floats && !call.params.distinct;
-        !is_whole_partition && !is_exact && self.0.get(function).map(|plain| *function = plain).is_some()
+        let is_faulty = is_always_replaced(function.name()) || !is_whole_partition && !is_exact;
+        is_faulty && self.0.get(function).map(|plain| *function = plain).is_some()
     }
 }
 

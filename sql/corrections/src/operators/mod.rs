@@ -1,7 +1,7 @@
 //! Corrections of joins, aggregates, windows and sorts, and of the rules that plan them.
 //!
 //! ```text
-//!  SQL planner       dependencies.rs
+//!  SQL planner       dependencies.rs, shift_defaults.rs
 //!  analyzer          grouping_keys.rs, frames.rs with range_keys.rs
 //!  optimizer         rules.rs and dependencies.rs, around DataFusion's rules; then calls.rs and sort_keys.rs
 //!  physical rules    physical_rules.rs and filter_gates.rs, around DataFusion's;
@@ -20,6 +20,7 @@ mod properties;
 mod quantiles;
 mod range_keys;
 mod rules;
+mod shift_defaults;
 mod sort_keys;
 mod streams;
 
@@ -33,6 +34,7 @@ pub use self::frames::CheckWindows;
 pub use self::grouping_keys::NameGroupingKeys;
 pub use self::properties::HideFalseProperties;
 pub use self::rules::NameJoinKeys;
+pub use self::shift_defaults::ShiftDefaults;
 pub use self::sort_keys::ComputeSortKeys;
 pub(crate) use self::sort_keys::SORT_KEY;
 pub use self::streams::AvoidFaultyStreams;

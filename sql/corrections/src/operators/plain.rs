@@ -2,7 +2,8 @@
 //!
 //! - It is never reversed. A reversed `array_agg` keeps the wrong order with `DISTINCT` or `OVER`.
 //! - It has no `GroupsAccumulator`. That of `bit_xor` ignores `DISTINCT`, and that of `corr` loses the digits of large values.
-//!   Only `percentile_cont` keeps its own, which `quantiles.rs` corrects.
+//!   Only `percentile_cont` and `median` keep their own, which `quantiles.rs` corrects.
+//! - `corr` and `regr_*` have the accumulator of our operators, in which a constant argument has no variance.
 //! - A sliding frame never subtracts the rows that leave it. Subtraction cannot remove an infinity, and leaves behind the
 //!   rounding errors of large values.
 
@@ -15,13 +16,19 @@ use datafusion::common::{Result, ScalarValue, not_impl_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature};
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
+use flightcache_operators::moments_accumulator;
 
-use super::quantiles::Quantiles;
+use super::quantiles::{Quantiles, is_interpolated};
 
 /// Returns whether an aggregate has a fixed-size state, and accepts its rows in any order.
 pub(super) fn is_mergeable(aggregate: &str) -> bool {
     matches!(aggregate, "sum" | "avg" | "corr")
         || ["var", "stddev", "covar", "regr_", "bit_", "bool_"].iter().any(|prefix| aggregate.starts_with(prefix))
+}
+
+/// Returns whether `DataFusion`'s result of an aggregate can be wrong even without `DISTINCT`, an order or a sliding frame.
+pub(super) fn is_always_replaced(aggregate: &str) -> bool {
+    aggregate == "corr" || aggregate.starts_with("regr_") || is_interpolated(aggregate)
 }
 
 fn slides_by_merging(aggregate: &str) -> bool {
@@ -39,7 +46,7 @@ impl PlainAggregates {
         // Skip `variance`, which is only an alias and is replaced during planning.
         let needed = aggregates.iter().filter(|inner| match inner.name() {
             "variance" => false,
-            name => slides_by_merging(name) || matches!(name, "array_agg" | "string_agg" | "percentile_cont"),
+            name => slides_by_merging(name) || is_interpolated(name) || matches!(name, "array_agg" | "string_agg"),
         });
         Self(needed.map(|inner| (inner.name().to_owned(), Arc::new(plain(inner).into()))).collect())
     }
@@ -53,7 +60,7 @@ impl PlainAggregates {
     }
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Plain {
     name: String,
     inner: Arc<AggregateUDF>,
@@ -93,8 +100,11 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        if let Some(moments) = moments_accumulator(&self.name) {
+            return Ok(moments);
+        }
         let inner = self.inner.accumulator(args.clone())?;
-        Ok(if self.inner.name() == "percentile_cont" { Box::new(Quantiles::new(inner, &args)) } else { inner })
+        Ok(if is_interpolated(self.inner.name()) { Box::new(Quantiles::new(inner, &args)) } else { inner })
     }
 
     fn supports_within_group_clause(&self) -> bool {
@@ -102,7 +112,7 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
-        self.inner.name() == "percentile_cont" && self.inner.groups_accumulator_supported(args)
+        is_interpolated(self.inner.name()) && self.inner.groups_accumulator_supported(args)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
@@ -110,10 +120,13 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        if is_interpolated(self.inner.name()) {
+            return Ok(Box::new(Quantiles::new(self.inner.create_sliding_accumulator(args.clone())?, &args)));
+        }
         if !slides_by_merging(self.inner.name()) {
             return self.inner.create_sliding_accumulator(args);
         }
-        let builder = AggregateExprBuilder::new(Arc::clone(&self.inner), args.exprs.to_vec());
+        let builder = AggregateExprBuilder::new(Arc::new(self.clone().into()), args.exprs.to_vec());
         let aggregate = builder.schema(Arc::new(args.schema.clone())).alias(args.name).with_distinct(args.is_distinct).build()?;
         if args.is_distinct {
             return Ok(Box::new(DistinctFrame { aggregate, counts: HashMap::new() }));

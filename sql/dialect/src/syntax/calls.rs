@@ -24,6 +24,26 @@ pub(super) fn age_today(call: &mut Function) {
     }
 }
 
+/// Rewrites `quantile_cont(x, 0.5 ORDER BY y DESC)` as `quantile_cont(x, 0.5 ORDER BY x DESC)`. As in `DuckDB`, only the
+/// direction of the first key matters. The planner would compute the quantile of `y`.
+pub(super) fn order_by_value(call: &mut Function, state: &SessionState) -> Result<()> {
+    let FunctionArguments::List(FunctionArgumentList { args, clauses, .. }) = &mut call.args else { return Ok(()) };
+    let ([value, _, ..], [name]) = (&args[..], &call.name.0[..]) else { return Ok(()) };
+    for clause in clauses {
+        if let FunctionArgumentClause::OrderBy(keys) = clause
+            && let Some(aggregate) = name.as_ident().and_then(|name| state.aggregate_functions().get(&normalized(name)))
+            && aggregate.supports_within_group_clause()
+        {
+            keys.truncate(1);
+            let (FunctionArg::Unnamed(FunctionArgExpr::Expr(value)), [key]) = (value, &mut keys[..]) else {
+                return refuse(format_args!("ORDER BY after named arguments of {name}"));
+            };
+            key.expr = value.clone();
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn check(call: &Function, state: &SessionState, scope: Option<&SelectScope>) -> Result<()> {
     let Function { name, uses_odbc_syntax: _, parameters, args, filter, null_treatment, over, within_group } = call;
     if *parameters != FunctionArguments::None {

@@ -220,7 +220,7 @@ impl VisitorMut for Rewriter<'_> {
         flow(match expr {
             Expr::Function(call) => {
                 calls::age_today(call);
-                calls::check(call, self.state, self.scopes.last())
+                calls::check(call, self.state, self.scopes.last()).and_then(|()| calls::order_by_value(call, self.state))
             }
             other => expressions::check(other),
         })

@@ -19,7 +19,7 @@ use datafusion::logical_expr::utils::format_state_name;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl};
 use datafusion::physical_expr::expressions::Literal;
 use flightcache_datafusion::scalars_to_array;
-use flightcache_piece::canonical_float;
+use flightcache_frontend::markers::{canonical, has_floats};
 
 use super::{Description, described, deviation};
 use crate::arguments::cast;
@@ -143,14 +143,13 @@ struct Frequencies {
 impl Frequencies {
     /// Adds `times(row)` to the count of each row's value, skipping NULLs. A negative number retracts occurrences of the value.
     fn add(&mut self, values: &ArrayRef, times: impl Fn(usize) -> i64) -> Result<()> {
+        // Count all NaNs as the same value, and likewise 0.0 and -0.0.
+        let values = if has_floats(values.data_type()) { canonical(Arc::clone(values)) } else { Arc::clone(values) };
         for row in 0..values.len() {
-            let value = match ScalarValue::try_from_array(values, row)? {
-                null if null.is_null() => continue,
-                // Count all NaNs as the same value, and likewise 0.0 and -0.0.
-                ScalarValue::Float64(Some(x)) => ScalarValue::from(canonical_float(x)),
-                ScalarValue::Float32(Some(x)) => ScalarValue::from(canonical_float(x)),
-                value => value,
-            };
+            let value = ScalarValue::try_from_array(&values, row)?;
+            if value.is_null() {
+                continue;
+            }
             // Compact the value, because a nested value would otherwise keep its whole batch in memory.
             match self.counts.entry(value.compacted()) {
                 Entry::Vacant(entry) => {
@@ -210,7 +209,8 @@ impl Accumulator for Frequencies {
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let (values, counts) = self.arrays()?;
         // Arrow's sort kernel does not support structs, but its comparator does.
-        let compare = make_comparator(&values, &values, SortOptions { descending: self.is_descending, nulls_first: false })?;
+        let keys = canonical(Arc::clone(&values));
+        let compare = make_comparator(&keys, &keys, SortOptions { descending: self.is_descending, nulls_first: false })?;
         let mut order: Vec<usize> = (0..values.len()).collect();
         order.sort_unstable_by(|a, b| compare(*a, *b));
         if matches!(self.statistic, Statistic::Histogram | Statistic::Mad) && !order.is_empty() {

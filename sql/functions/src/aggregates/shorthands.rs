@@ -6,6 +6,7 @@ use std::sync::Arc;
 use arrow::array::{Array as _, AsArray as _};
 use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::{DFSchema, Result, ScalarValue, internal_err, plan_err};
+use datafusion::functions::expr_fn::sqrt;
 use datafusion::functions_aggregate as built_in;
 use datafusion::functions_nested::expr_fn::make_array;
 use datafusion::functions_window::nth_value::{first_value_udwf, last_value_udwf};
@@ -79,7 +80,8 @@ impl AggregateUDFImpl for Shorthand {
 }
 
 /// A planner extension that rewrites aggregate calls. It replaces shorthands such as `count_if`, makes `any_value` respect its
-/// `ORDER BY`, splits a list of quantiles into separate calls, and gives `string_agg` its default separator.
+/// `ORDER BY`, splits a list of quantiles into separate calls, gives `string_agg` its default separator, and computes
+/// `stddev(DISTINCT)`, for which `DataFusion` has no accumulator, from the variance.
 #[derive(Debug)]
 pub struct Expansion;
 
@@ -88,6 +90,7 @@ pub struct Expansion;
 fn expanded(
     function: &Arc<AggregateUDF>,
     args: &[Expr],
+    is_distinct: bool,
     call: impl Fn(Arc<AggregateUDF>, Vec<Expr>) -> Expr,
 ) -> Result<Option<Expr>> {
     let shorthand = function.inner().downcast_ref::<Shorthand>();
@@ -102,6 +105,12 @@ fn expanded(
             when(of(fractions.first().unwrap_or(&0.5)).is_not_null(), make_array(fractions.iter().map(of).collect())).end()?
         }
         (Some(target), [text]) if target.name() == "string_agg" => call(Arc::clone(target), vec![text.clone(), lit(",")]),
+        (Some(target), _) if is_distinct && target.name() == "stddev" => {
+            sqrt(call(built_in::variance::var_samp_udaf(), args.to_vec()))
+        }
+        (Some(target), _) if is_distinct && target.name() == "stddev_pop" => {
+            sqrt(call(built_in::variance::var_pop_udaf(), args.to_vec()))
+        }
         (Some(_), _) if shorthand.is_none() => return Ok(None),
         (Some(target), _) => call(Arc::clone(target), args.to_vec()),
         (None, [condition]) => {
@@ -127,15 +136,11 @@ fn fractions(list: &Expr) -> Result<Option<Vec<f64>>> {
 
 impl ExprPlanner for Expansion {
     fn plan_aggregate(&self, raw: RawAggregateExpr) -> Result<PlannerResult<RawAggregateExpr>> {
-        let call = |function, args| {
-            let call = AggregateFunction::new_udf(
-                function,
-                args,
-                raw.distinct,
-                raw.filter.clone(),
-                raw.order_by.clone(),
-                raw.null_treatment,
-            );
+        let call = |function: Arc<AggregateUDF>, args| {
+            // `approx_quantile` ignores an `ORDER BY`, as in DuckDB. Its target would count from the top for a descending key.
+            let ignores_order = function.supports_within_group_clause() && !raw.func.supports_within_group_clause();
+            let order_by = if ignores_order { Vec::new() } else { raw.order_by.clone() };
+            let call = AggregateFunction::new_udf(function, args, raw.distinct, raw.filter.clone(), order_by, raw.null_treatment);
             Expr::AggregateFunction(call)
         };
         // DataFusion's `any_value` ignores ORDER BY, so use `first_value` instead.
@@ -151,7 +156,7 @@ impl ExprPlanner for Expansion {
             let name = call(Arc::clone(&raw.func), raw.args.clone()).schema_name().to_string();
             return Ok(PlannerResult::Planned(Expr::AggregateFunction(first).alias(name)));
         }
-        Ok(expanded(&raw.func, &raw.args, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
+        Ok(expanded(&raw.func, &raw.args, raw.distinct, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
     }
 
     fn plan_window(&self, raw: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
@@ -174,6 +179,6 @@ impl ExprPlanner for Expansion {
             };
             Expr::from(WindowFunction { fun, params })
         };
-        Ok(expanded(function, &raw.args, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
+        Ok(expanded(function, &raw.args, raw.distinct, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
     }
 }

@@ -69,7 +69,7 @@ impl AllValues {
             order.clear();
             Function::Quantile(match (aggregate.fun().name(), fraction_of(aggregate)) {
                 _ if item_types[0] != DataType::Float64 => return None,
-                ("median", _) => Quantile::Median,
+                ("_plain_median", _) => Quantile::Median,
                 ("mad", _) => Quantile::Deviation,
                 ("quantile_disc", Some(fraction)) => Quantile::Discrete { fraction, is_descending },
                 ("_plain_percentile_cont", Some(fraction)) => {

@@ -36,6 +36,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 pub use self::accumulators::groups_accumulator;
 use self::accumulators::own_accumulator;
 pub(crate) use self::moments::Moments;
+pub use self::moments::moments_accumulator;
+pub use self::quantiles::Quantile;
 use self::ranks::RankedGroups;
 use crate::keys::KeyTable;
 use crate::shortcuts::with_shortcuts;

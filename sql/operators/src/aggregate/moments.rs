@@ -1,4 +1,4 @@
-//! Variances, `corr`, `covar_*` and `regr_*` for many groups, with the states and results of `DataFusion`'s accumulators for a
+//! Variances, `corr`, `covar_*` and `regr_*` for many groups or for one, with the states of `DataFusion`'s accumulators for a
 //! single group.
 //!
 //! A state holds means and sums of products of deviations (Welford, 1962; Chan et al., 1979). Unlike sums of raw
@@ -9,15 +9,15 @@ use std::sync::Arc;
 use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Float64Array, UInt64Array};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{Float64Type, UInt64Type};
-use datafusion::common::Result;
-use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::{Accumulator, EmitTo, GroupsAccumulator};
 use prefetch_index::prefetch_index;
 
 use super::accumulators::passing;
 use crate::gather::{BLOCK_ROWS, PREFETCH_ROWS, only_value};
 
 /// The moments of pairs of values. As in SQL, `y` is the first argument and `x` is the second.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Moments {
     pub(crate) count: f64,
     mean_y: f64,
@@ -104,6 +104,20 @@ impl Moments {
     fn slope(&self) -> Option<f64> {
         (self.count > 1.0 && self.xx != 0.0).then(|| self.xy / self.xx)
     }
+
+    /// Returns the coefficient of determination. A horizontal line fits a constant `y` perfectly, so the result is then 1.
+    fn determination(&self) -> Option<f64> {
+        let squares = self.xx * self.yy;
+        self.slope().map(|_| {
+            if self.yy == 0.0 {
+                1.0
+            } else if squares.is_normal() {
+                self.xy * self.xy / squares
+            } else {
+                (self.xy / self.xx.sqrt() / self.yy.sqrt()).powi(2)
+            }
+        })
+    }
 }
 
 type Block = [f64; BLOCK_ROWS];
@@ -131,6 +145,7 @@ const CORRELATION: &[StateColumn] =
     &[|of| &mut of.mean_y, |of| &mut of.yy, |of| &mut of.mean_x, |of| &mut of.xx, |of| &mut of.xy];
 const REGRESSION: &[StateColumn] = &[|of| &mut of.mean_x, |of| &mut of.mean_y, |of| &mut of.xx, |of| &mut of.yy, |of| &mut of.xy];
 
+#[derive(Clone, Debug)]
 pub(super) struct GroupedMoments {
     columns: &'static [StateColumn],
     /// Computes the result of a group that has rows. It is `None` for `regr_count`.
@@ -144,6 +159,7 @@ impl GroupedMoments {
         Some(match function {
             // The planner renames `corr` to `_plain_corr`, because the `GroupsAccumulator` of `DataFusion`'s own `corr` loses the
             // digits of large values. That accumulator also has a different state format, so `corr` is not matched here.
+            // It also renames `regr_*`, whose accumulator in `DataFusion` loses a constant argument when it merges states.
             "_plain_corr" => new(CORRELATION, Moments::correlation),
             "var" => new(VARIANCE, Moments::sample_variance),
             "stddev" => new(VARIANCE, |of| of.sample_variance().map(f64::sqrt)),
@@ -151,15 +167,15 @@ impl GroupedMoments {
             "stddev_pop" => new(VARIANCE, |of| Some((of.yy / of.count).sqrt())),
             "covar_pop" => new(COVARIANCE, |of| Some(of.xy / of.count)),
             "covar_samp" => new(COVARIANCE, |of| (of.count > 1.0).then(|| of.xy / (of.count - 1.0))),
-            "regr_slope" => new(REGRESSION, Moments::slope),
-            "regr_intercept" => new(REGRESSION, |of| Some(of.mean_y - of.slope()? * of.mean_x)),
-            "regr_r2" => new(REGRESSION, |of| of.slope().filter(|_| of.yy != 0.0).map(|_| of.xy * of.xy / (of.xx * of.yy))),
-            "regr_avgx" => new(REGRESSION, |of| Some(of.mean_x)),
-            "regr_avgy" => new(REGRESSION, |of| Some(of.mean_y)),
-            "regr_sxx" => new(REGRESSION, |of| Some(of.xx)),
-            "regr_syy" => new(REGRESSION, |of| Some(of.yy)),
-            "regr_sxy" => new(REGRESSION, |of| Some(of.xy)),
-            "regr_count" => Self { columns: REGRESSION, result: None, groups: Vec::new() },
+            "_plain_regr_slope" => new(REGRESSION, Moments::slope),
+            "_plain_regr_intercept" => new(REGRESSION, |of| Some(of.mean_y - of.slope()? * of.mean_x)),
+            "_plain_regr_r2" => new(REGRESSION, Moments::determination),
+            "_plain_regr_avgx" => new(REGRESSION, |of| Some(of.mean_x)),
+            "_plain_regr_avgy" => new(REGRESSION, |of| Some(of.mean_y)),
+            "_plain_regr_sxx" => new(REGRESSION, |of| Some(of.xx)),
+            "_plain_regr_syy" => new(REGRESSION, |of| Some(of.yy)),
+            "_plain_regr_sxy" => new(REGRESSION, |of| Some(of.xy)),
+            "_plain_regr_count" => Self { columns: REGRESSION, result: None, groups: Vec::new() },
             _ => return None,
         })
     }
@@ -238,5 +254,73 @@ impl GroupsAccumulator for GroupedMoments {
 
     fn size(&self) -> usize {
         self.groups.capacity() * size_of::<Moments>()
+    }
+}
+
+/// Creates the accumulator of a single group, if `function` is one of this module's aggregates.
+pub fn moments_accumulator(function: &str) -> Option<Box<dyn Accumulator>> {
+    let moments = GroupedMoments { groups: vec![Moments::default()], ..GroupedMoments::of(function)? };
+    Some(Box::new(OneGroup(moments)))
+}
+
+/// The moments of a single group. Results are computed from a copy, because a window evaluates its accumulator repeatedly.
+#[derive(Debug)]
+struct OneGroup(GroupedMoments);
+
+impl Accumulator for OneGroup {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.0.update_batch(values, &vec![0; values[0].len()], None, 1)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.0.merge_batch(states, &vec![0; states[0].len()], 1)
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        ScalarValue::try_from_array(&self.0.clone().evaluate(EmitTo::All)?, 0)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        self.0.clone().state(EmitTo::All)?.iter().map(|column| ScalarValue::try_from_array(column, 0)).collect()
+    }
+
+    fn size(&self) -> usize {
+        size_of::<Self>() + self.0.size()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the result of `function` over the merged states of `parts`, each of which is a list of pairs `(y, x)`.
+    fn merged(function: &str, parts: &[&[(f64, f64)]]) -> ScalarValue {
+        let mut whole = moments_accumulator(function).unwrap();
+        for pairs in parts {
+            let (y, x): (Vec<f64>, Vec<f64>) = pairs.iter().copied().unzip();
+            let mut part = moments_accumulator(function).unwrap();
+            part.update_batch(&[y, x].map(|values| Arc::new(Float64Array::from(values)) as ArrayRef)).unwrap();
+            whole.merge_batch(&part.state().unwrap().iter().map(|value| value.to_array().unwrap()).collect::<Vec<_>>()).unwrap();
+        }
+        whole.evaluate().unwrap()
+    }
+
+    #[test]
+    fn a_constant_argument_stays_constant_when_states_are_merged() {
+        let constant_y: [&[_]; 3] = [&[(0.1, 1.0), (0.1, 2.0), (0.1, 3.0)], &[], &[(0.1, 4.0)]];
+        assert_eq!(merged("_plain_regr_r2", &constant_y), ScalarValue::from(1.0));
+        assert_eq!(merged("_plain_corr", &constant_y), ScalarValue::Float64(None));
+        let constant_x: [&[_]; 2] = [&[(1.0, 0.1), (2.0, 0.1), (3.0, 0.1)], &[(4.0, 0.1)]];
+        assert_eq!(merged("_plain_regr_slope", &constant_x), ScalarValue::Float64(None));
+    }
+
+    #[test]
+    fn the_determination_does_not_depend_on_the_scale() {
+        for scale in [1.0, 1e80, 1e-100] {
+            // The sums of squares are 2 and 2, and the sum of products is 1.
+            let pairs = [(1.0, 1.0), (3.0, 2.0), (2.0, 3.0)].map(|(y, x)| (y * scale, x * scale));
+            let ScalarValue::Float64(Some(found)) = merged("_plain_regr_r2", &[&pairs]) else { panic!("NULL at {scale}") };
+            assert!((found - 0.25).abs() < 1e-12, "{found} at {scale}");
+        }
     }
 }

@@ -1,10 +1,11 @@
-//! Exact quantiles of the doubles of one group, by selection. The results equal those of the accumulators for a single group.
+//! Exact quantiles of the doubles of one group, by selection.
 
 /// Relative tolerance for rounding errors in the rank of a quantile. It equals that of `quantile_disc` for a single group.
 const RANK_TOLERANCE: f64 = 1e-15;
 
-#[derive(Clone, Copy)]
-pub(super) enum Quantile {
+/// A statistic of the sorted values of a group.
+#[derive(Clone, Copy, Debug)]
+pub enum Quantile {
     Median,
     /// `percentile_cont`, with the fraction for an ascending order.
     Continuous(f64),
@@ -30,7 +31,7 @@ pub(super) fn canonical(value: f64) -> f64 {
 impl Quantile {
     /// Returns the quantile, or `None` if there are no values. `counts` says how often each value occurs. It is `None` if each
     /// occurs once. The values are overwritten.
-    pub(super) fn of(self, values: &mut [f64], counts: Option<&[i64]>) -> Option<f64> {
+    pub fn of(self, values: &mut [f64], counts: Option<&[i64]>) -> Option<f64> {
         let rows = Some(counts.map_or(values.len() as i64, |counts| counts.iter().sum())).filter(|&rows| rows > 0)?;
         for value in &mut *values {
             *value = canonical(*value);
@@ -41,7 +42,7 @@ impl Quantile {
             Self::Continuous(fraction) => {
                 let position = (rows - 1) as f64 * fraction;
                 let (low, high) = neighbours(values, counts, position as i64, position.fract() > 0.0)?;
-                Some(if low.total_cmp(&high).is_eq() { low } else { low + (high - low) * position.fract() })
+                Some(interpolate(low, high, position.fract()))
             }
             Self::Discrete { fraction, is_descending } => {
                 let rank = discrete_rank(rows, fraction);
@@ -55,6 +56,19 @@ impl Quantile {
                 median(values)
             }
         }
+    }
+}
+
+/// Returns the point at `weight` of the way from `low` to `high`.
+fn interpolate(low: f64, high: f64, weight: f64) -> f64 {
+    let distance = high - low;
+    if low.total_cmp(&high).is_eq() {
+        low
+    } else if distance.is_finite() {
+        low + distance * weight
+    } else {
+        // The distance has overflowed, or an end is infinite. This form rounds more, but has the right value in both cases.
+        low * (1.0 - weight) + high * weight
     }
 }
 
@@ -79,6 +93,18 @@ fn neighbours(values: &mut [f64], counts: Option<&[i64]>, rank: i64, wants_next:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn huge_and_infinite_neighbours_do_not_overflow() {
+        let infinity = f64::INFINITY;
+        for (ends, right) in
+            [([-infinity, 5.0], -infinity), ([5.0, infinity], infinity), ([-1e308, 1e308], 0.0), ([1e308, 1.7e308], 1.35e308)]
+        {
+            for quantile in [Quantile::Median, Quantile::Continuous(0.5)] {
+                assert_eq!(quantile.of(&mut ends.clone(), None), Some(right), "{quantile:?} of {ends:?}");
+            }
+        }
+    }
 
     #[test]
     fn counts_stand_for_repeated_values() {

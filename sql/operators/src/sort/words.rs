@@ -28,7 +28,7 @@ pub(crate) fn has_distinct_words(array: &ArrayRef) -> bool {
 }
 
 /// Returns an order-preserving `u64` (a word) for each row: if `a < b`, then `word(a) <= word(b)`. The word of a NULL is
-/// arbitrary. The type must [have words](has_words).
+/// arbitrary. The type must be a float, or [have words](has_words).
 pub(crate) fn words(array: &ArrayRef) -> Result<Vec<u64>> {
     map_words(array, |word| word)
 }
@@ -44,6 +44,7 @@ pub(crate) fn map_words<R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R) -> Res
     let data_type = array.data_type();
     Ok(match (data_type, data_type.primitive_width()) {
         (DataType::Boolean, _) => array.as_boolean().values().iter().map(u64::from).map(f).collect(),
+        (DataType::Float16, _) => map(array, f, |bits: u16| float(u64::from(bits) << 48) >> 48),
         (DataType::Float32, _) => map(array, f, |bits: u32| float(u64::from(bits) << 32) >> 32),
         (DataType::Float64, _) => map(array, f, float),
         (DataType::UInt8, _) => map::<u8, R>(array, f, u64::from),

@@ -23,7 +23,7 @@ use crate::task::{KeptRows, Task, batch_of, cancellable, evaluate, source_of};
 use crate::{Batches, Expr, Plan, groups_accumulator};
 
 /// The supported aggregates. Their grouped accumulators give correct results as they are.
-const FUNCTIONS: [&str; 10] = ["count", "sum", "avg", "min", "max", "median", "var", "var_pop", "stddev", "stddev_pop"];
+const FUNCTIONS: [&str; 10] = ["count", "sum", "avg", "min", "max", "_plain_median", "var", "var_pop", "stddev", "stddev_pop"];
 
 #[derive(Debug)]
 pub(crate) struct PartitionTotals {
