@@ -26,8 +26,9 @@ use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_dialect::{Headings, Text};
 use flightcache_engine::plan::sql_schema;
 use flightcache_frontend::answer_schema;
-use flightcache_proto::Error;
+use flightcache_frontend::identifiers::hidden_alias_warnings;
 use flightcache_proto::cause::{Cause, Result};
+use flightcache_proto::{Error, Warning};
 
 use super::caller_functions::CallerCalls;
 use super::granted::GrantedView;
@@ -36,6 +37,7 @@ use super::scope::StatementScope;
 use super::views::NameResolver;
 use super::walk::{for_each_expr, for_each_node, for_each_part, last_call, scanned};
 use super::{files, folder_time, granted, size};
+use crate::lock;
 use crate::parse::refused;
 use crate::request::{StatementRequest, from_datafusion};
 
@@ -67,6 +69,8 @@ pub(crate) struct AnalysedStatement {
     /// The column aliases in the select lists of the statement, and of the views that are inlined into it.
     pub(super) aliases: BTreeSet<String>,
     pub(super) type_uses: Arc<files::TypeUses>,
+    /// The warnings about the statement's text, which each request that uses this analysis repeats.
+    pub(super) warnings: Vec<Warning>,
 }
 
 impl AnalysedStatement {
@@ -118,6 +122,7 @@ impl AnalysedStatement {
             outer_names,
             aliases,
             type_uses,
+            warnings: lock(&scope.text_warnings).clone(),
         })
     }
 
@@ -239,6 +244,7 @@ impl AnalysedStatement {
             outer_names: self.outer_names.clone(),
             aliases: self.aliases.clone(),
             type_uses: Arc::clone(&self.type_uses),
+            warnings: self.warnings.clone(),
             ..*self
         }
     }
@@ -278,6 +284,8 @@ pub(crate) async fn logical_plan(
     size::check(&plan).because(Cause::StatementLimit).map_err(failed)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&plan).map_err(|error| refused_plan(&plan, &error))?;
+    let warnings = hidden_alias_warnings(state, text, &plan).map_err(failed)?;
+    lock(&scope.text_warnings).extend(warnings);
     Ok(plan)
 }
 

@@ -220,6 +220,9 @@ impl Planner {
         };
         scope.urls().iter().for_each(|url| meter.reads(url));
         files::warn_of_types(&analysed, &scope);
+        for warning in &analysed.warnings {
+            meter.warn(&warning.code, &warning.message, &warning.message);
+        }
         meter.stage("plan statement", started, &[]);
         Ok(PlannedStatement { analysed, scope, now, partition: handle.partition.clone() })
     }

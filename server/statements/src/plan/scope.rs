@@ -11,7 +11,7 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::{ResolvedTableReference, TableReference};
 use flightcache_base::caller::Caller;
 use flightcache_frontend::identifiers::KeywordsAreCalls;
-use flightcache_proto::Result;
+use flightcache_proto::{Result, Warning};
 use flightcache_table::{NamedDefinition, ViewDefinition};
 
 use super::Planner;
@@ -30,13 +30,21 @@ pub(crate) struct StatementScope {
     pub(crate) catalog: StatementCatalog,
     /// The open views that the statement reads through a `GRANT`, by name. The lock guards map operations only.
     granted: Mutex<BTreeMap<ResolvedTableReference, Arc<GrantedView>>>,
+    /// The warnings about the texts of the statement and of the views that were inlined into it. The lock guards only the list.
+    pub(super) text_warnings: Mutex<Vec<Warning>>,
 }
 
 impl StatementScope {
     pub(crate) fn new(planner: &Arc<Planner>, tables: Tables, activity: Activity) -> Arc<Self> {
         let tables = Arc::new(tables);
         let catalog = StatementCatalog::new(Arc::clone(&tables), activity);
-        Arc::new(Self { planner: Arc::clone(planner), tables, catalog, granted: Mutex::default() })
+        Arc::new(Self {
+            planner: Arc::clone(planner),
+            tables,
+            catalog,
+            granted: Mutex::default(),
+            text_warnings: Mutex::default(),
+        })
     }
 
     /// Returns a copy of this scope that opens directories with the files in `choice`. See [`Tables::with_files`].

@@ -80,7 +80,7 @@ pub(super) async fn respell(
 }
 
 /// Returns the positions of the words within `GROUP BY` clauses.
-fn in_group_by(tokens: &[TokenWithSpan]) -> Vec<usize> {
+pub(super) fn in_group_by(tokens: &[TokenWithSpan]) -> Vec<usize> {
     let mut positions = Vec::new();
     let mut is_within = false;
     let mut outside_parentheses = Vec::new();

@@ -6,6 +6,7 @@
 
 mod attempt;
 mod grouping_keys;
+mod hidden_aliases;
 mod keywords;
 mod paths;
 mod scopes;
@@ -35,6 +36,8 @@ pub use self::attempt::PlanRewrite;
 #[doc(hidden)]
 pub use self::attempt::tables as tables_to_open;
 pub use self::attempt::{DialectRewrite, FileNames, SyntaxRewrites};
+#[doc(hidden)]
+pub use self::hidden_aliases::hidden_alias_warnings;
 #[doc(hidden)]
 pub use self::keywords::KeywordsAreCalls;
 use self::keywords::Trials;
