@@ -229,8 +229,8 @@ impl ScalarUDFImpl for Kernel {
 /// Returns the first argument as a column, and the time zone that the third argument names. The column formats its timestamps in
 /// that zone.
 ///
-/// The optional fourth argument is an interval style, or the name of the value's type. The plan must name the type `uuid`
-/// explicitly, because the optimizer and other nodes drop the metadata of a computed UUID.
+/// The optional fourth argument is an interval style, the least number of decimal places to show, or the type name `uuid`. The
+/// plan must state the last two explicitly, because the optimizer and other nodes drop the metadata of a computed value.
 fn first_argument(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<(Column, Arc<str>)> {
     let text = |argument: &ArrayRef| ScalarValue::try_from_array(argument, 0).map(|value| value.to_string());
     let zone: Arc<str> = text(&arguments[2])?.into();
@@ -240,6 +240,7 @@ fn first_argument(arguments: &[ArrayRef], fields: &[FieldRef]) -> Result<(Column
         None => Column::new(&fields[0], &arguments[0], Some(zone.parse()?))?,
     };
     column.set_interval_style(IntervalStyle::of_setting(&reading));
+    column.shown_places = reading.parse().ok();
     Ok((column, zone))
 }
 

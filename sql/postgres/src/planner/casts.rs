@@ -1,6 +1,8 @@
 //! Plans explicit and implicit casts with `PostgreSQL`'s semantics.
 
-use arrow::datatypes::{DataType, TimeUnit};
+use std::collections::HashMap;
+
+use arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::functions::expr_fn::{greatest, left, round};
 use datafusion::logical_expr::expr::Cast;
@@ -29,9 +31,13 @@ impl Place<'_> {
         let native = |expr| cast(expr, field.data_type().clone());
         let from = self.data_type(&expr);
         let from_type = self.field(&expr).map(|field| Type::of_field(&field));
-        // DataFusion neither parses nor formats UUIDs and intervals in arrays as PostgreSQL does.
+        // DataFusion neither parses nor formats UUIDs and intervals in arrays as PostgreSQL does. It also formats other items
+        // differently, such as timestamps and floats.
         let has_own_text = to.scalar == Scalar::Uuid
-            || to.scalar != Scalar::Bytea && from_type.is_some_and(|from| matches!(from.scalar, Scalar::Uuid | Scalar::Interval));
+            || to.scalar != Scalar::Bytea && from_type.is_some_and(|from| matches!(from.scalar, Scalar::Uuid | Scalar::Interval))
+            || Type::from(to.scalar).is_text()
+                && self.has_formatted_items(&expr)
+                && !matches!(from_type, Some(Type { scalar: Scalar::Bool, .. }));
         Ok(match (expr, to.scalar) {
             (Expr::Literal(ScalarValue::Null, _), _) => self.null(to)?,
             (expr, _) if to.is_number() && self.is_regproc(&expr) => native(FUNCTION_OID.call(vec![expr])),
@@ -79,10 +85,20 @@ impl Place<'_> {
         })
     }
 
+    /// Returns whether `expr` is an array of one dimension whose items are neither text nor integers.
+    fn has_formatted_items(&self, expr: &Expr) -> bool {
+        let (DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _)) = self.data_type(expr) else {
+            return false;
+        };
+        let item = item.data_type();
+        !(item.is_string() || item.is_integer() || item.is_null() || item.is_nested())
+    }
+
     /// Builds the arguments of `_pg_convert` or `_pg_to_json`, which convert `value` to the type `to` by formatting it as text.
     pub(super) fn conversion(&self, value: Expr, to: Type) -> Result<Vec<Expr>> {
         let style = (self.interval_style == IntervalStyle::Iso8601).then(|| IntervalStyle::ISO_8601.to_owned());
-        let reading = self.uuid_type(&value).map(Type::name).or(style);
+        let places = self.field(&value).and_then(|field| values::shown_places(&field)).map(|places| places.to_string());
+        let reading = self.uuid_type(&value).map(Type::name).or(places).or(style);
         Ok([value, self.null(to)?, lit(&**self.zone)].into_iter().chain(reading.map(lit)).collect())
     }
 
@@ -174,6 +190,33 @@ impl Place<'_> {
         Ok(())
     }
 
+    /// Casts the text arguments of a call such as `coalesce` to `numeric` if another argument is a decimal, because `DataFusion`
+    /// would round them to that decimal's scale. The result is shown with that scale, unless a value has more places.
+    fn with_texts_as_decimals(&self, mut expr: Expr) -> Result<Expr> {
+        let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
+        let types: Vec<DataType> = call.args.iter().map(|value| self.data_type(value)).collect();
+        let scale = |data_type: &DataType| match *data_type {
+            DataType::Decimal32(_, scale)
+            | DataType::Decimal64(_, scale)
+            | DataType::Decimal128(_, scale)
+            | DataType::Decimal256(_, scale) => Some(scale.max(0)),
+            _ => None,
+        };
+        let Some(places) = types.iter().filter_map(scale).max().filter(|_| types.iter().any(DataType::is_string)) else {
+            return Ok(expr);
+        };
+        for (text, _) in call.args.iter_mut().zip(&types).filter(|(_, data_type)| data_type.is_string()) {
+            *text = self.cast(std::mem::take(text), Scalar::Numeric.into())?;
+        }
+        let metadata = HashMap::from([(values::SHOWN_PLACES.to_owned(), places.to_string())]);
+        let field = Field::new("", self.data_type(&expr), true).with_metadata(metadata);
+        Ok(if values::shown_places(&field).is_some() {
+            Expr::Cast(Cast::new_from_field(Box::new(expr), field.into()))
+        } else {
+            expr
+        })
+    }
+
     pub(super) fn unify(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
             Expr::InList(list) => {
@@ -189,12 +232,7 @@ impl Place<'_> {
             Expr::BinaryExpr(binary) => self.meet(&mut [&mut binary.left, &mut binary.right])?,
             Expr::ScalarFunction(call) => {
                 self.meet_in_result(&mut call.args.iter_mut().collect::<Vec<_>>())?;
-                // DataFusion would round a text argument to the scale of the decimal argument.
-                if call.args.iter().any(|value| self.data_type(value).is_decimal()) {
-                    for text in call.args.iter_mut().filter(|value| self.data_type(value).is_string()) {
-                        *text = self.cast(std::mem::take(text), Scalar::Numeric.into())?;
-                    }
-                }
+                return self.with_texts_as_decimals(expr);
             }
             Expr::Case(case) => {
                 let (mut tests, mut results): (Vec<_>, Vec<_>) =
@@ -239,7 +277,9 @@ impl Place<'_> {
             // PostgreSQL's output format for a boolean is `t` or `f`, whereas a cast to text gives `true` or `false`.
             "output" if from == DataType::Boolean => left(cast(expr, DataType::Utf8), lit(1)),
             "output" => self.cast(expr, Scalar::Text.into())?,
-            "items" if self.uuid_type(&expr).is_some() => self.cast(expr, Type { scalar: Scalar::Text, is_array: true })?,
+            "items" if self.has_formatted_items(&expr) => {
+                CONVERT.call(self.conversion(expr, Type { scalar: Scalar::Text, is_array: true })?)
+            }
             // Clamp a negative index to 0, because DataFusion would count it from the end of the list.
             "index" if from.is_signed_integer() && !matches!(expr, Expr::Literal(ScalarValue::Int64(Some(0..)), _)) => {
                 greatest(vec![cast(expr, DataType::Int64), lit(0_i64)])

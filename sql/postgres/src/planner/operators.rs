@@ -34,7 +34,14 @@ impl Place<'_> {
             Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq | Op::Modulo => self.meet(&mut [&mut left, &mut right])?,
             Op::PGExp => return self.call(power(left, right)).map(PlannerResult::Planned),
             Op::StringConcat => {
+                let has_uuid = [&left, &right].iter().any(|operand| self.uuid_type(operand).is_some());
                 for operand in [&mut left, &mut right] {
+                    // An earlier planner has given the parameter the type of the UUID's bytes.
+                    if let Expr::Placeholder(parameter) = operand
+                        && has_uuid
+                    {
+                        parameter.field = Some(Type::from(Scalar::Text).field(self.zone).into());
+                    }
                     let data_type = self.data_type(operand);
                     let is_bytea = data_type.is_binary() && self.uuid_type(operand).is_none();
                     if !(data_type.is_string() || is_bytea || data_type.is_null()) {

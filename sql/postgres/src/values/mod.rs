@@ -32,11 +32,19 @@ pub(crate) use self::input::parse;
 pub(crate) use self::interval::Interval;
 pub use self::interval::IntervalStyle;
 pub use self::json::Numbers;
-use crate::types::{INTERVAL, Scalar, Type};
+use crate::types::{ANY_NUMERIC, INTERVAL, Scalar, Type};
 
 const SECOND_NS: i64 = 1_000_000_000;
 const DAY_S: i64 = 86_400;
 const DAY_NS: i64 = DAY_S * SECOND_NS;
+
+/// The field metadata with the least number of decimal places that a `numeric` of unknown scale shows.
+pub(crate) const SHOWN_PLACES: &str = "flightcache.shown_places";
+
+/// Returns the least number of decimal places that a column shows, if it omits the trailing zeros beyond them.
+pub(crate) fn shown_places(field: &Field) -> Option<i8> {
+    field.metadata().get(SHOWN_PLACES).filter(|_| *field.data_type() == ANY_NUMERIC)?.parse().ok()
+}
 
 #[derive(Clone, Copy)]
 pub enum Value<'a> {
@@ -75,6 +83,8 @@ pub struct Column {
     nulls: Option<NullBuffer>,
     values: Values,
     interval_style: IntervalStyle,
+    /// The least number of decimal places of a decimal. If it is `None`, all places are shown.
+    pub(crate) shown_places: Option<i8>,
     /// Whether truncating the column's times to microseconds lost any non-zero digits.
     pub is_truncated: bool,
 }
@@ -179,7 +189,13 @@ impl Column {
                 )
             }
         };
-        Ok(Self { nulls: array.nulls().cloned(), values, interval_style: IntervalStyle::Postgres, is_truncated: false })
+        Ok(Self {
+            nulls: array.nulls().cloned(),
+            values,
+            interval_style: IntervalStyle::Postgres,
+            shown_places: shown_places(field),
+            is_truncated: false,
+        })
     }
 
     /// Sets the style in which the column's intervals are written, at any depth.
@@ -236,7 +252,15 @@ impl Column {
             Values::Int(values) => Value::Int(values[row]),
             Values::Float4(values) => Value::Float4(values[row]),
             Values::Float8(values) => Value::Float8(values[row]),
-            Values::Decimal(values, scale) => Value::Numeric(i256::from_i128(values[row]), *scale),
+            Values::Decimal(values, scale) => {
+                let mut digits = values[row];
+                let mut places = *scale;
+                while self.shown_places.is_some_and(|least| places > least) && digits % 10 == 0 {
+                    digits /= 10;
+                    places -= 1;
+                }
+                Value::Numeric(i256::from_i128(digits), places)
+            }
             Values::WideDecimal(values, scale) => Value::Numeric(values[row], *scale),
             Values::Text(values) => Value::Text(values.value(row)),
             Values::Json(values) => Value::Json(values.value(row)),
