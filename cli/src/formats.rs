@@ -20,6 +20,7 @@ use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
+use crate::json::JsonEncoders;
 use crate::parquet_types;
 use crate::rows::Rows;
 use crate::terminal::print_note;
@@ -68,12 +69,15 @@ fn check_csv(schema: &Schema) -> Result<()> {
 
 pub(crate) async fn write_json(rows: &mut Rows, out: impl Write + Send) -> Result<()> {
     let schema = with_distinct_names(&rows.schema());
-    write_batches(
-        rows,
-        &schema,
-        WriterBuilder::new().with_encoder_factory(Arc::new(variants::JsonEncoders)).build::<_, LineDelimited>(out),
-    )
-    .await
+    let encoders = Arc::new(JsonEncoders::default());
+    let writer = WriterBuilder::new().with_encoder_factory(Arc::clone(&encoders) as _).build::<_, LineDelimited>(out);
+    write_batches(rows, &schema, writer).await?;
+    if let values @ 1.. = encoders.non_finite_count() {
+        print_note(&format!(
+            "warning: JSON has no NaN or infinity, so they are written as null (values: {values}); --format csv keeps them"
+        ));
+    }
+    Ok(())
 }
 
 pub(crate) async fn write_arrow(rows: &mut Rows, out: impl Write + Send, is_file: bool) -> Result<()> {

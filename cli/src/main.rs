@@ -5,6 +5,7 @@ mod completion;
 mod datasets;
 mod formats;
 mod input;
+mod json;
 mod list;
 mod output;
 mod parquet_types;

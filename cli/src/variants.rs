@@ -28,11 +28,11 @@ pub(crate) fn as_json(batch: &RecordBatch) -> Result<RecordBatch> {
 
 /// Makes Arrow's JSON writer output a variant as its JSON value, rather than as its storage struct.
 #[derive(Debug)]
-pub(crate) struct JsonEncoders;
+pub(crate) struct VariantEncoders;
 
 struct Embedded(StringArray);
 
-impl EncoderFactory for JsonEncoders {
+impl EncoderFactory for VariantEncoders {
     fn make_default_encoder<'a>(
         &self,
         field: &'a FieldRef,
