@@ -86,3 +86,25 @@ async fn a_delta_log_in_flight_does_not_outlast_a_refresh() {
         assert_eq!(sorted_values(&lake, TABLE).await, Ok(vec![0, 1]));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_eviction_frees_only_the_plans_and_descriptions_of_its_own_table() {
+    let lake = Lake::empty(Freshness::Immutable).await;
+    let catalog = lake.engine.catalog();
+    let caller = Caller::everybody();
+    let mut cached = Vec::new();
+    for table in ["t", "t2"] {
+        lake.put(&format!("{table}/a.parquet"), file(&[1])).await;
+        let url = format!("s3://lake/{table}/");
+        let meter = Arc::default();
+        let plan = catalog.plan(&Ticket::Scan(ScanRequest::new(&url)), &caller, &meter).await.unwrap();
+        let open = catalog.open_table(&url, &caller, &meter).await.unwrap();
+        let description = catalog.description(&open, crate::plan::Described::Objects(None), &meter).await.unwrap();
+        let columns = catalog.column_statistics(&description, &[0], &meter).await.unwrap();
+        cached.push((Arc::downgrade(&plan), Arc::downgrade(&description), Arc::downgrade(&columns[0])));
+    }
+    lake.engine.evict(TABLE, &caller).await.unwrap();
+    let counts =
+        cached.iter().map(|(plan, description, column)| [plan.strong_count(), description.strong_count(), column.strong_count()]);
+    assert_eq!(counts.map(|counts| counts.map(|count| count > 0)).collect::<Vec<_>>(), [[false; 3], [true; 3]]);
+}

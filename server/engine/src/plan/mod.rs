@@ -220,7 +220,9 @@ impl Catalog {
             self.tables.evict_listings(url);
         }
         self.tables.evict_metadata(&matches);
-        self.invalidate_plans();
+        let is_affected = |url: &str| matches(url) || url.ends_with('/') && urls.iter().any(|dropped| dropped.starts_with(url));
+        self.plans.evict_if(is_affected);
+        self.descriptions.evict_if(is_affected);
         self.footers.remove_if(matches)
     }
 

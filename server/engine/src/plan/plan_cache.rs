@@ -131,8 +131,21 @@ impl PlanCache {
         self.resident.put(&hash, request, kept, bytes);
     }
 
+    /// Frees the plans of the tables that have a matching URL or object.
+    pub(super) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
+        self.resident.remove_values_if(|cached| cached.plan.is_of(&matches));
+    }
+
     pub(super) fn clear(&self) {
         self.resident.remove_if(|_| true);
+    }
+}
+
+impl ScanPlan {
+    /// Returns whether the URL of the plan's table, or of one of its objects, matches.
+    pub(super) fn is_of(&self, matches: impl Fn(&str) -> bool) -> bool {
+        self.snapshot.definition.as_ref().is_some_and(|table| matches(table.url()))
+            || self.objects.iter().any(|object| matches(object.footer.object.url()))
     }
 }
 

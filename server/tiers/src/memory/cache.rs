@@ -130,6 +130,16 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         self.remove_among(0..self.partitions.len() as u64, matches)
     }
 
+    /// Removes the resident entries whose values match. `matches` runs under the lock of a partition.
+    #[doc(hidden)]
+    pub fn remove_values_if(&self, matches: impl Fn(&V) -> bool) {
+        let mut keys = Vec::new();
+        self.for_each_resident(|key, entry| keys.extend(matches(entry).then(|| key.clone())));
+        for key in &keys {
+            self.remove(key);
+        }
+    }
+
     /// Like [`Cache::remove_if`], but searches only the partitions of the given [partition hashes](CacheKey::partition_hash).
     /// Every matching key must have one of these hashes.
     #[doc(hidden)]

@@ -12,6 +12,7 @@
 //! Descriptions, the statistics of each column and the messages for clients are separate entries. They compete for memory as
 //! footers do, and have no fixed quota that a large table could exceed.
 
+use std::collections::HashSet;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -129,6 +130,24 @@ impl DescriptionCache {
     pub(in super::super) fn clear(&self) {
         self.entries.remove_if(|_| true);
         self.footers.clear();
+    }
+
+    /// Frees all entries of the tables that have a matching URL or object.
+    pub(in super::super) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
+        self.entries.remove_values_if(|entry| match entry {
+            Entry::Description(cached) => cached.description.plan.is_of(&matches),
+            Entry::Message(_, message) => message.objects.iter().any(|object| matches(&object.url)),
+            Entry::RecentParts(_) | Entry::Column(_) => false,
+        });
+        // Column statistics name no URL, so only those of the remaining descriptions are kept.
+        let mut lineages = HashSet::new();
+        self.entries.for_each_resident(|_, entry| {
+            if let Entry::Description(cached) = &**entry {
+                lineages.insert(cached.description.lineage);
+            }
+        });
+        self.entries.remove_if(|key| matches!(key, Key::Column(lineage, _) if !lineages.contains(lineage)));
+        self.footers.evict_if(matches);
     }
 
     fn description(&self, table: &Arc<str>, part: Part, request: u64) -> Option<Arc<CachedDescription>> {

@@ -63,6 +63,10 @@ impl HeldFooters {
         self.resident.remove_if(|_| true);
     }
 
+    pub(super) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
+        self.resident.remove_values_if(|held| matches(held.footer.object.url()));
+    }
+
     /// Returns whether a footer of `bytes` bytes should be cached, and if so makes room for it.
     fn admits(&self, bytes: u64) -> bool {
         let capacity_bytes = self.resident.memory().capacity_bytes();
