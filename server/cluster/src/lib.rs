@@ -118,6 +118,7 @@ pub struct Cluster {
     heat: Arc<Heat>,
     gossip: Option<SocketAddr>,
     interval: Duration,
+    tolerated_silence: Duration,
     _tasks: Vec<AbortOnDropHandle<()>>,
 }
 
@@ -134,6 +135,7 @@ impl Cluster {
             heat: Arc::default(),
             gossip: None,
             interval: Duration::ZERO,
+            tolerated_silence: Duration::MAX,
             _tasks: Vec::new(),
         }
     }
@@ -146,6 +148,7 @@ impl Cluster {
         metrics: &Arc<Metrics>,
     ) -> Result<Self> {
         let (identity, interval) = (Arc::new(identity), config.timing.interval);
+        let tolerated_silence = config.timing.tolerated_silence();
         let socket = node::open(config.gossip, &config, &environment, metrics).await?;
         let gossip = reachable(&socket, &config)?;
         let (seeds, following) = seeds::follow(config.seeds.clone(), Arc::clone(&environment.resolve));
@@ -171,7 +174,17 @@ impl Cluster {
         let node = ThisNode::join(config, me, identity, environment, socket, gossip, seeds, targets, shared).await?;
         let running = AbortOnDropHandle::new(tokio::spawn(node.run()));
         flightcache_base::log!(info, node = id, %gossip, "joining");
-        Ok(Self { id, zone, target, status, heat, gossip: Some(gossip), interval, _tasks: vec![following, running] })
+        Ok(Self {
+            id,
+            zone,
+            target,
+            status,
+            heat,
+            gossip: Some(gossip),
+            interval,
+            tolerated_silence,
+            _tasks: vec![following, running],
+        })
     }
 
     pub fn node_id(&self) -> &str {
@@ -194,6 +207,24 @@ impl Cluster {
     /// Returns the time between gossip rounds, or zero for a standalone node.
     pub fn gossip_interval(&self) -> Duration {
         self.interval
+    }
+
+    /// Returns how long this node can be silent before a peer may declare it dead. A standalone node has no limit.
+    #[doc(hidden)]
+    pub fn tolerated_silence(&self) -> Duration {
+        self.tolerated_silence
+    }
+
+    /// Announces by gossip that a notice of a change did not reach all members.
+    #[doc(hidden)]
+    pub fn count_undelivered_notice(&self) {
+        self.status.own_profile.send_modify(|own| own.iter_mut().for_each(|own| Arc::make_mut(own).undelivered_notices += 1));
+    }
+
+    /// Returns the number of undelivered notices that `node` has announced.
+    #[doc(hidden)]
+    pub fn undelivered_notices_of(&self, node: &str) -> u64 {
+        self.profile(node).map_or(0, |profile| profile.undelivered_notices)
     }
 
     /// Returns whether gossip has reported another node, even if the slot map does not include that node yet.

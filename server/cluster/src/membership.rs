@@ -65,6 +65,11 @@ impl GossipTiming {
         interval.mul_f64(2.0 * PHI) + interval * SPREAD_ROUNDS
     }
 
+    /// Returns the longest silence after which no peer can have declared a node dead. See [`GossipTiming::detector`].
+    pub(super) fn tolerated_silence(self) -> Duration {
+        self.detector().max_interval.mul_f64(PHI / 2.0)
+    }
+
     /// Returns a configuration of the failure detector that meets the detection bound.
     ///
     /// Half of the averaged samples are fixed at the maximum interval, so the mean lies between half of that maximum

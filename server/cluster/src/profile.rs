@@ -51,6 +51,9 @@ pub struct Profile {
     /// A digest of the erasures (requests to wipe a table's cached data) that the node has applied, or 0 if there are none.
     #[serde(default)]
     pub(super) erasures: u64,
+    /// Number of the node's notices of changes that did not reach all members.
+    #[serde(default)]
+    pub(super) undelivered_notices: u64,
     /// Bytes of cached data that the node still has to move to other owners. `None` if its release does not move data.
     #[serde(default)]
     pub(super) left_to_move: Option<u64>,
@@ -90,6 +93,7 @@ impl Profile {
             unreached: BTreeSet::new(),
             zone: None,
             erasures: 0,
+            undelivered_notices: 0,
             left_to_move: Some(0),
         }
     }

@@ -22,8 +22,10 @@ mod removed_parts;
 mod residency;
 #[cfg(test)]
 mod restart_tests;
+mod shared_log;
 mod sizing;
 mod statistics;
+mod stored_refreshes;
 #[cfg(test)]
 mod tests;
 mod warm_zones;
@@ -44,7 +46,7 @@ use flightcache_base::telemetry::record::Recorder;
 use flightcache_base::telemetry::slow_requests::SlowRequests;
 use flightcache_cluster::{Cluster, DrainedNode};
 use flightcache_datafusion::output_size::ScanHistory;
-use flightcache_object::{ChangeLog, FetchLimits, SourceRegistry};
+use flightcache_object::{FetchLimits, SourceRegistry};
 use flightcache_proto::action::{self, DrainRequest, FooterRequest, WarmProgress};
 use flightcache_proto::{Error, ErrorKind, Node, ObjectId, PeerRequestKind, Result, ScanRequest, SlotMap, Ticket};
 use flightcache_scratch::Scratch;
@@ -131,7 +133,10 @@ pub struct Engine {
     warmer: Arc<Warmer>,
     erasures: erase::ErasureState,
     /// The log of changes that users requested, kept for nodes that missed them.
-    shared_changes: ChangeLog,
+    shared_changes: shared_log::SharedLog,
+    /// Which peers' logs this node has fetched. The lock is never held across an await, and is taken before the locks of the
+    /// log of changes.
+    peer_logs: std::sync::Mutex<catch_up::PeerLogs>,
     /// The peers that run a different release than this node. The lock is never held across an await.
     other_releases: std::sync::Mutex<witnesses::OtherReleases>,
     metrics: Arc<Metrics>,
@@ -177,6 +182,9 @@ impl Engine {
         let writer = Writer::new(&catalog, &store, &peers, &metrics);
         let ledger = Arc::default();
         let warmer = Warmer::new(&catalog, &store, &ledger);
+        let stored = store.disk().refreshed_before();
+        let log = stored.log.as_deref().unwrap_or_default();
+        let shared_changes = shared_log::SharedLog::restore(&stored.applied, log, catch_up::before_start());
         let engine = Self {
             catalog,
             store,
@@ -186,7 +194,8 @@ impl Engine {
             writer,
             warmer,
             erasures: erase::ErasureState::default(),
-            shared_changes: ChangeLog::new(catch_up::MAX_SHARED_URLS),
+            shared_changes,
+            peer_logs: std::sync::Mutex::default(),
             other_releases: std::sync::Mutex::default(),
             metrics,
             slow_requests,
@@ -195,7 +204,7 @@ impl Engine {
             started_at,
             sizing_history: std::sync::Mutex::default(),
         };
-        engine.store.disk().refreshed_before().for_each(|url| engine.record_missed(url, None));
+        engine.restore_refreshes(stored);
         Ok(Arc::new(engine))
     }
 
@@ -331,7 +340,7 @@ impl Engine {
         };
         let Ok(object) = self.catalog.sources().object(&request.url, caller) else { return Err(missing) };
         let on_disk = self.catalog.footers().on_disk_for_peer(&object, request.version.is_some()).await;
-        on_disk.and_then(|found| footer_answer(found, request)).ok_or(missing)
+        on_disk.and_then(|found| footer_answer(self.catalog.footers().dated_for_peer(found), request)).ok_or(missing)
     }
 
     /// Responds to another server's request for a listing, in bounded messages.
@@ -437,6 +446,7 @@ impl Engine {
 
     /// Closes the disk cache, so that another server can open its directories.
     pub async fn close_disks(&self) {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.store_refreshes(true)).await;
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.store.disk().close()).await;
     }
 

@@ -12,6 +12,7 @@
 //! `origin.rs` tracks whether a store is down. While it is down, requests do not wait, and they share one revalidation.
 
 mod changes;
+mod heartbeat;
 mod origin;
 #[cfg(test)]
 mod tests;

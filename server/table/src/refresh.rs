@@ -20,6 +20,9 @@ pub struct Refresh {
     pub url: Option<String>,
     /// The table's name in a catalog. Other nodes may have cached a different location for this name.
     pub catalog_table: Option<String>,
+    /// A random id, by which a node recognizes this refresh in the logs of its peers. Nodes of 0.1.5 and earlier send none.
+    #[serde(default)]
+    pub id: Option<u64>,
 }
 
 /// Returns whether `url` equals `outer` or lies below it, comparing whole path segments. Trailing slashes are ignored, and an
@@ -61,7 +64,7 @@ impl Tables {
         let mut dropped = None;
         for table in candidates {
             match self.locate_refresh(table, &everybody).await {
-                Ok(Refresh { url: None, catalog_table }) => dropped = dropped.or(catalog_table),
+                Ok(Refresh { url: None, catalog_table, .. }) => dropped = dropped.or(catalog_table),
                 Ok(refresh) if refresh.url.as_ref().is_some_and(|url| may_refresh(url, caller)) => {
                     return match self.sources.resolve(refresh.url.as_deref().unwrap_or_default(), &everybody) {
                         // Fail if the URL does not resolve to a configured source, with two exceptions. A source that is
@@ -77,7 +80,7 @@ impl Tables {
         }
         match dropped {
             _ if !caller.may_manage() => Err(denied()),
-            Some(_) => Ok(Refresh { url: None, catalog_table: dropped }),
+            Some(_) => Ok(Refresh { url: None, catalog_table: dropped, id: None }),
             None => Err(self.names.explain_missing(Error::new(ErrorKind::NotFound, format!("{shown}: no such table")), caller)),
         }
     }
@@ -104,7 +107,7 @@ impl Tables {
                 }
             }
         };
-        Ok(Refresh { url, catalog_table: name.map(|name| name.to_string()) })
+        Ok(Refresh { url, catalog_table: name.map(|name| name.to_string()), id: None })
     }
 
     /// Returns the URLs to record in the log of cache invalidations for this refresh.

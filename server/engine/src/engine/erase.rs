@@ -115,6 +115,7 @@ impl Engine {
         // cache.
         let _failed = self.apply_erasures().await;
         self.store.disk().release();
+        Box::pin(self.check_unknown_disk()).await;
     }
 
     /// Applies the erasure requests that other nodes replicate along with the table definitions, and records which nodes leave

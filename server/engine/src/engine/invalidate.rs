@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use flightcache_base::caller::Caller;
-use flightcache_object::{Demand, UrlTarget};
+use flightcache_object::UrlTarget;
 use flightcache_proto::action::{self, Evicted, MAX_RENEWED, RenewedRequest, UrlRequest};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
 
@@ -33,7 +33,7 @@ impl Engine {
         });
         let urls: Vec<&str> = urls.collect();
         for url in &urls {
-            self.share(url, Demand::Drop);
+            self.share(url, None);
         }
         self.drop_urls(&urls, &|url| targets.iter().any(|target| target.matches(url))).await
     }
@@ -87,8 +87,7 @@ impl Engine {
             evicted.bytes += more.bytes;
             evicted.footers += more.footers;
         };
-        let mut responses = self.peers.act_on_all(action::EVICT, &body, STALL).await;
-        self.peers.keep_informed(responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| node));
+        let mut responses = self.peers.announce_change(action::EVICT, &body).await;
         // If chunks are moving between nodes, evict a second time. Node A may have finished evicting, and then received a chunk
         // from node B before B evicted it.
         if was_moving || self.cluster().is_moving() {

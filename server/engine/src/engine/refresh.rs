@@ -23,7 +23,7 @@ impl Engine {
     /// names any disconnected nodes that may not learn of the refresh when they return.
     #[doc(hidden)]
     pub async fn refresh(&self, candidates: &[String], caller: &Caller, meter: &ScanMeter) -> Result<()> {
-        let refresh = self.catalog.tables().find_refresh(candidates, caller).await?;
+        let refresh = Refresh { id: Some(rand::random()), ..self.catalog.tables().find_refresh(candidates, caller).await? };
         self.record_refresh(&refresh).await;
         let table = refresh.catalog_table.as_deref().or(refresh.url.as_deref()).unwrap_or_default();
         let failed = self.tell_of_refresh(&refresh, table).await?;
@@ -49,8 +49,7 @@ impl Engine {
         let notice = serde_json::to_vec(refresh).map_err(internal)?;
         let eviction = &serde_json::to_vec(&UrlRequest { passed_on: true, ..UrlRequest::new(table) }).map_err(internal)?;
         let map = &self.cluster().all_zones_map();
-        let responses = self.peers.act_on_all(action::REFRESHED, &notice, STALL).await;
-        self.peers.keep_informed(responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| node));
+        let responses = self.peers.announce_change(action::REFRESHED, &notice).await;
         let failures = responses.into_iter().map(|(node, response)| async move {
             let response = match response {
                 // Nodes of earlier releases do not support the refresh action. Evict the table on such a node instead, so that
@@ -76,8 +75,8 @@ impl Engine {
     async fn record_refresh(&self, refresh: &Refresh) {
         for url in self.catalog.tables().urls_of(refresh) {
             self.catalog.tables().changes().record(&url, Demand::Check);
-            self.share(&url, Demand::Check);
+            self.share(&url, refresh.id);
         }
-        self.store_refreshes().await;
+        self.store_refreshes(false).await;
     }
 }

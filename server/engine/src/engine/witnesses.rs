@@ -63,7 +63,7 @@ impl Engine {
     /// Returns whether any of `nodes` is still running, and has not restarted since `map` was built.
     async fn is_any_running(&self, nodes: &[&Node], map: &SlotMap) -> bool {
         for node in nodes {
-            if self.exchange_changes(node, map, Notice::IsRunning { incarnation: node.incarnation }).await.is_ok() {
+            if self.deliver(node, map, Notice::IsRunning { incarnation: node.incarnation }).await {
                 return true;
             }
         }

@@ -134,7 +134,7 @@ impl Engine {
     /// Invalidates the other versions of written objects.
     async fn invalidate_objects(&self, objects: Vec<OverwrittenObject>) {
         for object in &objects {
-            self.share(&object.url, flightcache_object::Demand::Drop);
+            self.share(&object.url, None);
             self.catalog.footers().invalidate(&object.url);
         }
         self.forget_overwritten(&RenewedRequest { objects }).await;
@@ -148,7 +148,7 @@ impl Engine {
         if !url.ends_with('/') {
             return self.invalidate_objects(vec![OverwrittenObject { url: url.to_owned(), version }]).await;
         }
-        self.share(url, flightcache_object::Demand::Drop);
+        self.share(url, None);
         if let Err(error) = self.drop_urls(&[url], &|other| other.starts_with(url)).await {
             flightcache_base::log!(warn, url, %error, "deleted objects are invalidated in memory only");
         }

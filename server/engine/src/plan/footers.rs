@@ -88,7 +88,7 @@ struct FooterCacheState {
     /// The last versions of invalidated objects. If the next read finds another version, the other nodes are notified.
     dropped_versions: LruCache<String, Version>,
     /// The version of each object that the store last confirmed, and the time of that confirmation. This is tracked only if
-    /// there is a disk cache, and only for sources that may serve stale data during an outage.
+    /// there is a disk cache, and only for sources that are immutable or may serve stale data during an outage.
     confirmed: LruCache<Arc<str>, (Version, Instant)>,
     /// The times at which fetching footers from peers was suspended. The key is an object's URL if a peer sent a wrong footer
     /// for that object, or a source's root URL if a peer failed to read that source.
@@ -430,6 +430,7 @@ impl FooterCache {
             if let Some(told) = peer_read.read(object, &self.schemas).await {
                 told.footer.table.store(table, Ordering::Relaxed);
                 self.update_hint(&told.footer);
+                self.note_unchecked(object, told.confirmed_at);
                 return Ok((told, along));
             }
         }

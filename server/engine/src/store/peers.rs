@@ -46,7 +46,9 @@ use flightcache::peer::{OwnerReader, Peer, PeerChannel};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_cluster::Cluster;
-use flightcache_proto::{Error, ErrorKind, Node, ObjectShare, Part, PeerRequestKind, Result, Slot, SlotMap, SpanContext, Ticket};
+use flightcache_proto::{
+    Error, ErrorKind, Node, NodeState, ObjectShare, Part, PeerRequestKind, Result, Slot, SlotMap, SpanContext, Ticket,
+};
 use flightcache_tiers::memory::Memory;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::Semaphore;
@@ -69,6 +71,8 @@ pub(crate) const STALL: Duration = Duration::from_secs(10);
 pub(crate) const MESSAGE_BYTES: usize = 1 << 20;
 /// Maximum number of concurrent requests in a broadcast to all servers.
 const ACTIONS_AT_A_TIME: usize = 16;
+/// Number of gossip rounds to wait for the news that a node with a closed port is shutting down.
+const ROUNDS_TO_HEAR: u32 = 5;
 
 /// The connections to the other servers of the cluster, and the limit on the total bandwidth from them.
 pub struct PeerPool {
@@ -208,6 +212,40 @@ impl PeerPool {
     pub(crate) fn keep_informed<'a>(&self, reached: impl Iterator<Item = &'a Node>) {
         let reached: Vec<&String> = reached.map(|node| &node.id).collect();
         self.informed.send_if_modified(|informed| informed.extract_if(|id, _| !reached.contains(&id)).count() > 0);
+        if self
+            .cluster
+            .all_zones_map()
+            .nodes()
+            .iter()
+            .any(|node| node.id != self.cluster.node_id() && !reached.contains(&&node.id))
+        {
+            self.cluster.count_undelivered_notice();
+        }
+    }
+
+    /// Sends the notice of a refresh or an eviction to all other servers, and returns the response of each. Omits the servers that
+    /// have closed their port to shut down, because they catch up when they start again.
+    pub(crate) async fn announce_change(&self, action: &str, body: &[u8]) -> Vec<(Node, Result<Vec<Bytes>>)> {
+        let map = &self.cluster.all_zones_map();
+        let others: Vec<Node> = map.nodes().iter().filter(|node| node.id != self.cluster.node_id()).cloned().collect();
+        let send = |node: Node| async move {
+            let request = self.request(&node, map, action, body.to_vec(), STALL).boxed();
+            // A draining node leaves the cluster at any moment, which must not count as a failure.
+            let response = if node.state == NodeState::Draining { request.await } else { self.unless_lost(&node, request).await };
+            let is_closed = matches!(&response, Ok(Err(error)) if !error.is_stated) && self.is_shutting_down(&node).await;
+            (!is_closed).then(|| (node, response.flatten()))
+        };
+        let responses: Vec<_> = futures::stream::iter(others).map(send).buffer_unordered(ACTIONS_AT_A_TIME).collect().await;
+        let responses: Vec<_> = responses.into_iter().flatten().collect();
+        self.keep_informed(responses.iter().filter(|(_, response)| response.is_ok()).map(|(node, _)| node));
+        responses
+    }
+
+    /// Returns whether the process of `node` is draining or gone. Waits briefly, because gossip may not have reported that yet.
+    async fn is_shutting_down(&self, node: &Node) -> bool {
+        let serves = |now: &Node| now.id == node.id && now.incarnation == node.incarnation && now.state != NodeState::Draining;
+        let has_ended = self.cluster.until(|map| !map.nodes().iter().any(serves));
+        timeout(self.cluster.gossip_interval() * ROUNDS_TO_HEAR, has_ended).await.is_ok()
     }
 
     /// Like [`PeerPool::act_on_all`], but does not wait for nodes that lag. This suits reports, which may be incomplete.
@@ -232,12 +270,24 @@ impl PeerPool {
 
     /// Sends an action to another server without retrying, and fails if no response arrives in the time `within`.
     pub async fn act_on(&self, node: &Node, map: &SlotMap, action: &str, body: Vec<u8>, within: Duration) -> Result<Vec<Bytes>> {
+        self.unless_lost(node, self.request(node, map, action, body, within)).await.flatten()
+    }
+
+    /// Sends an action to another server. The inner result is the server's response, or the failure of the connection. The outer
+    /// result is an error if there is neither in the time `within`.
+    async fn request(
+        &self,
+        node: &Node,
+        map: &SlotMap,
+        action: &str,
+        body: Vec<u8>,
+        within: Duration,
+    ) -> Result<Result<Vec<Bytes>>> {
         let stalled = |_| Error::new(ErrorKind::Unavailable, format!("node {} did not answer within {within:?}", node.id));
         // A new meter inherits the user of the current task. Pass that user on, so that the other node's work is attributed to
         // the same user.
         let peer = self.connection(node, map)?.peer.on_behalf_of(ScanMeter::default().user_header().as_deref());
-        let answer = timeout(within, peer.act(action, body)).map(|answer| answer.map_err(stalled).flatten());
-        self.unless_lost(node, answer).await
+        timeout(within, peer.act(action, body)).await.map_err(stalled)
     }
 }
 

@@ -71,7 +71,7 @@ pub(crate) enum Notice {
     /// writer's temporary copy is gone.
     ReadObjects(Vec<Offer>),
     Missed(MissedChanges),
-    /// The sender has just started. The response is the receiver's [`MissedChanges`].
+    /// The sender has just started, or may have missed a change. The response is the receiver's [`MissedChanges`].
     Started,
     /// Checks that the receiver has not restarted. The request succeeds only if the receiver's incarnation number is the given
     /// one.
@@ -86,6 +86,9 @@ pub(crate) struct MissedChanges {
     pub(crate) version: u32,
     /// The URL of each change, and its age in microseconds.
     pub(crate) changes: Vec<(String, u64)>,
+    /// The ids of each item of `changes`. Nodes of 0.1.5 send none, and ignore them.
+    #[serde(default)]
+    pub(crate) ids: Vec<Vec<u64>>,
 }
 
 /// Identifies a newly written version of an object, which other nodes can read from the writer's temporary copy.

@@ -7,12 +7,17 @@
 //! The log is a tree of URL segments, and keeps only the latest time of each kind of invalidation for each URL. When the tree
 //! is full, the least recently changed URL is merged into its parent. That invalidates more than necessary, but never loses a
 //! change.
+//!
+//! After a suspend or a pause of this process (`heartbeat.rs`), the next lookup first records that everything must be checked.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
 
 use lru::LruCache;
 use tokio::time::Instant;
 
+use super::heartbeat::Heartbeat;
 use crate::fixed_beginning;
 
 /// Default maximum number of URLs in a log, including the folders above the changed ones.
@@ -21,6 +26,8 @@ const MAX_URLS: usize = 16_384;
 /// recorded for an ancestor folder instead.
 const MAX_SEGMENTS: usize = 32;
 const MAX_URL_BYTES: usize = 2 << 10;
+/// Maximum number of ids that are kept for one URL. More ids are replaced by one new id.
+const MAX_IDS: usize = 16;
 
 /// The kind of invalidation that a change requires for values that were cached before the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +72,16 @@ struct UrlChanges {
     /// Length in bytes of the longest literal prefix (the text before the first wildcard) of any glob that was recorded
     /// directly below this URL.
     glob_bytes: usize,
+    /// The ids of the changes to this URL itself, if they were recorded with ids.
+    ids: Vec<u64>,
+}
+
+/// What a log knows about the times in which it could not record changes.
+#[derive(Debug)]
+struct Gaps {
+    heartbeat: Heartbeat,
+    /// See [`ChangeLog::set_unknown_until`].
+    unknown_until: Option<Instant>,
 }
 
 /// A size-limited log of which URLs may have changed, and when. All times come from this process's clock.
@@ -77,6 +94,8 @@ pub struct ChangeLog {
     /// other lock is taken while this lock is held.
     urls: RwLock<LruCache<String, UrlChanges>>,
     max_urls: usize,
+    /// This lock is taken before the lock of `urls`, and is held while an absence is recorded.
+    gaps: RwLock<Gaps>,
 }
 
 impl Default for ChangeLog {
@@ -92,9 +111,34 @@ fn path_to(url: &str) -> impl Iterator<Item = &str> {
     std::iter::once("").chain(named.take(MAX_SEGMENTS).take_while(|folder| folder.len() <= MAX_URL_BYTES))
 }
 
+/// Returns a new id that stands for all changes with these `ids`. Its lowest bit is zero, because callers use that bit as a flag.
+fn combined_id(ids: &[u64]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(ids) << 1
+}
+
 impl ChangeLog {
     pub fn new(max_urls: usize) -> Self {
-        Self { urls: RwLock::new(LruCache::unbounded()), max_urls: max_urls.max(1) }
+        let gaps = Gaps { heartbeat: Heartbeat::now(Duration::MAX), unknown_until: None };
+        Self { urls: RwLock::new(LruCache::unbounded()), max_urls: max_urls.max(1), gaps: RwLock::new(gaps) }
+    }
+
+    /// Notes that this process is running. If it was absent since the last call, records that everything must be checked. A gap
+    /// of more than `max_gap` before the next call counts as an absence.
+    pub fn beat(&self, max_gap: Duration) {
+        let mut gaps = self.gaps.write().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut gaps.heartbeat, Heartbeat::now(max_gap)).is_overdue() {
+            self.record("", Demand::Check);
+        }
+    }
+
+    /// Makes lookups assume that everything was refreshed at `at`. Unlike a recorded change, this can be withdrawn with `None`.
+    pub fn set_unknown_until(&self, at: Option<Instant>) {
+        self.gaps.write().unwrap_or_else(PoisonError::into_inner).unknown_until = at;
+    }
+
+    /// Returns whether [`ChangeLog::set_unknown_until`] is in effect.
+    pub fn has_unknown(&self) -> bool {
+        self.gaps.read().unwrap_or_else(PoisonError::into_inner).unknown_until.is_some()
     }
 
     /// Records that the object at `url`, or anything below it, may have changed just now.
@@ -104,6 +148,22 @@ impl ChangeLog {
 
     /// Records a change that happened no later than `at`.
     pub fn record_at(&self, url: &str, demand: Demand, at: Instant) {
+        self.insert(url, demand, at, |_| ());
+    }
+
+    /// Records changes with ids, by which another node can tell whether it knows them. If `is_latest` is set, they cover all
+    /// earlier changes to the URL, whose ids are then dropped.
+    pub fn record_with_ids(&self, url: &str, at: Instant, ids: &[u64], is_latest: bool) {
+        self.insert(url, Demand::Check, at, |own| {
+            own.retain(|id| !is_latest && !ids.contains(id));
+            own.extend(ids);
+            if own.len() > MAX_IDS {
+                *own = vec![combined_id(own)];
+            }
+        });
+    }
+
+    fn insert(&self, url: &str, demand: Demand, at: Instant, update_ids: impl Fn(&mut Vec<u64>)) {
         let mut change = Times::default();
         change.0[demand as usize] = Some(at);
         let beginning = fixed_beginning(url);
@@ -112,8 +172,11 @@ impl ChangeLog {
         let keeps_glob = path.last().copied() == glob.as_deref();
         let mut urls = self.urls.write().unwrap_or_else(PoisonError::into_inner);
         for (height, url) in path.into_iter().rev().enumerate() {
-            let UrlChanges { own, below, glob_bytes } = urls.get_or_insert_mut_ref(url, UrlChanges::default);
+            let UrlChanges { own, below, glob_bytes, ids } = urls.get_or_insert_mut_ref(url, UrlChanges::default);
             Times::merge(if height == 0 { own } else { below }, &change);
+            if height == 0 {
+                update_ids(ids);
+            }
             if height == 1 && keeps_glob {
                 *glob_bytes = beginning.len().max(*glob_bytes);
             }
@@ -124,6 +187,9 @@ impl ChangeLog {
             let parent = path_to(&oldest).filter(|folder| folder.len() < oldest.len()).last();
             if let Some(parent) = parent.and_then(|parent| urls.peek_mut(parent)) {
                 parent.own.merge(&changes.own);
+                if !changes.ids.is_empty() {
+                    parent.ids = vec![combined_id(&[&parent.ids[..], &changes.ids].concat())];
+                }
             }
         }
     }
@@ -141,8 +207,13 @@ impl ChangeLog {
     }
 
     fn at(&self, url: &str) -> UrlChanges {
+        let Gaps { heartbeat, unknown_until } = *self.gaps.read().unwrap_or_else(PoisonError::into_inner);
+        if heartbeat.is_overdue() {
+            self.beat(heartbeat.max_gap);
+        }
         let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
         let mut found = UrlChanges::default();
+        found.own.0[Demand::Check as usize] = unknown_until;
         for folder in path_to(url) {
             let Some(changes) = urls.peek(folder) else { return UrlChanges { below: Times::default(), ..found } };
             found.own.merge(&changes.own);
@@ -159,15 +230,18 @@ impl ChangeLog {
     /// Returns each changed URL with the time of its latest change, least recent first. Only the kinds of invalidation in
     /// `demands` are considered.
     pub fn records(&self, demands: &[Demand]) -> Vec<(String, Instant)> {
+        self.records_with_ids(demands).into_iter().map(|(url, at, _)| (url, at)).collect()
+    }
+
+    /// Like [`ChangeLog::records`], but also returns the ids of each URL's changes.
+    pub fn records_with_ids(&self, demands: &[Demand]) -> Vec<(String, Instant, Vec<u64>)> {
         let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
-        urls.iter().rev().filter_map(|(url, changes)| changes.own.latest(demands).map(|at| (url.clone(), at))).collect()
+        urls.iter().rev().filter_map(|(url, it)| it.own.latest(demands).map(|at| (url.clone(), at, it.ids.clone()))).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use proptest::prelude::*;
 
     use super::*;
@@ -220,6 +294,23 @@ mod tests {
         assert!(log.covering(&long, &[Demand::Check]).is_some());
         assert!(log.covering("file:///lake/t/0.parquet", Demand::ALL).is_some());
         assert_eq!(log.overlapping("file:///lake/u/", Demand::ALL), None);
+    }
+
+    #[test]
+    fn the_first_lookup_after_an_absence_demands_a_check_of_everything() {
+        let seconds = Duration::from_secs;
+        // Each case has the time since the heartbeat on the wall clock and on the monotonic clock.
+        for (wall, monotonic, is_absence) in [(0, 0, false), (30, 30, false), (0, 30, false), (15, 0, true), (90, 90, true)] {
+            let log = ChangeLog::default();
+            log.beat(seconds(60));
+            let mut gaps = log.gaps.write().unwrap();
+            gaps.heartbeat.wall -= seconds(wall);
+            gaps.heartbeat.monotonic -= seconds(monotonic);
+            drop(gaps);
+            let changed_at = log.covering("s3://lake/t/", &[Demand::Check]);
+            assert_eq!(changed_at.is_some(), is_absence, "{wall} s and {monotonic} s");
+            assert_eq!(log.covering("s3://lake/t/", Demand::ALL), changed_at);
+        }
     }
 
     proptest! {

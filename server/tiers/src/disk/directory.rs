@@ -24,6 +24,7 @@ use super::erase::{self, UrlMatcher};
 use super::files::Files;
 use super::health::Health;
 use super::index::{Index, Location};
+use super::refreshed::StoredRefreshes;
 use super::room::Room;
 use super::segment::{self, Record};
 use super::tombstones::{self, ForgottenObjects, Tombstone, TombstoneFile};
@@ -74,8 +75,8 @@ pub(super) struct Directory {
     /// The ids of the erasures that earlier processes applied to this directory. `None` if those processes left no
     /// segment.
     pub(super) erased_before: Option<HashSet<u64>>,
-    /// The URLs that users refreshed before the last restart, as stored in this directory.
-    pub(super) refreshed_before: Vec<String>,
+    /// The refreshes that the last process stored in this directory. `None` if it stored neither refreshes nor segments.
+    pub(super) refreshed_before: Option<StoredRefreshes>,
     /// Whether the indexes of the segments that earlier processes wrote have been loaded.
     restored: watch::Sender<bool>,
     /// Tombstones of invalidated objects that are not yet on the device. Each invalidation writes all pending
@@ -164,7 +165,7 @@ impl Directory {
         }
 
         let erased_before = (!segments.is_empty()).then(|| erase::read_applied(&files));
-        let refreshed_before = super::refreshed::read(&files);
+        let refreshed_before = super::refreshed::read(&files, !segments.is_empty());
         let state = Arc::new(DirectoryState {
             tombstones: TombstoneFile::default(),
             files,
@@ -467,12 +468,12 @@ impl Directory {
     }
 
     /// Replaces the file that lists the refreshed URLs. This uses the same lock and the same timeout as writing tombstones.
-    pub(super) async fn write_refreshed(&self, urls: &(dyn Fn() -> Vec<String> + Sync)) {
+    pub(super) async fn write_refreshed(&self, refreshes: &(dyn Fn() -> StoredRefreshes + Sync)) {
         let write = async {
             let writing = Arc::clone(&self.writing_tombstones).lock_owned().await;
             let state = Arc::clone(&self.state);
-            let urls = urls();
-            self.threads.run(move || super::refreshed::write(&state.files, urls).map(|()| drop(writing))).await?
+            let refreshes = refreshes();
+            self.threads.run(move || super::refreshed::write(&state.files, refreshes).map(|()| drop(writing))).await?
         };
         if let Err(error) = timeout(FORGET_TIMEOUT, write).await.unwrap_or_else(|late| Err(late.into())) {
             flightcache_base::log!(warn, directory = %self.path().display(), %error, "a refresh was not recorded on disk, and \

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use flightcache_proto::ObjectId;
+use flightcache_proto::{ObjectId, Version};
 
 use super::segment::{ALIGNMENT, Record};
 use super::tombstones::Tombstone;
@@ -35,6 +35,8 @@ struct StoredObject {
     /// indexed. Such records can reappear after a restart, so the object stays in the index until the last of these
     /// segments is removed.
     segments: BTreeSet<u32>,
+    /// Whether those segments may hold records of another version, which no tombstone covers.
+    has_other_version: bool,
 }
 
 /// The locations of records, grouped by the URL of their object.
@@ -254,6 +256,8 @@ impl Index {
             stored.segments.insert(segment);
             if stored.id == *object {
                 stored.records.entry(record.key.part).or_insert_with(|| Location::of(record, segment));
+            } else {
+                stored.has_other_version = true;
             }
         }
         self.add_segment(segment, SegmentSummary { bytes, first_record, charge: Some(charge), is_leaving: false });
@@ -311,6 +315,16 @@ impl Index {
         self.finished.0.values().chain(self.open.0.values()).flat_map(|stored| {
             stored.records.iter().map(|(&part, &location)| (RecordKey { object: Arc::clone(&stored.id), part }, location))
         })
+    }
+
+    /// Returns the objects whose footers a later process may find, each with its version. The version is `None` if that process
+    /// may find one of several versions.
+    pub(super) fn footer_versions(&self) -> impl Iterator<Item = (Arc<str>, Option<Version>)> {
+        let objects = self.finished.0.values().chain(self.open.0.values());
+        let stored = objects.filter(|stored| stored.has_other_version || stored.records.contains_key(&RecordPart::Footer));
+        let queued = self.pending.keys().filter(|key| key.part == RecordPart::Footer).map(|key| (&key.object, true));
+        let all = stored.map(|stored| (&stored.id, !stored.has_other_version)).chain(queued);
+        all.map(|(id, is_only_version)| (Arc::clone(&id.url), is_only_version.then(|| id.version.clone())))
     }
 
     /// Invalidates the matching objects, and returns tombstones that cover their records on disk in every version. If
@@ -380,6 +394,7 @@ impl RecordMap {
         if stored.id != *object {
             stored.id = Arc::clone(object);
             stored.records = HashMap::new();
+            stored.has_other_version = true;
         }
         stored.segments.insert(segment);
         stored
@@ -400,7 +415,7 @@ impl RecordMap {
 
 impl StoredObject {
     fn new(id: &Arc<ObjectId>) -> Self {
-        Self { id: Arc::clone(id), records: HashMap::new(), segments: BTreeSet::new() }
+        Self { id: Arc::clone(id), records: HashMap::new(), segments: BTreeSet::new(), has_other_version: false }
     }
 }
 

@@ -69,6 +69,8 @@ pub(crate) use self::directory::{MAX_SEGMENT_BYTES, MIN_SEGMENTS};
 use self::directory_state::{DirectoryState, ReadFailure};
 use self::files::Files;
 use self::index::Location;
+#[doc(hidden)]
+pub use self::refreshed::StoredRefreshes;
 pub(crate) use self::uses::{MAX_SPARED, SegmentUses};
 use self::write_limit::WriteBudget;
 pub use self::write_limit::WriteLimit;

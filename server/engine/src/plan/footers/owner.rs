@@ -194,8 +194,8 @@ impl Catalog {
         if let Some(table) = table {
             self.footers.of_table_file(object, None, table, None, &of_peers, meter).await?;
         }
-        let (footer, confirmed_at) =
-            self.footers.resident_of(object.url()).unwrap_or_else(|| (Arc::clone(&known.footer), known.confirmed_at()));
+        let found = self.footers.resident_of(object.url()).unwrap_or_else(|| (Arc::clone(&known.footer), known.confirmed_at()));
+        let (footer, confirmed_at) = self.footers.dated_for_peer(found);
         Ok((footer, arrived_at - confirmed_at))
     }
 }

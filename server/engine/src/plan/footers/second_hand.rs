@@ -3,19 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flightcache_object::{ByteSegments, Freshness, ObjectRef};
+use flightcache_object::{ByteSegments, Demand, Freshness, ObjectRef};
 use flightcache_proto::Version;
 use flightcache_table::TableIdentity;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::ConfirmedFooter;
+use super::{ConfirmedFooter, FooterCache};
 use crate::plan::footer::Footer;
 use crate::plan::packed::PackedFooter;
 use crate::plan::schema::SchemaInterner;
 
 /// An age that exceeds every bound on staleness.
 pub(crate) const LONG_AGO: Duration = Duration::from_hours(24 * 365 * 10);
+/// The age with which a node sends a footer that must be checked before it counts as current.
+const UNCHECKED_AGE: Duration = LONG_AGO.saturating_mul(2);
 
 /// A footer from another server: its bytes, their version, and when that version was last confirmed.
 pub struct PeerFooter {
@@ -68,6 +70,25 @@ pub(super) fn confirmed_on_disk(footer: &PackedFooter, asked: Option<&PeerFooter
         // The caller knows that this version is current.
         Some(version) => (*version == footer.version()?.to_string()).then(|| confirmed_at.unwrap_or(long_ago)),
         None => is_immutable.then_some(long_ago),
+    }
+}
+
+impl FooterCache {
+    /// Returns a footer with the confirmation time to report to a peer, which may have requested an outdated version by name.
+    ///
+    /// That time is [`UNCHECKED_AGE`] ago in two cases. After a suspend, the footer is older than this node's clock shows. And
+    /// after a refresh of an immutable object, the peer may no longer remember the refresh.
+    pub(crate) fn dated_for_peer(&self, (footer, confirmed_at): (Arc<PackedFooter>, Instant)) -> (Arc<PackedFooter>, Instant) {
+        let url = if footer.object.source().freshness() == Freshness::Immutable { footer.object.url() } else { "" };
+        let is_unchecked = Some(confirmed_at) <= self.changes.covering(url, &[Demand::Check]);
+        (footer, Instant::now().checked_sub(UNCHECKED_AGE).filter(|_| is_unchecked).unwrap_or(confirmed_at))
+    }
+
+    /// Records a refresh of an immutable object if a peer has sent its footer as unchecked.
+    pub(super) fn note_unchecked(&self, object: &ObjectRef, confirmed_at: Instant) {
+        if object.source().freshness() == Freshness::Immutable && confirmed_at.elapsed() >= UNCHECKED_AGE {
+            self.changes.record_at(object.url(), Demand::Check, confirmed_at + LONG_AGO + LONG_AGO / 2);
+        }
     }
 }
 

@@ -183,7 +183,7 @@ impl Store {
 
 /// Returns the response to another server's request for a footer, if the footer is resident and fresh enough.
 pub(crate) fn resident_footer(footers: &FooterCache, request: &FooterRequest) -> Option<FooterAnswer> {
-    footer_answer(footers.resident_of(&request.url)?, request)
+    footer_answer(footers.dated_for_peer(footers.resident_of(&request.url)?), request)
 }
 
 /// Builds the response from a footer and the time when the store last confirmed it. Returns `None` if the footer has another
