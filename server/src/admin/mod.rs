@@ -163,7 +163,9 @@ async fn answer(
     deadline: Deadline,
     stopped: watch::Receiver<bool>,
 ) {
+    let has_request = AtomicBool::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
+        has_request.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(Arc::clone(&client));
         request.extensions_mut().insert(deadline.clone());
         router.clone().oneshot(request)
@@ -171,14 +173,17 @@ async fn answer(
     let mut http = http1::Builder::new();
     let mut serving = pin!(http.keep_alive(false).serve_connection(TokioIo::new(stream), service));
     let ended = tokio::select! {
+        biased;
         ended = serving.as_mut() => ended,
         () = deadline.passed() => {
             tracing::debug!(client.address, "a request to the admin port took too long");
             return;
         }
         () = stop_requested(stopped) => {
-            // This closes the connection if the client has not started a request.
-            serving.as_mut().graceful_shutdown();
+            // A client that has paused before the end of its request's headers may never continue.
+            if !has_request.load(Ordering::Relaxed) {
+                return;
+            }
             tokio::select! {
                 ended = serving => ended,
                 () = deadline.passed() => return,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use arrow::buffer::Buffer;
 use bytes::{Buf, BufMut as _, Bytes};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use tokio::sync::watch;
 
 /// Size below which buffers are copied together into one. Sending a separate buffer costs as much as copying this many bytes.
 pub(super) const GATHER_BYTES: usize = 4 << 10;
@@ -26,6 +27,9 @@ const GRPC_PREFIX_BYTES: usize = 5;
 
 /// A guard that keeps memory accounted for while a message refers to it.
 pub type MemoryGuard = Arc<dyn Any + Send + Sync>;
+
+/// A guard that marks a request as in flight. Its connection counts the receivers of the channel, which carries no values.
+pub(super) type InFlight = watch::Receiver<()>;
 
 /// One frame of a Flight stream: an IPC message.
 #[derive(Clone, Debug)]
@@ -51,6 +55,8 @@ pub struct Message {
     remaining: usize,
     /// Accounts for the message's memory until the connection has consumed the last byte.
     _held: Option<MemoryGuard>,
+    /// Keeps the message's request in flight for as long, although the response body may have ended.
+    pub(super) in_flight: Option<InFlight>,
 }
 
 impl Body {
@@ -163,7 +169,7 @@ impl Frame {
         let mut parts = VecDeque::with_capacity(1 + self.parts.len());
         parts.push_back(head.into());
         parts.extend(self.parts);
-        Message { parts, remaining: GRPC_PREFIX_BYTES + len, _held: held }
+        Message { parts, remaining: GRPC_PREFIX_BYTES + len, _held: held, in_flight: None }
     }
 }
 
@@ -183,7 +189,7 @@ impl Message {
 
 impl From<Bytes> for Message {
     fn from(bytes: Bytes) -> Self {
-        Self { remaining: bytes.len(), parts: VecDeque::from([bytes.into()]), _held: None }
+        Self { remaining: bytes.len(), parts: VecDeque::from([bytes.into()]), _held: None, in_flight: None }
     }
 }
 

@@ -31,7 +31,7 @@ use tower::Service as _;
 use super::deadline::{deadline_of, within};
 use super::do_get;
 use super::exchange;
-use super::message::Message;
+use super::message::{InFlight, Message};
 use super::put::{PutBudget, PutCall, PutMessages};
 use super::reader_timeouts::ReaderTimeouts;
 use super::request_memory::{CountedBody, RequestBudget, RequestBytes};
@@ -79,6 +79,8 @@ pub struct FlightPort {
     client: Arc<ConnectionInfo>,
     /// Whether a request on this connection has authenticated. Health checks do not count.
     is_admitted: Arc<AtomicBool>,
+    /// The source of the [`InFlight`] guards of this connection's requests.
+    in_flight: watch::Sender<()>,
     is_local: bool,
     stopped: watch::Receiver<bool>,
     bounds: PortBounds,
@@ -109,6 +111,7 @@ pub struct AnswerBody {
     // The span must be dropped after the body, which updates the statistics until it is dropped.
     span: Option<RequestSpan>,
     _request: Arc<RequestBytes>,
+    in_flight: InFlight,
     /// The metrics that count cross-zone traffic. `None` unless the client is in another availability zone.
     cross_zone: Option<Arc<Metrics>>,
 }
@@ -118,7 +121,12 @@ impl Body for AnswerBody {
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Message>, Self::Error>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let mut polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(message) = frame.data_mut()
+        {
+            message.in_flight = Some(self.in_flight.clone());
+        }
         if let Some(metrics) = &self.cross_zone
             && let Poll::Ready(Some(Ok(frame))) = &polled
         {
@@ -163,6 +171,7 @@ impl FlightPort {
             routes,
             client: Arc::default(),
             is_admitted: Arc::default(),
+            in_flight: watch::Sender::default(),
             is_local: false,
             stopped,
             bounds,
@@ -190,6 +199,7 @@ impl FlightPort {
 
     async fn answer(self, request: Request<Incoming>) -> Response<AnswerBody> {
         let bytes = Arc::new(RequestBytes::new(&self.request_budget));
+        let in_flight = self.in_flight.subscribe();
         let mut span = None;
         let deadline = deadline_of(request.headers());
         let cross_zone = self.cross_zone(request.headers());
@@ -197,7 +207,7 @@ impl FlightPort {
         if let Some(span) = &mut span {
             span.read_status(response.headers());
         }
-        response.map(|body| AnswerBody { body, span, _request: bytes, cross_zone })
+        response.map(|body| AnswerBody { body, span, _request: bytes, in_flight, cross_zone })
     }
 
     /// Returns the metrics in which to count cross-zone traffic, if the request comes from a different zone than this node's.
@@ -387,10 +397,12 @@ where
     let stopped = port.stopped.clone();
     let handshake_timeout = port.bounds.handshake_timeout;
     let is_admitted = Arc::new(AtomicBool::new(port.requests.access.is_open()));
+    let in_flight = watch::Sender::default();
     let port = FlightPort {
         request_budget: port.request_budget.connection(),
         put_budget: port.put_budget.connection(),
         is_admitted: Arc::clone(&is_admitted),
+        in_flight: in_flight.clone(),
         ..port
     };
     let mut http = http2::Builder::new(InlineExecutor);
@@ -411,7 +423,12 @@ where
                 return;
             }
             serving.as_mut().graceful_shutdown();
-            poll_fn(|cx| turn(serving.as_mut(), &stream, cx)).await
+            // A graceful shutdown waits until the client acknowledges a ping, which a paused client never does.
+            tokio::select! {
+                biased;
+                ended = poll_fn(|cx| turn(serving.as_mut(), &stream, cx)) => ended,
+                () = stays_idle(&stream, &in_flight) => return,
+            }
         }
     };
     match ended {
@@ -429,6 +446,19 @@ async fn not_admitted<S>(stream: &BufferedStream<S>, is_admitted: &AtomicBool, t
     tokio::time::sleep(ADMISSION_TIMEOUT).await;
     if is_admitted.load(Ordering::Relaxed) {
         std::future::pending::<()>().await;
+    }
+}
+
+/// Completes once a connection has had no request in flight, no unsent bytes and no input for [`LINGER`].
+async fn stays_idle<S>(stream: &BufferedStream<S>, in_flight: &watch::Sender<()>) {
+    loop {
+        in_flight.closed().await;
+        let received = stream.received();
+        tokio::time::sleep(LINGER).await;
+        // A new request is input too.
+        if stream.received() == received && !stream.has_unsent() {
+            return;
+        }
     }
 }
 

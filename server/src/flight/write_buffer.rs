@@ -46,6 +46,11 @@ impl<S> BufferedStream<S> {
         self.lock().received
     }
 
+    /// Returns whether the buffer holds bytes that the stream has not accepted yet.
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.lock().kept.is_empty()
+    }
+
     fn lock(&self) -> MutexGuard<'_, WriteBuffer<S>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -118,7 +118,7 @@ impl Connection {
         loop {
             let (request, readable) = tokio::select! {
                 biased;
-                failure = self.idled_out(), if is_idle => return Err(failure),
+                failure = self.idled_out(is_idle) => return Err(failure),
                 request = reader.next() => request?,
                 () = tokio::time::sleep(port.bounds.reader_timeout), if self.portals.values().any(Portal::is_running) => {
                     self.portals.values_mut().for_each(Portal::time_out);

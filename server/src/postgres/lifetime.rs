@@ -6,14 +6,14 @@ use std::time::Duration;
 use flightcache_statements::settings::{IDLE_IN_TRANSACTION_TIMEOUT, IDLE_SESSION_TIMEOUT, TRANSACTION_TIMEOUT};
 use pgwire::messages::response::TransactionStatus;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::connection::Connection;
 use super::execute::Portal;
 use super::failure::Failure;
 use crate::connections::stop_requested;
 
-/// How long a connection that is reading a cursor may stay idle while the server drains.
+/// How long a client may pause while the server drains, if it is reading a cursor or has yet to send `Sync`.
 const DRAIN_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct Lifetime {
@@ -50,19 +50,21 @@ impl Connection {
         }
     }
 
-    /// Returns a future that completes when an idle connection must close, because of an idle timeout or a drain.
-    pub(super) fn idled_out(&self) -> impl Future<Output = Failure> + use<> {
+    /// Returns a future that completes when a connection that waits for a message must close, because of an idle timeout or a
+    /// drain. `is_idle` is false between a message of the extended protocol and its `Sync`, where no idle timeout applies.
+    pub(super) fn idled_out(&self, is_idle: bool) -> impl Future<Output = Failure> + use<> {
         let (setting, code, cause) = match self.session.status {
             TransactionStatus::Idle => (IDLE_SESSION_TIMEOUT, "57P05", "idle-session timeout"),
             _ => (IDLE_IN_TRANSACTION_TIMEOUT, "25P03", "idle-in-transaction timeout"),
         };
         let Lifetime { idle_since, is_reading, .. } = self.lifetime;
-        let deadline = self.session.settings.limit(setting).map(|limit| idle_since + limit);
+        let deadline = self.session.settings.limit(setting).filter(|_| is_idle).map(|limit| idle_since + limit);
+        let paused_since = if is_idle { idle_since } else { Instant::now() };
         let stopped = self.registration.port.stopped.clone();
         let drained = async move {
             stop_requested(stopped).await;
-            if is_reading {
-                sleep(DRAIN_PAUSE.saturating_sub(idle_since.elapsed())).await;
+            if is_reading || !is_idle {
+                sleep_until(paused_since + DRAIN_PAUSE).await;
             }
         };
         async move {
