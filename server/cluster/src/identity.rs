@@ -3,9 +3,12 @@
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 /// Name of the file in the data directory that stores the node's identity.
@@ -13,6 +16,8 @@ const NODE_FILE: &str = "node.json";
 /// Name of the file in the data directory that stays locked while the process runs.
 const LOCK_FILE: &str = "lock";
 const MAX_FILE_BYTES: u64 = 4 << 10;
+/// Maximum time for which a new slot map waits until its epoch is stored.
+const MAX_WRITE_WAIT: Duration = Duration::from_millis(500);
 
 /// The identity of a node. If two runs have the same UUID, the run with the higher incarnation wins.
 #[derive(Debug)]
@@ -85,6 +90,39 @@ impl Identity {
         let mut file = File::create(&next).map_err(|e| failed(&next, &e))?;
         file.write_all(&json).and_then(|()| file.sync_all()).map_err(|e| failed(&next, &e))?;
         std::fs::rename(&next, &path).map_err(|e| failed(&path, &e))
+    }
+}
+
+/// Stores a running node's epochs, without letting a disk that hangs stop the node from following its cluster.
+pub(crate) struct EpochWriter {
+    /// The highest epoch whose write has begun.
+    latest: u64,
+    /// A write that has outlasted [`MAX_WRITE_WAIT`]. It keeps the data directory locked until it ends.
+    overdue: Option<JoinHandle<()>>,
+}
+
+impl EpochWriter {
+    pub(crate) fn new(identity: &Identity) -> Self {
+        Self { latest: identity.epoch, overdue: None }
+    }
+
+    /// Stores `epoch` if it is new, and waits at most [`MAX_WRITE_WAIT`] for the disk. Does nothing while an earlier write is in
+    /// flight, so the caller must call again later.
+    pub(crate) async fn store(&mut self, identity: &Arc<Identity>, epoch: u64) {
+        if epoch <= self.latest || self.overdue.as_ref().is_some_and(|write| !write.is_finished()) {
+            return;
+        }
+        self.latest = epoch;
+        let identity = Arc::clone(identity);
+        let mut write = tokio::task::spawn_blocking(move || {
+            if let Err(error) = identity.keep_epoch(epoch) {
+                flightcache_base::log!(warn, %error, "the slot map's epoch was not kept in the data directory");
+            }
+        });
+        if tokio::time::timeout(MAX_WRITE_WAIT, &mut write).await.is_err() {
+            flightcache_base::log!(warn, epoch, "the data directory is slow or hangs; the slot map's epoch is not stored yet");
+            self.overdue = Some(write);
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::heat::{Heat, HotSlotTracker, NodeLoad};
-use super::identity::Identity;
+use super::identity::{EpochWriter, Identity};
 use super::map::{CurrentMap, Epoch, slot_map};
 use super::membership::Membership;
 use super::profile::Profile;
@@ -97,6 +97,7 @@ pub(super) struct ThisNode {
     /// The epochs that the other nodes had published when the slot map was last built.
     others_published: Vec<PublishedEpoch>,
     epoch: Epoch,
+    epoch_writer: EpochWriter,
     /// When the node's server became ready for requests.
     serving_since: Option<Instant>,
     /// Whether any other node is alive.
@@ -152,6 +153,7 @@ impl ThisNode {
             return Err(error);
         }
         let epoch = Epoch::after(identity.epoch);
+        let epoch_writer = EpochWriter::new(&identity);
         let mut node = Self {
             config,
             identity,
@@ -169,6 +171,7 @@ impl ThisNode {
             view: View::default(),
             others_published: Vec::new(),
             epoch,
+            epoch_writer,
             serving_since: None,
             has_met: false,
             agrees: false,
@@ -199,6 +202,9 @@ impl ThisNode {
                 _ = rounds.tick() => {
                     self.greet();
                     self.update_load();
+                    // Store an epoch that was skipped because the disk was still busy with an earlier one.
+                    let epoch = self.status.current.borrow().map.epoch();
+                    self.epoch_writer.store(&self.identity, epoch).await;
                     if self.membership.knows_others().await {
                         self.status.has_heard.store(true, Ordering::Relaxed);
                     }
@@ -360,14 +366,10 @@ impl ThisNode {
         let zones = Zones { all: Arc::new(slot_map(epoch, view)?), by_node: view.zones() };
         let map = SlotMap::clone(&zones.slot_map(self.config.profile.zone.as_deref()));
         let (current, me) = (self.status.current.borrow().clone(), self.me.uuid);
-        let identity = Arc::clone(&self.identity);
+        self.epoch_writer.store(&self.identity, epoch).await;
         let now = Instant::now();
         let made = tokio::task::spawn_blocking(move || {
             map.ranges();
-            let is_newer = map.epoch() > current.map.epoch();
-            if let Err(error) = is_newer.then(|| identity.keep_epoch(epoch)).transpose() {
-                flightcache_base::log!(warn, %error, "the slot map's epoch was not kept in the data directory");
-            }
             current.next(map, me, now)
         });
         self.status.current.send_replace(made.await.map_err(|e| Error::internal(e.to_string()))?);
