@@ -98,7 +98,7 @@ metrics! {
     }
     labelled {
         #[doc(hidden)] store_verbs["verb"]: "flightcache_store_billed_requests_total", "Requests to stores with their retries, by what they cost: read, list, write or delete";
-        #[doc(hidden)] store_free_verbs["verb"]: "flightcache_store_waived_requests_total", "Billed requests that have no price: reads of local files, 5xx responses and failed connections";
+        #[doc(hidden)] store_free_verbs["verb"]: "flightcache_store_waived_requests_total", "Billed requests that have no price: reads of local files, failed connections, and errors that the store does not charge for";
         disk_errors["operation"]: "flightcache_disk_errors_total", "What went wrong with disks: reads and writes that failed, records that were damaged";
         disk_skipped["reason"]: "flightcache_disk_skipped_total", "Chunks on disk that were read elsewhere: the disk is slower than the store, or did not answer";
         peer_pulls["ask", "status"]: "flightcache_peer_pulls_total", "Row groups and footers asked of other servers, by what was asked and how it ended";

@@ -8,10 +8,11 @@
 //!
 //! `object_store` retries no request itself. It only resumes an interrupted body, with a new request through this module.
 //! `token_service.rs` is the client for the services that issue credentials. `write.rs` sends the requests that change a store.
-//! `api.rs` is the client for catalogs.
+//! `api.rs` is the client for catalogs. `billing.rs` says which requests have a price.
 
 mod admission;
 pub mod api;
+mod billing;
 mod blob_batch;
 mod client;
 mod failure;
@@ -35,7 +36,6 @@ use flightcache_base::telemetry::store_use::{StoreCounter, Verb};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use http::Method;
 use object_store::client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use prometheus::IntCounter;
@@ -44,6 +44,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) use self::admission::Admission;
 use self::admission::{MAX_PROBE_INTERVAL, Ticket, Turn};
+use self::billing::verb_of;
 pub(super) use self::failure::{Failure, describe};
 pub(super) use self::progress::Progress;
 use self::redact::Secrets;
@@ -239,33 +240,31 @@ fn detached(
     async move { task.await.unwrap_or_else(|panic| Err(flightcache_proto::Error::internal(panic.to_string()).into())) }.boxed()
 }
 
-/// Returns the class of operation that a store bills `request` as.
-fn verb_of(request: &HttpRequest) -> Verb {
-    let has = |parameters: &[&str]| request.uri().query().unwrap_or_default().split('&').any(|part| parameters.contains(&part));
-    match *request.method() {
-        Method::GET if has(&["list-type=2", "comp=list"]) => Verb::List,
-        Method::GET | Method::HEAD => Verb::Read,
-        Method::DELETE => Verb::Delete,
-        Method::POST if has(&["delete", "delete=", "comp=batch"]) => Verb::Delete,
-        _ => Verb::Write,
-    }
-}
-
 impl Shared {
-    /// Sends one attempt, and counts it in the request metrics. Server errors, and requests that never reached the store, are
-    /// not billed by the store.
+    /// Sends one attempt, and counts it in the request metrics. The attempt is marked as free if it never reached the store, or
+    /// if the store does not bill its response.
     async fn execute(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
+        let verb = verb_of(request);
         self.requests.inc();
-        self.counter.count_request(verb_of(request));
-        let outcome = self.client.execute(request.clone()).await;
-        let is_free = match &outcome {
-            Ok(response) => response.status().is_server_error(),
-            Err(error) => error.kind() == HttpErrorKind::Connect,
-        };
-        if is_free {
-            self.counter.waive_request(verb_of(request));
+        self.counter.count_request(verb);
+        let response = self.client.execute(request.clone()).await;
+        let (head, mut body) = response
+            .inspect_err(|error| {
+                if error.kind() == HttpErrorKind::Connect {
+                    self.counter.waive_request(verb);
+                }
+            })?
+            .into_parts();
+        let mut code = String::new();
+        if head.status.is_client_error() {
+            let bytes = failure::error_body(body).await;
+            code = failure::code_and_message(&head, &bytes).0;
+            body = bytes.into();
         }
-        outcome
+        if billing::is_free(self.cloud, head.status, &code) {
+            self.counter.waive_request(verb);
+        }
+        Ok(HttpResponse::from_parts(head, body))
     }
 
     /// Sends one HTTP request, and reports its outcome to the admission control through `ticket`.
