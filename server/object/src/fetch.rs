@@ -76,7 +76,7 @@ impl ObjectRef {
             }
             let answer: GetResult = self.source.store.get_opts(&self.path, options).await?;
             let (meta, bytes) = (answer.meta.clone(), if has_body { answer.range.end - answer.range.start } else { 0 });
-            let read = read(self.with_pace_watched(answer)).await?;
+            let read = read(self.with_pace_watched(answer, progress.clone())).await?;
             limits.counter.count_bytes(bytes);
             Ok((meta, read, bytes))
         };

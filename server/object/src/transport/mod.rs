@@ -8,13 +8,14 @@
 //!
 //! `object_store` retries no request itself. It only resumes an interrupted body, with a new request through this module.
 //! `token_service.rs` is the client for the services that issue credentials. `write.rs` sends the requests that change a store.
-//! `api.rs` is the client for catalogs. `billing.rs` says which requests have a price.
+//! `api.rs` is the client for catalogs. `billing.rs` says which requests have a price. `crawl.rs` warns of slow responses.
 
 mod admission;
 pub mod api;
 mod billing;
 mod blob_batch;
 mod client;
+mod crawl;
 mod failure;
 mod progress;
 mod redact;
@@ -45,6 +46,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) use self::admission::Admission;
 use self::admission::{MAX_PROBE_INTERVAL, Ticket, Turn};
 use self::billing::verb_of;
+use self::crawl::CrawlWarnings;
 pub(super) use self::failure::{Failure, describe};
 pub(super) use self::progress::Progress;
 use self::redact::Secrets;
@@ -108,6 +110,7 @@ struct Shared {
     counter: StoreCounter,
     retried: IntCounter,
     throttled: IntCounter,
+    crawl_warnings: CrawlWarnings,
     /// Whether the store has rejected an upload for lacking a checksum, as a bucket with Object Lock does.
     needs_checksums: AtomicBool,
     /// The keys that sign uploads to S3.
@@ -138,6 +141,7 @@ impl Transport {
             counter: StoreCounter::new(metrics),
             retried: metrics.store_retries.clone(),
             throttled: metrics.store_throttled.clone(),
+            crawl_warnings: CrawlWarnings::default(),
             needs_checksums: AtomicBool::new(false),
             upload_keys: OnceLock::new(),
         }))
@@ -310,12 +314,13 @@ impl Shared {
         if !status.is_success() && status != http::StatusCode::NOT_MODIFIED {
             return Err(Failure::of_store(self.cloud, response, &Secrets::of(request)).await);
         }
+        let warnings = Some((self.crawl_warnings.clone(), request.uri().clone()));
         if verb_of(request) == Verb::List {
-            let page = response::with_idle_timeout(response, self.policy, progress, None);
+            let page = response::with_idle_timeout(response, self.policy, progress, None, warnings);
             return response::listing(self.cloud, request.uri(), page).await;
         }
         let response = response::as_partial(self.cloud, request, response)?;
-        Ok(response::with_idle_timeout(response, self.policy, progress, Some(self.retried.clone())))
+        Ok(response::with_idle_timeout(response, self.policy, progress, Some(self.retried.clone()), warnings))
     }
 }
 

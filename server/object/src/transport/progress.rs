@@ -6,6 +6,8 @@ use std::time::Duration;
 use flightcache_base::fair_queue::FairPermit;
 use tokio::time::Instant;
 
+use super::crawl::Pace;
+
 /// The shared progress of one read. Its lock is held only to access fields. The lock may be taken while holding the lock of
 /// `Admission`, but never the other way round.
 #[derive(Clone, Debug)]
@@ -16,6 +18,7 @@ struct ProgressState {
     /// When the read began, or last received a byte.
     advanced_at: Instant,
     attempts: u64,
+    pace: Pace,
     /// The read's permit, which counts against `--store-requests`.
     permit: Option<FairPermit>,
     /// A retry limit and a time limit for this read. Each applies only if it is lower than the source's limit.
@@ -34,7 +37,13 @@ impl Drop for PermitGuard {
 
 impl Default for Progress {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(ProgressState { advanced_at: Instant::now(), attempts: 0, permit: None, bounds: None })))
+        Self(Arc::new(Mutex::new(ProgressState {
+            advanced_at: Instant::now(),
+            attempts: 0,
+            pace: Pace::default(),
+            permit: None,
+            bounds: None,
+        })))
     }
 }
 
@@ -62,6 +71,18 @@ impl Progress {
 
     pub(super) fn advance(&self) {
         self.state().advanced_at = Instant::now();
+    }
+
+    /// Records a body frame for which the read has waited `waited`, and returns the read's pace so far.
+    pub(super) fn receive(&self, bytes: usize, waited: Duration) -> Pace {
+        let mut state = self.state();
+        state.advanced_at = Instant::now();
+        state.pace.add_frame(bytes, waited);
+        state.pace
+    }
+
+    pub(crate) fn is_crawling(&self) -> bool {
+        self.state().pace.is_crawling()
     }
 
     pub(super) fn idle(&self) -> Duration {

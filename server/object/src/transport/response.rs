@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use flightcache_proto::ErrorKind;
@@ -14,6 +15,7 @@ use prometheus::IntCounter;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::RetryPolicy;
+use super::crawl::CrawlWarnings;
 use super::failure::Failure;
 use super::progress::Progress;
 use crate::odd_keys::mark_keys;
@@ -74,16 +76,18 @@ pub(super) fn as_partial(cloud: Cloud, request: &HttpRequest, mut response: Http
     Ok(response)
 }
 
-/// Wraps `response` so that its body fails if no data arrives in time. `broken` counts the bodies that fail.
+/// Wraps `response` so that its body fails if no data arrives in time. `broken` counts the bodies that fail. `warnings` gets
+/// a body that is very slow, with the URI of its request.
 pub(super) fn with_idle_timeout(
     response: HttpResponse,
     policy: RetryPolicy,
     progress: Progress,
     broken: Option<IntCounter>,
+    warnings: Option<(CrawlWarnings, Uri)>,
 ) -> HttpResponse {
     response.map(|body| {
         let timer = Box::pin(sleep_until(Instant::now()));
-        HttpResponseBody::new(WatchedBody { body, policy, progress, broken, timer, is_waiting: false })
+        HttpResponseBody::new(WatchedBody { body, policy, progress, broken, warnings, timer, waiting_since: None })
     })
 }
 
@@ -92,10 +96,11 @@ struct WatchedBody {
     policy: RetryPolicy,
     progress: Progress,
     broken: Option<IntCounter>,
+    warnings: Option<(CrawlWarnings, Uri)>,
     timer: Pin<Box<Sleep>>,
-    /// Whether the idle timeout is running. It runs only while the consumer waits for data from the store, so a slow consumer
+    /// When the idle timeout began. It runs only while the consumer waits for data from the store, so a slow consumer
     /// cannot trigger it.
-    is_waiting: bool,
+    waiting_since: Option<Instant>,
 }
 
 impl Body for WatchedBody {
@@ -107,16 +112,22 @@ impl Body for WatchedBody {
         let frame = if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) {
             frame
         } else {
-            if !std::mem::replace(&mut this.is_waiting, true) {
+            if this.waiting_since.is_none() {
+                this.waiting_since = Some(Instant::now());
                 let idle_at = Instant::now() + this.policy.body_idle;
                 this.timer.as_mut().reset(idle_at.min(this.progress.deadline(this.policy.deadline)));
             }
             ready!(this.timer.as_mut().poll(context));
             Some(Err(Failure::silent("the store", this.progress.idle()).into()))
         };
-        this.is_waiting = false;
+        let waited = this.waiting_since.take().map_or(Duration::ZERO, |since| since.elapsed());
         match (&frame, &this.broken) {
-            (Some(Ok(_)), _) => this.progress.advance(),
+            (Some(Ok(frame)), _) => {
+                let pace = this.progress.receive(frame.data_ref().map_or(0, Bytes::len), waited);
+                if let Some((warnings, uri)) = this.warnings.as_ref().filter(|_| pace.is_crawling()) {
+                    warnings.warn(uri, pace);
+                }
+            }
             (Some(Err(_)), Some(broken)) => broken.inc(),
             _ => {}
         }

@@ -99,7 +99,7 @@ impl Shared {
         let patience = policy.timeout + Duration::from_secs(request.body().content_length() as u64 / SLOWEST_BYTES_PER_SECOND);
         let response = match timeout(patience, self.execute(request)).await {
             Ok(Ok(accepted)) if accepted.status().is_success() => {
-                let accepted = response::with_idle_timeout(accepted, policy, Progress::default(), None);
+                let accepted = response::with_idle_timeout(accepted, policy, Progress::default(), None, None);
                 if is_completion(request) { with_true_status(accepted).await } else { Ok(accepted) }
             }
             Ok(response) => response,
