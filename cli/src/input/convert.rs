@@ -117,7 +117,9 @@ impl Spelling {
         Some(format!("{loss} as the table's {data_type}. --type \"{}={data_type}\" allows that", field.name()))
     }
 
-    /// Rewrites `text` in the form that Arrow's cast parses. Returns `None` if `data_type` cannot represent the value.
+    /// Rewrites `text` in the form that Arrow's cast parses. Returns `None` if `text` is no value of that kind, or has a
+    /// part that `data_type` would lose, such as a fraction or an offset. Booleans, and the ranges of integers, decimals and
+    /// timestamps, are left for the cast to check.
     fn respell<'a>(self, text: &'a str, data_type: &DataType) -> Option<Cow<'a, str>> {
         use DataType::{Boolean, Date32, Date64, Decimal32, Decimal64, Decimal128, Decimal256, Float32, Float64, Time32, Time64};
 

@@ -240,7 +240,8 @@ impl Sql {
 
     /// Runs a planned write as a single put. Returns the number of rows written, and the URLs of the tables read.
     ///
-    /// The write uses all rows of `parameters`, or the handle's parameters if `parameters` is `None`.
+    /// If `parameters` is `None`, the handle's parameters are used. `INSERT` runs once for each row of parameters. A write of a
+    /// query's rows, such as `COPY`, fails if there is more than one row.
     pub async fn write(
         &self,
         planned: PlannedWrite,

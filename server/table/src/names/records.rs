@@ -32,9 +32,9 @@ use self::grants::{Run, is_ledger, unmarked};
 use super::super::definition::MAX_DEFINITION_BYTES;
 use super::super::view::ViewDefinition;
 
-/// Maximum number of tables that statements may create.
+/// Maximum number of tables, views and warm rules that users may create, counted together.
 pub(super) const MAX_CREATED: usize = 1_000;
-/// Maximum number of tables after merging the records of nodes that were partitioned from each other.
+/// Maximum number of tables, views and warm rules after merging the records of nodes that were partitioned from each other.
 pub(super) const MAX_REPLICATED: usize = 4 * MAX_CREATED;
 pub(super) const MAX_TOMBSTONES: usize = 10_000;
 /// Maximum number of records that hold a view's grants and revocations. Each view has such a record, and so do some dropped

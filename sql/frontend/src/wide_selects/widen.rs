@@ -238,7 +238,7 @@ fn column(schema: &DFSchema, at: usize) -> Selected {
 }
 
 /// Builds a projection from expressions whose fields are already known. Returns `input` itself if the projection would change
-/// nothing.
+/// nothing, unless `input` is a window or a filter of a window.
 fn project(input: Arc<LogicalPlan>, selected: Vec<Selected>) -> Result<LogicalPlan> {
     let (exprs, fields): (Vec<_>, Vec<_>) = selected.into_iter().unzip();
     let schema = DFSchema::new_with_metadata(fields, input.schema().metadata().clone())?;
