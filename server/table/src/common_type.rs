@@ -10,6 +10,7 @@ use std::sync::Arc;
 use arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, Field, FieldRef, Fields, IntervalUnit, TimeUnit,
 };
+use flightcache_datafusion::categories;
 use flightcache_datafusion::schema::{EXTENSION_NAME, UUID};
 use flightcache_piece::children;
 use flightcache_variant::{as_variant, has_variant_layout, is_variant, unshredded_type};
@@ -17,7 +18,7 @@ use flightcache_variant::{as_variant, has_variant_layout, is_variant, unshredded
 use super::field_names::by_name;
 
 /// Returns a field that can hold the values of both fields. The result has the name of `a`, and the metadata that both fields
-/// agree on.
+/// agree on. Of two enums, it keeps the one that extends the other.
 ///
 /// Set `is_far` if some timestamps may lie outside the range of nanoseconds. Differing units then widen to microseconds at most.
 pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> {
@@ -34,6 +35,7 @@ pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> 
             .iter()
             .filter(|(key, value)| b.metadata().get(*key) == Some(value))
             .map(|(k, v)| (k.clone(), v.clone()))
+            .chain(categories::common_entry(a, b))
             .collect(),
     };
     let is_nullable = a.is_nullable() || b.is_nullable() || a.data_type().is_null() || b.data_type().is_null();

@@ -21,6 +21,8 @@ pub mod amended;
 pub mod barrier;
 mod cache;
 pub mod calendar;
+#[doc(hidden)]
+pub mod categories;
 pub mod checked;
 #[cfg(feature = "codec")]
 pub mod codec;

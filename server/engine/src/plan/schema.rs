@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
+use flightcache_datafusion::categories;
 use flightcache_piece::{map_children, map_leaves};
 use parquet::basic::Type as PhysicalType;
 use parquet::schema::types::SchemaDescPtr;
@@ -94,11 +95,16 @@ impl FileSchema {
 ///
 /// Those encodings only describe how values are stored. Replacing them also keeps frames bounded, however large a dictionary is.
 pub fn announced_schema(schema: &Schema) -> Schema {
-    replace_types(schema, &|data_type| match data_type {
+    let values = |data_type: &DataType| match data_type {
         DataType::Dictionary(_, values) => Some((**values).clone()),
         DataType::RunEndEncoded(_, values) => Some(values.data_type().clone()),
         _ => None,
-    })
+    };
+    let announced = |field: &FieldRef| match replace_in_field(field, &values) {
+        plain if Arc::ptr_eq(&plain, field) => plain,
+        plain => Arc::new(categories::marked(field, Arc::unwrap_or_clone(plain))),
+    };
+    Schema::new_with_metadata(schema.fields().iter().map(announced).collect::<Fields>(), schema.metadata().clone())
 }
 
 /// Returns the schema that SQL clients see. It has no view types, which some writers prefer but not all drivers support.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, SchemaRef};
 use flightcache_base::caller::Caller;
+use flightcache_datafusion::categories;
 use flightcache_datafusion::schema::conflict;
 use flightcache_piece::{children, leaf_types};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -169,7 +170,10 @@ fn matched(new: &Field, table: &Field) -> Option<Field> {
         (from, to) if representative(from) == representative(to) || may_fit(from, to) => to.clone(),
         _ => return None,
     };
-    Some(table.clone().with_data_type(data_type).with_nullable(new.is_nullable() || table.is_nullable()))
+    let mut field = table.clone().with_data_type(data_type).with_nullable(new.is_nullable() || table.is_nullable());
+    // An enum that adds categories to the table's enum keeps them, because its values may need them.
+    field.metadata_mut().extend(categories::longer_enum(new, table));
+    Some(field)
 }
 
 fn matched_in_order(new: &DataType, table: &DataType) -> Option<DataType> {

@@ -1,15 +1,17 @@
 //! Finds columns whose files disagree on the time zone, or on whether numbers are exact or floating-point.
 //!
 //! The common type of such a column changes results: `hour(paid)` is computed in UTC, and a sum is rounded. A request that opens
-//! other files may get another type, so every request that uses such a column gets a warning.
+//! other files may get another type, so every request that uses such a column gets a warning. So does a request that uses ordered
+//! categories, which are read as text.
 //!
-//! Tests: `ci/tests/test_mixed_types.py`.
+//! Tests: `ci/tests/test_mixed_types.py`, `python/tests/test_categories.py`.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Fields};
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::categories;
 use flightcache_piece::children;
 
 use super::schema::OpenedFile;
@@ -20,10 +22,15 @@ const MAX_DESCRIBED_COLUMNS: usize = 3;
 /// The names that writers use for the UTC time zone.
 const UTC_NAMES: [&str; 9] = ["UTC", "Etc/UTC", "GMT", "Etc/GMT", "Z", "+00", "+0000", "+00:00", "-00:00"];
 
-/// The columns of a snapshot whose files disagree on the time zone, or on whether numbers are exact or floating-point.
+/// The columns of a snapshot whose type in the table gives other results than their types in the files.
 #[doc(hidden)]
 #[derive(Debug, Default)]
-pub struct MixedTypes(Vec<MixedColumn>);
+pub struct MixedTypes {
+    /// The columns whose files disagree on the time zone, or on whether numbers are exact or floating-point.
+    mixed: Vec<MixedColumn>,
+    /// The names of the columns that have ordered categories.
+    ordered: Vec<String>,
+}
 
 #[derive(Debug)]
 struct MixedColumn {
@@ -40,13 +47,14 @@ impl MixedTypes {
 
     /// Finds the mixed columns by comparing the `files` that the schema `table` was merged from.
     pub(crate) fn find(table: &Fields, files: &[OpenedFile]) -> Self {
+        let ordered = table.iter().filter(|field| categories::has_order(field)).map(|field| field.name().clone()).collect();
         let mut seen = HashSet::new();
         // Files with the same schema share one allocation of its fields, so comparing pointers is enough.
         let is_new =
             |(_, head): &&OpenedFile| head.rows > 0 && seen.insert((head.schema.fields().as_ptr(), head.null_columns.clone()));
         let distinct: Vec<_> = files.iter().filter(is_new).collect();
         if distinct.len() < 2 {
-            return Self::default();
+            return Self { mixed: Vec::new(), ordered };
         }
         // Maps the path of each leaf in the table to the first file that has the leaf, and the leaf's type there.
         let mut first: HashMap<Vec<usize>, (Arc<str>, DataType)> = HashMap::new();
@@ -66,16 +74,25 @@ impl MixedTypes {
                 });
             }
         }
-        Self(mixed.into_values().collect())
+        Self { mixed: mixed.into_values().collect(), ordered }
     }
 
+    /// Returns whether the files agree on all columns.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.mixed.is_empty()
     }
 
-    /// Adds a warning to the request for the mixed columns that satisfy `is_used`. `url` is the table's URL.
+    /// Returns whether the use of some column causes a warning.
+    pub fn may_warn(&self) -> bool {
+        !self.mixed.is_empty() || !self.ordered.is_empty()
+    }
+
+    /// Adds warnings to the request for the columns that satisfy `is_used`. `url` is the table's URL.
     pub fn warn(&self, url: &str, is_used: &dyn Fn(&str) -> bool, meter: &ScanMeter) {
-        let used: Vec<_> = self.0.iter().filter(|column| is_used(&column.name)).collect();
+        if let Some(message) = categories::warning(self.ordered.iter().filter(|name| is_used(name))) {
+            meter.warn(categories::WARNING_CODE, url, &message);
+        }
+        let used: Vec<_> = self.mixed.iter().filter(|column| is_used(&column.name)).collect();
         if used.is_empty() {
             return;
         }

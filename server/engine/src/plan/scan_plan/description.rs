@@ -101,7 +101,7 @@ impl TableDescription {
 
     #[doc(hidden)]
     pub fn has_mixed_types(&self) -> bool {
-        !self.plan.snapshot.mixed_types.is_empty()
+        self.plan.snapshot.mixed_types.may_warn()
     }
 
     /// Adds a warning to the request for each used column whose type differs between files.

@@ -84,7 +84,10 @@ impl Catalog {
         );
         let plan = plan.await?;
         self.check_folder_time(&plan)?;
-        plan.warn_of_mixed_types(&|name| plan.reads_column(name), meter);
+        // A scan may have thousands of shares, so only the request that plans the whole scan gets the warning.
+        if !matches!(ticket, Ticket::Share(_)) {
+            plan.warn_of_mixed_types(&|name| plan.reads_column(name), meter);
+        }
         self.count_plan(&plan, started, meter);
         Ok(plan)
     }
