@@ -1,7 +1,7 @@
 """The private directory of a server that :func:`flightcache.open` starts.
 
 Its name is ``KEY-VERSION``, or ``KEY`` if release 0.1.4 created it. It holds the disk tier, the definitions, the log, the token,
-the socket, the addresses, and three lock files:
+the secret with which ``_definitions.py`` signs its requests, the socket, the addresses, and three lock files:
 
 - ``starting`` is locked by the one process that is looking for the server, starting it or stopping it.
 - ``running`` is locked by the server.
@@ -22,6 +22,7 @@ import pathlib
 import re
 import shutil
 import socket
+import struct
 import sys
 import tempfile
 import time
@@ -121,6 +122,20 @@ def is_ready(directory: pathlib.Path) -> bool:
         return probe.connect_ex(address) == 0 and (directory / "location").exists()
 
 
+def listener_pid(directory: pathlib.Path) -> int | None:
+    """Returns the id of the process that listens on the server's socket, or ``None`` if this process cannot see one. Unlike the id in the file ``pid``, it
+    cannot be that of a server which has ended.
+    """
+    # macOS calls these SOL_LOCAL and LOCAL_PEERPID. On both systems, the option's value begins with the id.
+    level, option = (0, 2) if sys.platform == "darwin" else (socket.SOL_SOCKET, socket.SO_PEERCRED)
+    with contextlib.suppress(OSError), socket_address(directory) as address, socket.socket(socket.AF_UNIX) as probe:
+        probe.settimeout(1)
+        probe.connect(address)
+        # The id is 0 for a process in another PID namespace.
+        return int(struct.unpack_from("i", probe.getsockopt(level, option, 12))[0]) or None
+    return None
+
+
 def source_of(directory: pathlib.Path) -> str:
     path = directory / "server.toml"
     if not (found := re.search(rb'^read = \[(".*")\]$', path.read_bytes(), re.MULTILINE)):
@@ -132,13 +147,13 @@ def version_of(directory: pathlib.Path) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", directory.name.partition("-")[2])]
 
 
-def inherit(directory: pathlib.Path) -> None:
+def inherit(directory: pathlib.Path, keys: set[str]) -> None:
     """Carries a local server's state over to a new release's directory. Copies the previous release's definitions, and moves its disk cache unless the old
-    server is still running.
+    server is still running. ``keys`` are the keys that releases give to this source and these credentials.
     """
-    versions = [data.parent for data in directory.parent.glob(f"{directory.name.partition('-')[0]}*/data")]
+    versions = [data.parent for key in sorted(keys) for data in directory.parent.glob(f"{key}*/data")]
     previous = max((other for other in versions if version_of(other) <= version_of(directory)), key=version_of, default=directory)
-    if previous == directory:
+    if previous == directory or directory in versions:
         return
     shutil.rmtree(directory / "data.new", ignore_errors=True)
     (directory / "data.new").mkdir()

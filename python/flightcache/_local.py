@@ -1,12 +1,14 @@
 """Starts or joins a server on this host, for one user, source, set of credentials and version of the program.
 
-``_directory.py`` describes the server's files, ``_keeper.py`` runs it, and ``python/src/local.rs`` connects to it.
+``_directory.py`` describes the server's files, ``_keeper.py`` runs it, ``_definitions.py`` gives it the source's views, and
+``python/src/local.rs`` connects to it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
+import fnmatch
 import hashlib
 import json
 import os
@@ -20,13 +22,19 @@ import sysconfig
 import tempfile
 from typing import IO
 
-from . import _directory
+from . import _definitions, _directory
 from ._native import Cache, connect
 from .errors import Error, InvalidRequest, NotFound, Unsupported
 
 DISK_CAPACITY = "8GiB"
 IDLE_S = 600.0
-IDENTITY_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_", "GCS_", "CLOUDSDK_")
+# The prefixes of the environment variables that may choose a store's credentials, by the scheme of its URLs.
+IDENTITY_VARIABLES = {"s3": ("AWS_",), "gs": ("GOOGLE_", "GCS_", "CLOUDSDK_"), "az": ("AZURE_",), "abfss": ("AZURE_",)}
+# Patterns of the variables with those prefixes that choose neither credentials nor a store. An unknown variable counts, so credentials never share a server.
+IGNORED_VARIABLES = (
+    "AWS_*_EXPIRATION", "AWS_PAGER", "AWS_CLI_*", "AWS_DEFAULT_OUTPUT", "AWS_EXECUTION_ENV", "AWS_BEARER_TOKEN_BEDROCK",
+    "GOOGLE_API_KEY", "GOOGLE_GENAI_*", "AZURE_OPENAI_*",
+)
 RESTART = "import sys; sys.path.insert(0, sys.argv[1]); from flightcache._local import restart; restart(*sys.argv[2:])"
 
 # The open `clients` lock files that this process holds, by server directory.
@@ -39,7 +47,7 @@ def open(source: str | os.PathLike[str]) -> Cache:
     The server is started unless you already run one for this source and these credentials. It keeps up to 8 GiB in your cache
     directory, so a new process starts warm. It requires a token that only you can read, and stops ten minutes after the last
     process that opened it has exited. If the server stops, the connection and its pickles start it again. In SQL, a path such as
-    ``'cities.parquet'`` is relative to the source.
+    ``'cities.parquet'`` is relative to the source. Views belong to the source, so they outlast new credentials and versions.
 
     Raises :class:`flightcache.Unsupported` if the program ``flightcache`` is not installed.
     """
@@ -88,8 +96,8 @@ def restart(root: str, url: str, idle_s: str, cwd: str) -> None:
 def _ensure_running(root: pathlib.Path, url: str, idle_s: float, search_path: str) -> pathlib.Path:
     """Starts the server for ``url`` unless it is running, and returns its directory once it is ready."""
     program, version = _program(search_path)
-    variables = sorted(item for item in os.environ.items() if item[0].startswith(IDENTITY_VARIABLES) and not url.startswith("file://"))
-    directory = root / f"{hashlib.sha256(json.dumps([url, variables]).encode()).hexdigest()[:32]}-{version}"
+    key = _key(url, IDENTITY_VARIABLES.get(url.partition("://")[0], ()), IGNORED_VARIABLES)
+    directory = root / f"{key}-{version}"
     with _directory.explaining_errors(root):
         for folder in (root, directory):
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -100,8 +108,18 @@ def _ensure_running(root: pathlib.Path, url: str, idle_s: float, search_path: st
             # A server that holds its lock without being ready is starting or stopping.
             _directory.wait_until(lambda: _directory.try_lock(running) or _directory.is_ready(directory), directory)
             if _directory.try_lock(running):
+                # The packages 0.1.4 and 0.1.5 put all variables of all clouds into the key of a bucket.
+                released_key = key if url.startswith("file://") else _key(url, sum(IDENTITY_VARIABLES.values(), ()), ())
+                _directory.inherit(directory, {key, released_key})
                 _start(directory, url, program, idle_s, running)
+    _definitions.catch_up(directory, url)
     return directory
+
+
+def _key(url: str, prefixes: tuple[str, ...], ignored: tuple[str, ...]) -> str:
+    """Returns a digest of the source, and of the environment variables that have one of the ``prefixes`` and match no ``ignored`` pattern."""
+    names = [name for name in os.environ if name.startswith(prefixes) and not any(fnmatch.fnmatchcase(name, pattern) for pattern in ignored)]
+    return hashlib.sha256(json.dumps([url, sorted((name, os.environ[name]) for name in names)]).encode()).hexdigest()[:32]
 
 
 def _hold(directory: pathlib.Path) -> None:
@@ -149,14 +167,14 @@ def _start(directory: pathlib.Path, url: str, program: str, idle_s: float, runni
     command += ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--data-directory", str(directory / "data")]
     command += ["--disk", str(directory / "disk"), "--disk-capacity", DISK_CAPACITY]
     command += ["--freshness", "always"] if url.startswith("file://") else []
-    _directory.inherit(directory)
     _directory.remove_old_disks(directory.parent)
     (directory / "location").unlink(missing_ok=True)
     # Each run gets a new token, because other clients may still send the previous token to the previous port.
     token = f"fct_{secrets.token_urlsafe(32)}"
     digest = hashlib.sha256(token.encode()).hexdigest()
     role = f'[[access.role]]\nname = "owner"\nread = [{json.dumps(url, ensure_ascii=False)}]\nmanage = true\ntokens = {{owner = "sha256:{digest}"}}\n'
-    for name, text in [("token", token), ("server.toml", f"[access]\nprivate_metrics = true\n{role}")]:
+    config = f"[access]\nprivate_metrics = true\ncluster_secret = {json.dumps(str(directory / 'secret'), ensure_ascii=False)}\n{role}"
+    for name, text in [("token", token), ("secret", secrets.token_urlsafe(32)), ("server.toml", config)]:
         with _directory.file(directory / f"{name}.new", os.O_TRUNC) as file:
             file.write(text)
         (directory / f"{name}.new").rename(directory / name)

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import pathlib
 import shutil
+import signal
+import time
 from dataclasses import dataclass, field
+from typing import IO
 
 from . import _directory
+from ._keeper import DRAIN_S
 
 
 @dataclass(frozen=True)
@@ -28,22 +33,37 @@ class LocalServer:
         connection that is used afterwards starts the server again.
         """
         with contextlib.suppress(FileNotFoundError), _directory.starting(self.directory), _directory.file(self.directory / "running") as running:
-            # Removing the `pid` file tells the supervisor process to signal the server. Only the supervisor, as the server's parent, can be sure that the
-            # process id has not been reused.
+            # The server is signalled directly, because its supervisor process may have been terminated.
+            if pid := _directory.listener_pid(self.directory):
+                _terminate(pid, running)
+            # Removing this file tells the supervisor to stop a server that this process cannot see.
             (self.directory / "pid").unlink(missing_ok=True)
             _directory.wait_until(lambda: _directory.try_lock(running), self.directory)
             if remove_disk:
                 shutil.rmtree(self.directory / "disk")
 
 
+def _terminate(pid: int, running: IO[str]) -> None:
+    """Asks a server to stop, and kills it if it still holds its lock ``running`` after the time for requests in flight."""
+    deadline = time.monotonic() + DRAIN_S
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGTERM)
+        while not _directory.try_lock(running):
+            if time.monotonic() > deadline:
+                os.kill(pid, signal.SIGKILL)
+                return
+            time.sleep(0.02)
+
+
 def servers() -> list[LocalServer]:
     """Returns the running servers that :func:`flightcache.open` has started for you, in any process."""
     found = []
-    for directory in sorted(path.parent for path in _directory.root().glob("*/pid")):
+    for directory in sorted(path.parent for path in _directory.root().glob("*/socket")):
         _directory.check_private(directory)
         # Hold the startup lock while reading, so that a concurrent restart cannot yield the new server's token with the old server's port.
         with contextlib.suppress(FileNotFoundError), _directory.starting(directory):
             if _directory.is_ready(directory):
-                location, token, pid = ((directory / name).read_text() for name in ("location", "token", "pid"))
-                found.append(LocalServer(_directory.source_of(directory), directory.name.partition("-")[2], location, token, int(pid), directory))
+                location, token = ((directory / name).read_text() for name in ("location", "token"))
+                pid = _directory.listener_pid(directory) or int((directory / "pid").read_text())
+                found.append(LocalServer(_directory.source_of(directory), directory.name.partition("-")[2], location, token, pid, directory))
     return found

@@ -21,6 +21,7 @@ mod cache;
 mod capsules;
 mod catalogs;
 mod connection;
+mod definitions;
 mod engine;
 mod errors;
 mod exact;
@@ -45,6 +46,8 @@ mod writes;
 mod _native {
     #[pymodule_export]
     use crate::cache::{Cache, connect};
+    #[pymodule_export]
+    use crate::definitions::{definitions_checksum, send_definitions};
     #[pymodule_export]
     use crate::rows::{Batches, Rows};
     #[pymodule_export]
