@@ -8,12 +8,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from ._native import Rows, Shard, connect
+from ._native import Rows, Shard, Table, connect
 
 
 def scan(endpoint: tuple[Any, ...], text: str, arguments: dict[str, Any], is_json: bool, snapshot: bytes) -> Rows:
     rows = connect(*endpoint).scan(text, **arguments)
     return rows.variants_as_json() if is_json else rows
+
+
+def table(endpoint: tuple[Any, ...], text: str, snapshot: bytes) -> Table:
+    return connect(*endpoint).table(text)
 
 
 def shard(endpoint: tuple[Any, ...], plan: dict[str, Any], state: dict[str, Any] | None) -> Shard:

@@ -20,7 +20,7 @@ from polars.io.plugins import register_io_source
 from ._native import Cache
 from ._predicate import MIRRORED, Column, Condition, Operator, all_of, any_of, encode, known_of, negation
 from ._remote import RemoteTable
-from .errors import Changed, InvalidRequest, Unsupported
+from .errors import Changed, Error, InvalidRequest, Unsupported
 
 _OPERATORS: dict[str, Operator] = {"Eq": "=", "NotEq": "!=", "Lt": "<", "LtEq": "<=", "Gt": ">", "GtEq": ">="}
 _BETWEEN: dict[str, tuple[Operator, Operator]] = {"Both": (">=", "<="), "Left": (">=", "<"), "Right": (">", "<="), "None": (">", "<")}
@@ -30,6 +30,8 @@ _NARROW_INTEGERS = (pl.Int8, pl.Int16, pl.Int32, pl.UInt8, pl.UInt16, pl.UInt32)
 # type is the cause.
 _READ_ERROR = b"flightcache.conflict"
 _UNSUPPORTED = b"flightcache.unsupported"
+# The field metadata key with which the server marks ordered categories that have no list. Its value is `conflicting` if the files disagree on an enum.
+_CATEGORIES = b"flightcache.categories"
 _STRINGS = (pa.string(), pa.large_string(), pa.string_view())
 _PLAIN_TYPES = {
     **{f"{kind}{bits}": pa.type_for_alias(f"{kind.lower()}{bits}") for kind in ("Int", "UInt") for bits in (8, 16, 32, 64)},
@@ -42,9 +44,13 @@ _PLAIN_TYPES = {
 }
 
 
+class EnumMismatch(InvalidRequest, pl.exceptions.SchemaError):
+    """The files of a table disagree on the categories of an enum."""
+
+
 def scan_polars(cache: Cache, text: str) -> pl.LazyFrame:
     table = RemoteTable.open(cache, text)
-    unreadable = [field for field in table.schema if pa.types.is_null(field.type) and _READ_ERROR in (field.metadata or ())]
+    unreadable = [field for field in table.schema if _read_error(field)]
     readable = [field for field in table.schema if field not in unreadable]
     if not readable or not unreadable:
         return _source(table, list(table.schema))
@@ -53,14 +59,35 @@ def scan_polars(cache: Cache, text: str) -> pl.LazyFrame:
     return _source(table, readable).with_columns(map(_failing_column, unreadable)).select(pl.nth(names.index(name)) for name in table.schema.names)
 
 
+def _read_error(field: pa.Field) -> Error | None:
+    """Returns the error of a query that uses this column, or ``None`` if the column can be read."""
+    if pa.types.is_null(field.type) and _READ_ERROR in (field.metadata or ()):
+        return (Unsupported if _UNSUPPORTED in field.metadata else InvalidRequest)(field.metadata[_READ_ERROR].decode())
+    if b"conflicting" in _category_marks(field):
+        cause = f"column {field.name!r} is an Enum, and no file's categories extend those of all other files"
+        return EnumMismatch(f"{cause}: leave the column out, read the files apart, or read it as text with scan")
+    return None
+
+
+def _category_marks(field: pa.Field) -> set[bytes]:
+    """Returns the values of ``_CATEGORIES`` in a field, at any depth."""
+    own = {value for key, value in (field.metadata or {}).items() if key == _CATEGORIES}
+    return own.union(*(_category_marks(field.type.field(number)) for number in range(field.type.num_fields)))
+
+
+def _check_readable(fields: list[pa.Field]) -> None:
+    for error in filter(None, map(_read_error, fields)):
+        raise error
+
+
 def _failing_column(field: pa.Field) -> pl.Expr:
-    """Returns a column that raises the server's error if a query uses it."""
+    """Returns a column that raises its error if a query uses it."""
 
-    def fail(_rows: pl.Series) -> pl.Series:
-        error = Unsupported if _UNSUPPORTED in field.metadata else InvalidRequest
-        raise error(field.metadata[_READ_ERROR].decode())
+    def fail(rows: pl.Series) -> pl.Series:
+        _check_readable([field])
+        return rows
 
-    return pl.first().map_batches(fail, pl.Null, is_elementwise=True).alias(field.name)
+    return pl.first().map_batches(fail, _polars_schema(pa.schema([field]))[field.name], is_elementwise=True).alias(field.name)
 
 
 def _source(table: RemoteTable, fields: list[pa.Field]) -> pl.LazyFrame:
@@ -75,7 +102,10 @@ def _source(table: RemoteTable, fields: list[pa.Field]) -> pl.LazyFrame:
         # push down a limit that follows a filter.
         pushed = None if predicate is None or limit is not None else _Translator(table.schema, schema).predicate_of(predicate)
         enums = [_cast(pl.nth(number), schema[name]) for number, name in enumerate(fetched) if schema[name] != sent[name]]
-        with contextlib.closing(table.batches(fetched, pushed, limit)) as batches:
+        fetched_fields = list(table.schema_of(fetched))
+        _check_readable(fetched_fields)
+        restores_order = bool(enums) and not any(map(_category_marks, fetched_fields))
+        with contextlib.closing(table.batches(fetched, pushed, limit, restores_order)) as batches:
             for batch in batches:
                 frame = pl.DataFrame(batch)
                 try:

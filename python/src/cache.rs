@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use datafusion::catalog::TableProvider as _;
 use flightcache::action::WarmRule;
 use flightcache::{Client, Error, ShardOptions};
+use flightcache_datafusion::categories;
 use futures::{StreamExt as _, TryStreamExt as _};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -148,7 +150,7 @@ impl Cache {
     ) -> PyResult<Rows> {
         let transfer = transfer.to_owned();
         let arguments =
-            ScanArguments { columns, filter, predicate: None, limit, rows, populate, transfer, in_one_request, traceparent };
+            ScanArguments { rows, populate, transfer, in_one_request, traceparent, ..ScanArguments::new(columns, filter, limit) };
         Rows::of_scan(py, self.scan_of(py, table_text(url, version, timestamp)?, arguments)?)
     }
 
@@ -214,6 +216,7 @@ impl Cache {
         let planned = async { Box::pin(engine.statement(query, parameters)).await.map_err(|e| of_query(&e)) };
         let (planned, warning) = wait(py, planned)?;
         warn(py, warning)?;
+        warn(py, crate::categories::warning_of(planned.logical_plan()).as_deref())?;
         Ok(Rows::of_query(planned))
     }
 
@@ -336,7 +339,11 @@ impl Cache {
         let text = table_text(url, version, timestamp)?;
         let opened = async { connection.open_table(&text).await.map_err(|e| of_query(&e)) };
         let provider = Arc::new(ExactTable::new(wait(py, opened)?));
-        Ok(Table { url: text, provider })
+        // The session's statements run in another package, so the warning covers all columns.
+        let schema = provider.schema();
+        let ordered = schema.fields().iter().filter(|field| categories::has_order(field));
+        warn(py, categories::warning(ordered.map(|field| field.name())).as_deref())?;
+        Ok(Table { url: text, provider, connection: Some(connection) })
     }
 
     /// Returns a DataFrame of the same ``datafusion`` session that runs ``df`` with the pushdown of :meth:`sql`.
@@ -392,7 +399,7 @@ impl Cache {
     }
 
     /// Plans a scan whose filter is an encoded `flightcache.v1.Predicate`.
-    #[pyo3(name = "_scan", signature = (text, columns, predicate, limit))]
+    #[pyo3(name = "_scan", signature = (text, columns, predicate, limit, restores_order = false))]
     fn scan_by_predicate(
         &self,
         py: Python<'_>,
@@ -400,8 +407,9 @@ impl Cache {
         columns: Vec<String>,
         predicate: Option<Vec<u8>>,
         limit: Option<u64>,
+        restores_order: bool,
     ) -> PyResult<Rows> {
-        let arguments = ScanArguments { predicate, ..ScanArguments::new(Some(columns), None, limit) };
+        let arguments = ScanArguments { predicate, restores_order, ..ScanArguments::new(Some(columns), None, limit) };
         Rows::of_scan(py, self.scan_of(py, text, arguments)?)
     }
 

@@ -20,6 +20,7 @@
 mod cache;
 mod capsules;
 mod catalogs;
+mod categories;
 mod connection;
 mod definitions;
 mod engine;

@@ -9,9 +9,11 @@ use datafusion_ffi::execution::FFI_TaskContextProvider;
 use datafusion_ffi::proto::logical_extension_codec::FFI_LogicalExtensionCodec;
 use datafusion_ffi::table_provider::FFI_TableProvider;
 use flightcache::{Error, ErrorKind};
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::PyCapsule;
+use pyo3::types::{PyCapsule, PyTuple};
 
+use crate::connection::Connection;
 use crate::errors::{exception, of_query};
 use crate::runtime::ProcessRuntime;
 
@@ -23,6 +25,8 @@ use crate::runtime::ProcessRuntime;
 pub(crate) struct Table {
     pub(crate) url: String,
     pub(crate) provider: Arc<dyn TableProvider>,
+    /// The connection that a pickle of the table restores, or `None` for the table that runs the plan of `push_down`.
+    pub(crate) connection: Option<Arc<Connection>>,
 }
 
 #[pymethods]
@@ -40,6 +44,12 @@ impl Table {
         let runtime = ProcessRuntime::handle().map_err(|e| exception(py, &e))?.clone();
         let provider = FFI_TableProvider::new_with_ffi_codec(Arc::clone(&self.provider), true, Some(runtime), codec);
         PyCapsule::new_with_value(py, provider, c"datafusion_table_provider")
+    }
+
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, Bound<'py, PyTuple>)> {
+        let connection = self.connection.as_ref().ok_or_else(|| PyTypeError::new_err("a plan of push_down cannot be pickled"))?;
+        let arguments = (connection.endpoint.arguments(py)?, &self.url, connection.snapshot_name(py, &self.url)?);
+        Ok((py.import("flightcache._pickles")?.getattr("table")?, arguments.into_pyobject(py)?))
     }
 
     fn __repr__(&self) -> String {

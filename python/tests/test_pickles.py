@@ -70,3 +70,16 @@ def test_no_two_pickles_of_a_view_are_equal(cache, files):
     dataset = cache.dataset("viewed")
     assert pickle.dumps(dataset) != pickle.dumps(dataset)
     cache.query("DROP VIEW viewed")
+
+
+def test_a_table_for_datafusion(cache, s3):
+    import datafusion
+
+    url = s3.put("python/pickled_table.parquet", parquet(pa.table({"id": [1, 2, 3]})))
+    stored = pickle.dumps(cache.table(url))
+    context = datafusion.SessionContext()
+    context.register_table("t", copy(pickle.loads(stored)))
+    total = context.sql("SELECT sum(id) AS total FROM t WHERE id > 1")
+    assert total.to_pydict() == cache.push_down(context, total).to_pydict() == {"total": [5]}
+    s3.put("python/pickled_table.parquet", parquet(pa.table({"id": [4]})))
+    assert pickle.dumps(cache.table(url)) != stored

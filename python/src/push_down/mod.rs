@@ -99,7 +99,7 @@ impl PlanReceiver {
             });
             let columns = columns.collect::<Result<_>>()?;
             let provider = PushedPlan { plan, state, calls_python: self.codec.may_call_python() }.into_table().await?;
-            Ok((Table { url: "pushed down".to_owned(), provider }, columns))
+            Ok((Table { url: "pushed down".to_owned(), provider, connection: None }, columns))
         };
         wait(encoder.py(), Box::pin(async { receive.await.map_err(|e| refusal(&e)) }))
     }
