@@ -287,3 +287,13 @@ def test_variants_come_as_json(cache, files):
         texts = rows.variants_as_json()
         assert texts.to_arrow().to_pylist() == [{"v": '{"a":[1,2]}', "n": 7}]
         assert texts.schema.field("v").type == pa.json_()
+
+
+def test_both_engines_warn_of_an_alias_that_a_column_hides(cache, caplog):
+    statement = "SELECT Day % 2 AS day, count(*) FROM (VALUES (1), (3)) AS sales(\"Day\") GROUP BY day"
+    found = []
+    for run in (cache.query, cache.sql):
+        caplog.clear()
+        assert run(statement).to_arrow().num_rows == 2
+        found.append(caplog.messages)
+    assert found[0] == found[1] and len(found[0]) == 1
