@@ -208,13 +208,14 @@ impl Place<'_> {
         for (text, _) in call.args.iter_mut().zip(&types).filter(|(_, data_type)| data_type.is_string()) {
             *text = self.cast(std::mem::take(text), Scalar::Numeric.into())?;
         }
+        Ok(self.with_shown_places(expr, places))
+    }
+
+    /// Marks a `numeric` of unknown scale, so that its trailing zeros beyond `places` are not shown.
+    pub(super) fn with_shown_places(&self, expr: Expr, places: i8) -> Expr {
         let metadata = HashMap::from([(values::SHOWN_PLACES.to_owned(), places.to_string())]);
         let field = Field::new("", self.data_type(&expr), true).with_metadata(metadata);
-        Ok(if values::shown_places(&field).is_some() {
-            Expr::Cast(Cast::new_from_field(Box::new(expr), field.into()))
-        } else {
-            expr
-        })
+        if values::shown_places(&field).is_some() { Expr::Cast(Cast::new_from_field(Box::new(expr), field.into())) } else { expr }
     }
 
     pub(super) fn unify(&self, mut expr: Expr) -> Result<Expr> {

@@ -174,8 +174,8 @@ impl Place<'_> {
         text(expr).map_or_else(|| self.mark(expr).is_some(), |text| values::parse(text, Scalar::Json.into(), self.zone).is_ok())
     }
 
-    /// Restores the field metadata that marks JSON or a UUID on the result of `CASE`, `coalesce`, `array_agg` and similar
-    /// expressions, which drop it.
+    /// Restores the field metadata that marks JSON, a UUID or the shown places of a `numeric` on the result of `CASE`, `coalesce`,
+    /// `array_agg` and similar expressions, which drop it.
     pub(super) fn keep_mark(&self, expr: Expr) -> Result<Expr> {
         let (name, values): (_, Vec<&Expr>) = match &expr {
             Expr::Alias(alias) if matches!(*alias.expr, Expr::AggregateFunction(_)) => return self.keep_mark(expr.unalias()),
@@ -190,6 +190,9 @@ impl Place<'_> {
         };
         if values.iter().any(|value| self.uuid_type(value).is_some()) {
             return Ok(self.as_uuid(expr));
+        }
+        if let Some(places) = values.iter().filter_map(|value| crate::values::shown_places(&*self.field(value)?)).max() {
+            return Ok(self.with_shown_places(expr, places));
         }
         let mark = |value: &&Expr| match self.field(value)?.as_ref() {
             field if let DataType::List(item) = field.data_type() => Mark::of(item),
