@@ -198,7 +198,7 @@ def test_the_messages_of_postgres_js_which_needs_the_error_before_bind_complete(
 
 
 def kinds_and_error(client, *messages):
-    """Sends messages, and returns the kinds of the responses, without repetitions, and the fields of the error among them."""
+    """Sends messages, and returns the kinds of the responses, without repetitions and notices, and the fields of the error among them."""
     client.socket.sendall(b"".join([*messages, message("S")]))
     kinds, error = {}, {}
     while (head := client.input.read(5))[:1] != b"Z":
@@ -207,7 +207,7 @@ def kinds_and_error(client, *messages):
         if head[:1] == b"E":
             error = {field[0]: field[1:] for field in body.decode().split("\0") if field}
     client.input.read(1)
-    return "".join(kinds), error
+    return "".join(kinds).replace("N", ""), error
 
 
 def with_late_fraction(lake, rows):

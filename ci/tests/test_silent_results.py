@@ -76,7 +76,7 @@ def test_half_floats_are_ordered_and_grouped_as_wider_floats_are(tmp_path):
         both.check(f"SELECT {calls} FROM halves")
         both.check("SELECT k, mode(x)::FLOAT FROM halves WHERE k < 3 GROUP BY k", "VALUES (0, -2), (1, 0), (2, 'nan'::FLOAT)")
         both.check("SELECT k, round(median(x)::FLOAT / 1000) FROM halves GROUP BY k")
-        both.check("SELECT x::FLOAT, count(*) FROM halves GROUP BY x ORDER BY x", ordered=True)
+        both.check("SELECT x::FLOAT AS wide, count(*), rank() OVER (ORDER BY x) FROM halves GROUP BY x")
 
 
 @pytest.mark.parametrize(("sql", "warns"), [

@@ -120,10 +120,11 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
-        if is_interpolated(self.inner.name()) {
+        let is_quantile = is_interpolated(self.inner.name());
+        if is_quantile && !args.is_distinct {
             return Ok(Box::new(Quantiles::new(self.inner.create_sliding_accumulator(args.clone())?, &args)));
         }
-        if !slides_by_merging(self.inner.name()) {
+        if !is_quantile && !slides_by_merging(self.inner.name()) {
             return self.inner.create_sliding_accumulator(args);
         }
         let builder = AggregateExprBuilder::new(Arc::new(self.clone().into()), args.exprs.to_vec());

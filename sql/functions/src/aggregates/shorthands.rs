@@ -81,7 +81,8 @@ impl AggregateUDFImpl for Shorthand {
 
 /// A planner extension that rewrites aggregate calls. It replaces shorthands such as `count_if`, makes `any_value` respect its
 /// `ORDER BY`, splits a list of quantiles into separate calls, gives `string_agg` its default separator, and computes
-/// `stddev(DISTINCT)`, for which `DataFusion` has no accumulator, from the variance.
+/// `stddev(DISTINCT)`, for which `DataFusion` has no accumulator, from the variance. It computes `regr_avgx` and `regr_avgy`
+/// with `avg`.
 #[derive(Debug)]
 pub struct Expansion;
 
@@ -110,6 +111,12 @@ fn expanded(
         }
         (Some(target), _) if is_distinct && target.name() == "stddev_pop" => {
             sqrt(call(built_in::variance::var_pop_udaf(), args.to_vec()))
+        }
+        // A running mean, which the other regressions need, turns an infinity into NaN.
+        (Some(target), [y, x]) if matches!(target.name(), "regr_avgx" | "regr_avgy") => {
+            let (value, other) = if target.name() == "regr_avgx" { (x, y) } else { (y, x) };
+            let double = datafusion::logical_expr::cast(value.clone(), DataType::Float64);
+            call(built_in::average::avg_udaf(), vec![when(other.clone().is_not_null(), double).end()?])
         }
         (Some(_), _) if shorthand.is_none() => return Ok(None),
         (Some(target), _) => call(Arc::clone(target), args.to_vec()),

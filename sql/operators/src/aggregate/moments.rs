@@ -90,11 +90,8 @@ impl Moments {
     }
 
     fn correlation(&self) -> Option<f64> {
-        if self.mean_y.is_nan() || self.mean_x.is_nan() {
-            return (self.mean_y.is_nan() && self.mean_x.is_nan()).then_some(f64::NAN);
-        }
         let [of_y, of_x] = [self.yy, self.xx].map(|squares| (squares / self.count).sqrt());
-        (self.count > 1.0 && of_y != 0.0 && of_x != 0.0).then(|| self.xy / self.count / of_y / of_x)
+        (of_y != 0.0 && of_x != 0.0).then(|| self.xy / self.count / of_y / of_x)
     }
 
     fn sample_variance(&self) -> Option<f64> {
@@ -170,8 +167,6 @@ impl GroupedMoments {
             "_plain_regr_slope" => new(REGRESSION, Moments::slope),
             "_plain_regr_intercept" => new(REGRESSION, |of| Some(of.mean_y - of.slope()? * of.mean_x)),
             "_plain_regr_r2" => new(REGRESSION, Moments::determination),
-            "_plain_regr_avgx" => new(REGRESSION, |of| Some(of.mean_x)),
-            "_plain_regr_avgy" => new(REGRESSION, |of| Some(of.mean_y)),
             "_plain_regr_sxx" => new(REGRESSION, |of| Some(of.xx)),
             "_plain_regr_syy" => new(REGRESSION, |of| Some(of.yy)),
             "_plain_regr_sxy" => new(REGRESSION, |of| Some(of.xy)),
