@@ -142,7 +142,7 @@ def test_disks_without_stored_refreshes_are_checked_once(tmp_path: pathlib.Path,
     with warm(size, tmp_path) as nodes:
         for at in range(size):
             nodes.servers[at].stop()
-            (tmp_path / f"disk{at}/flightcache/refreshed").unlink()
+            (tmp_path / f"disk{at}/flightcache/refreshed").unlink(missing_ok=True)
         nodes.write(2)
         for at in range(size):
             nodes.start(at)
@@ -211,6 +211,9 @@ class WithoutLog(flight.FlightServerBase):
 
     def do_action(self, context: flight.ServerCallContext, action: flight.Action) -> Iterator[bytes]:
         raise pa.ArrowInvalid("the notice of a write cannot be read")
+
+    def do_get(self, context: flight.ServerCallContext, ticket: flight.Ticket) -> flight.RecordBatchStream:
+        raise flight.FlightUnavailableError("it serves no rows")
 
 
 def test_a_node_checks_its_disk_beside_a_peer_that_keeps_no_log(tmp_path: pathlib.Path) -> None:
