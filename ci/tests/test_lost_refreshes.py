@@ -61,7 +61,8 @@ class Relayed(Nodes):
         """Reads the immutable objects, and returns those for which the store got a request."""
         self.store.requests.clear()
         for at in nodes:
-            until(lambda: self.servers[at].act("stats")[0]["disk_records"], "the disk is restored")  # noqa: B023
+            # An eviction waits until the disk's index is restored.
+            self.servers[at].act("evict", {"url": "s3://lake/none.parquet"})
             self.values(at, FIXED)
         return {key for key in FIXED if f"GET {key}" in self.store.requests}
 
