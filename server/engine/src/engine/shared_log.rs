@@ -139,7 +139,8 @@ mod tests {
         assert!((0..2).all(|_| receiver.merge(URL, Instant::now(), &[], || ())));
         sender.add(&format!("{URL}/missed"), 0);
         for part in 0..MAX_URLS {
-            [&sender, &receiver].into_iter().for_each(|log| log.add(&format!("{URL}/{part}"), 0));
+            sender.add(&format!("{URL}/{part}"), 0);
+            receiver.add(&format!("{URL}/{part}"), 0);
         }
         assert_eq!(send(&sender, &receiver), 1);
     }
