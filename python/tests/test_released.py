@@ -126,3 +126,14 @@ def test_the_public_names_remain():
                 assert item == ast.literal_eval(value), line
             case [_, *_]:
                 assert_takes(item, rest[1:-1])
+
+
+def test_a_pickled_table_is_read_by_datafusion(cache, store):
+    import datafusion
+
+    orders = ROOT / "ci/released/a40b1722/lake/orders"
+    bucket.put(store, "orders", released_files.unpacked(orders))
+    stored = (ROOT / "ci/released/table-pickle-1/table.pickle").read_bytes()
+    context = datafusion.SessionContext()
+    context.register_table("t", pickle.loads(stored.replace(b"127.0.0.1:00000", cache.location.rpartition("/")[2].encode())))
+    assert context.sql("SELECT * FROM t ORDER BY id").to_pylist() == pq.read_table(orders).sort_by("id").to_pylist()
