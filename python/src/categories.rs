@@ -1,5 +1,5 @@
 //! Finds the columns of ordered categories that a statement of `Cache.sql` uses as text. The server warns of those that its own
-//! scans and statements use, but it does not see these statements.
+//! scans and statements use, but it sees neither these statements nor the registered DataFrames.
 //!
 //! Tests: `python/tests/test_categories.py`.
 
@@ -8,7 +8,20 @@ use std::collections::BTreeSet;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use flightcache_datafusion::categories::{has_order, warning};
+use flightcache::Client;
+use flightcache_datafusion::categories::{WARNING_CODE, has_order, warning};
+
+use crate::runtime::queue_warning;
+
+/// Returns a client that drops the server's warning about ordered categories, for callers that restore their order or warn of
+/// them themselves.
+pub(crate) fn without_warning(client: Client) -> Client {
+    client.on_warning(|warning| {
+        if warning.code != WARNING_CODE {
+            queue_warning(warning);
+        }
+    })
+}
 
 /// Returns the warning about the ordered categories that a plan returns as text or computes with.
 pub(crate) fn warning_of(plan: &LogicalPlan) -> Option<String> {

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use flightcache::{Error, Populate, Result, ScanBuilder, SpanContext, Transfer};
-use flightcache_datafusion::categories;
 use serde::Serialize;
 
+use crate::categories::without_warning;
 use crate::connection::Connection;
-use crate::runtime::queue_warning;
 
 /// The keyword arguments of `Cache.scan`. A pickled scan stores them in this form.
 #[derive(Clone, Serialize)]
@@ -70,11 +69,7 @@ impl Scan {
         } = self.arguments.clone();
         let mut client = self.connection.client()?.clone();
         if restores_order {
-            client = client.on_warning(|warning| {
-                if warning.code != categories::WARNING_CODE {
-                    queue_warning(warning);
-                }
-            });
+            client = without_warning(client);
         }
         if let Some(span) = traceparent {
             client = client.within(span.parse::<SpanContext>()?);

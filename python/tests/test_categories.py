@@ -138,6 +138,15 @@ def test_a_statement_that_only_computes_with_them_warns(cache, files, caplog, st
         assert '"level"' in warnings(caplog)[0]
 
 
+def test_a_registered_frame_warns_only_where_its_order_matters(server, caplog):
+    cache = flightcache.connect(server.uri)
+    for frame in (enum(LEVELS), ordered(LEVELS)):
+        cache.register("frame", frame)
+        assert pa.types.is_dictionary(cache.sql("SELECT level FROM frame").to_arrow()[0].type) and warnings(caplog) == []
+        cache.sql("SELECT id FROM frame WHERE level > 'low'")
+        assert '"level"' in warnings(caplog)[0]
+
+
 def test_a_nested_dictionary_warns_and_keeps_its_type(cache, files, caplog):
     levels = pa.table(ordered(LEVELS))["level"].chunk(0)
     table = pa.table({"list": pa.ListArray.from_arrays([0, 1, 2, 3], levels), "struct": pa.StructArray.from_arrays([levels], ["level"])})
