@@ -14,6 +14,9 @@ from ._native import Table
 from .errors import Error
 
 UNIT_BYTES = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
+# The sign of the NaN that these functions return outside their domain depends on the C library that a build was linked with.
+# DataFusion orders a NaN by its sign, so only the session's own build of them keeps the session's rows.
+OF_C_LIBRARY = {"acos", "acosh", "asin", "atanh", "ln", "log", "log10", "log2"}
 # Maximum number of characters of the cause in a warning.
 MAX_CAUSE_LENGTH = 110
 
@@ -52,10 +55,10 @@ class Functions:
         is_default = False
         with contextlib.suppress(KeyError):
             is_default = plan == self.plan_of(getattr(self.defaults, kind)(name))
-        if is_default and has_built_in:
+        if is_default and has_built_in and name not in OF_C_LIBRARY:
             return None
         # The FFI turns constant arguments into arrays. Python functions always get arrays, but native functions may refuse them. Of the
-        # defaults that the native module lacks, only `digest` does.
+        # defaults that get here, only `digest` does.
         if not (name != "digest" if is_default else "PythonFunction" in repr(plan)):
             self.refusal = f"the function {name} runs only in your session"
             raise ValueError(self.refusal)

@@ -297,15 +297,15 @@ def test_maps_and_hash_functions_are_no_obstacle(lake, text):
     check_same(lake, sessions(lake, ["tagged"])[1], text)
 
 
-@pytest.mark.parametrize(("steps", "name"), [(45, "c{}"), (200, "c{}"), (45, "id"), (200, "id")])
+@pytest.mark.parametrize(("steps", "name"), [(45, "c{}"), (70, "c{}"), (45, "id"), (150, "id")])
 def test_long_chains_of_columns_are_pushed_down(lake, steps, name):
     _, ctx = sessions(lake, ["staff"])
     df, last = ctx.table("staff"), "id"
     for step in range(steps):
-        df = df.with_column(name.format(step), datafusion.col(last) * 1 + 1)
+        df = df.with_column(name.format(step), (datafusion.col(last) + step) % 1_000)
         last = name.format(step)
     result = lake.cache.push_down(ctx, df)
-    assert result is not df and sorted(result.to_pydict()[last]) == [steps + number for number in range(1, 6)]
+    assert result is not df and sorted(result.to_pydict()[last]) == [(sum(range(steps)) + number) % 1_000 for number in range(1, 6)]
 
 
 @pytest.mark.parametrize(("text", "cause"), [

@@ -8,7 +8,7 @@ use datafusion::common::metadata::FieldMetadata;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{Result, plan_datafusion_err, plan_err};
 use datafusion::execution::TaskContext;
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection};
+use datafusion::logical_expr::{Expr, LogicalPlan, Projection, Union};
 use datafusion_proto::logical_plan::{AsLogicalPlan as _, LogicalExtensionCodec};
 use datafusion_proto::protobuf::LogicalPlanNode;
 use prost::encoding::{DecodeContext, decode_key};
@@ -54,7 +54,12 @@ pub(super) fn with_metadata(plan: LogicalPlan, schemas: &[SchemaRef]) -> Result<
     let mut schemas = schemas.iter();
     let mut has_changed = false;
     let restore = |node: LogicalPlan| {
-        let node = if has_changed { node.recompute_schema()? } else { node };
+        let node = match node {
+            // `recompute_schema` keeps a union's schema unless the number of columns changes.
+            LogicalPlan::Union(union) if has_changed => LogicalPlan::Union(Union::try_new_with_loose_types(union.inputs)?),
+            node if has_changed => node.recompute_schema()?,
+            node => node,
+        };
         if !matches!(node, LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {
             return Ok(Transformed::new_transformed(node, has_changed));
         }

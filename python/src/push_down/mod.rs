@@ -98,7 +98,7 @@ impl PlanReceiver {
                 Ok(ident(column_name(index)).alias_qualified(table.cloned(), field.name()).to_bytes()?.to_vec())
             });
             let columns = columns.collect::<Result<_>>()?;
-            let provider = PushedPlan { plan, state, calls_python: self.codec.may_call_python() }.into_table().await?;
+            let provider = PushedPlan { plan, state, calls_python: self.codec.may_call_python() }.into_table(&schema).await?;
             Ok((Table { url: "pushed down".to_owned(), provider, connection: None }, columns))
         };
         wait(encoder.py(), Box::pin(async { receive.await.map_err(|e| refusal(&e)) }))

@@ -37,16 +37,17 @@ pub(super) struct PushedPlan {
 }
 
 impl PushedPlan {
-    /// Returns the plan as a table. The operators are planned once without being run, so that an error is found while the caller
-    /// can still fall back to the original DataFrame.
-    pub(super) async fn into_table(self) -> Result<Arc<dyn TableProvider>> {
+    /// Returns the plan as a table whose columns have the metadata of `expected`. The operators are planned once without being
+    /// run, so that an error is found while the caller can still fall back to the original DataFrame.
+    pub(super) async fn into_table(self, expected: &Schema) -> Result<Arc<dyn TableProvider>> {
         let (operators, _) = self.clone().operators().await?;
         let planned = operators.schema();
-        let fields = planned.fields().iter().zip(self.plan.schema().fields()).enumerate().map(|(index, (field, logical))| {
-            Field::clone(field).with_name(column_name(index)).with_metadata(logical.metadata().clone())
+        let fields = planned.fields().iter().zip(expected.fields()).enumerate().map(|(index, (field, original))| {
+            Field::clone(field).with_name(column_name(index)).with_metadata(original.metadata().clone())
         });
         let schema = Arc::new(Schema::new_with_metadata(fields.collect::<Fields>(), planned.metadata().clone()));
-        let name = format!("PushedDown\n{}", displayable(&*operators).indent(false).to_string().trim_end());
+        // The first line is wider than a box of the format `tree`, which therefore cuts the name before its first line break.
+        let name = format!("PushedDown with these operators:\n{}", displayable(&*operators).indent(false).to_string().trim_end());
         Ok(Arc::new(PushedTable { plan: self, schema, name }))
     }
 
