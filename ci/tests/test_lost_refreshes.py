@@ -182,6 +182,53 @@ def test_a_node_that_was_down_learns_of_a_refresh_that_has_ended_elsewhere(tmp_p
         assert nodes.values(2) == {2}
 
 
+@pytest.mark.slow
+def test_an_eviction_outlasts_the_crash_of_all_nodes_that_saw_it(tmp_path: pathlib.Path) -> None:
+    with warm(3, tmp_path) as nodes:
+        nodes.servers[2].stop()
+        nodes.await_members([0, 1])
+        nodes.write(2)
+        nodes.servers[0].act("evict", {"url": "s3://lake/fixed/"})
+        for at in (0, 1):
+            nodes.servers[at].process.kill()
+            nodes.servers[at].process.wait()
+        for at in range(3):
+            nodes.start(at)
+        nodes.await_members(range(3))
+        assert [nodes.values(at, FIXED) for at in (2, 0, 1)] == [{2}] * 3
+
+
+@pytest.mark.slow
+def test_the_node_that_stopped_last_does_not_trust_its_disk(tmp_path: pathlib.Path) -> None:
+    with warm(3, tmp_path) as nodes:
+        for at in (0, 1):
+            nodes.servers[at].stop()
+        nodes.await_members([2])
+        nodes.servers[2].stop()
+        nodes.start(0)
+        nodes.write(2)
+        refresh(nodes.servers[0])
+        nodes.servers[0].stop()
+        nodes.start(2)
+        assert nodes.values(2, FIXED) == {2}
+
+
+def test_a_standalone_server_only_adds_a_suspend_to_its_ages(tmp_path: pathlib.Path) -> None:
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", tmp_path / "clock.so", conftest.ROOT / "ci/tests/suspended_clock.c"], check=True)
+    suspended = tmp_path / "suspended"
+    suspended.write_bytes(bytes(8))
+    with warm(1, tmp_path, {"LD_PRELOAD": str(tmp_path / "clock.so"), "SUSPENDED_NS": str(suspended)}) as nodes:
+        process = nodes.servers[0].process
+        process.send_signal(signal.SIGSTOP)
+        os.waitpid(process.pid, os.WUNTRACED)
+        began_ns = time.monotonic_ns()
+        until(lambda: time.monotonic_ns() - began_ns > 2e9, "the pause is long enough to count as a suspend")
+        with suspended.open("r+b") as file:
+            file.write((time.monotonic_ns() - began_ns).to_bytes(8, sys.byteorder))
+        process.send_signal(signal.SIGCONT)
+        assert nodes.checked(0) == set()
+
+
 def test_refresh_and_evict_succeed_during_a_rolling_restart(tmp_path: pathlib.Path) -> None:
     with warm(3, tmp_path) as nodes, ThreadPoolExecutor() as pool:
         value = 1

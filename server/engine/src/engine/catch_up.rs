@@ -47,6 +47,8 @@ pub(super) struct PeerLogs {
     /// The incarnation of each node that was a member when this node last ran, and has not sent its log since. The footers on
     /// disk are distrusted while any node is left.
     pub(super) awaited: BTreeMap<String, u64>,
+    /// The incarnation of each other member, as of the last time at which there was any.
+    pub(super) last_peers: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -180,7 +182,7 @@ impl Engine {
     #[doc(hidden)]
     pub async fn replicate_changes(&self) {
         let changes = Arc::clone(self.catalog.tables().changes());
-        let max_gap = self.cluster().tolerated_silence();
+        let max_gap = self.cluster().gossip_addr().map_or(Duration::MAX, |_| self.cluster().tolerated_silence());
         // The heartbeat has its own task, so that other background work does not delay it.
         let _heartbeat = AbortOnDropHandle::new(tokio::spawn(async move {
             loop {

@@ -35,7 +35,10 @@ impl Engine {
         for url in &urls {
             self.share(url, None);
         }
-        self.drop_urls(&urls, &|url| targets.iter().any(|target| target.matches(url))).await
+        let evicted = self.drop_urls(&urls, &|url| targets.iter().any(|target| target.matches(url))).await;
+        // A node that is down must learn of the eviction even if all others crash before it returns.
+        self.store_refreshes(false).await;
+        evicted
     }
 
     /// Records in the change log that `urls` are invalid, and removes the matching objects under those URLs from every cache.

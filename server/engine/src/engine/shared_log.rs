@@ -74,6 +74,11 @@ impl SharedLog {
         self.applied().iter().rev().map(|(id, ())| *id).collect()
     }
 
+    /// Returns the id of the change that this node has applied or seen again most recently.
+    pub(super) fn latest_id(&self) -> Option<u64> {
+        self.applied().iter().next().map(|(id, ())| *id)
+    }
+
     fn mark_applied(&self, ids: &[u64]) {
         for &id in ids {
             self.applied().put(id, ());

@@ -7,7 +7,7 @@
 //!
 //! Tests: `ci/tests/test_lost_refreshes.py`.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,6 +45,9 @@ impl Engine {
             changes.record_at(url, Demand::Check, before_start());
         }
         let is_in_cluster = self.cluster().gossip_addr().is_some();
+        if is_in_cluster {
+            self.peer_logs().last_peers.clone_from(&stored.peers);
+        }
         if stored.is_incomplete && is_in_cluster {
             changes.record_at("", Demand::Check, before_start());
         } else if stored.is_incomplete || !stored.peers.is_empty() {
@@ -110,13 +113,23 @@ impl Engine {
         bounded.records(Demand::ALL).into_iter().map(|(url, _)| url).collect()
     }
 
+    /// Returns this node's peers, or its former peers if all have left. Those may start again while this node is down.
+    fn last_peers(&self) -> BTreeMap<String, u64> {
+        let peers = self.peer_processes(&self.cluster().all_zones_map());
+        let mut logs = self.peer_logs();
+        if !peers.is_empty() {
+            logs.last_peers = peers;
+        }
+        logs.last_peers.clone()
+    }
+
     /// Persists the refreshes beside the footers on disk. `is_closing` must be set only if no more footers will be written.
     pub(super) async fn store_refreshes(&self, is_closing: bool) {
         let refreshes = || {
             // Read the ids first, so that each of them belongs to a change that `urls` covers.
             let applied = self.shared_changes.applied_ids();
             let log = self.shared_changes.entries().into_iter().map(|(url, _, ids)| (url, ids)).collect();
-            let peers = self.peer_processes(&self.cluster().all_zones_map());
+            let peers = self.last_peers();
             StoredRefreshes { urls: self.urls_to_check(is_closing), is_incomplete: false, log: Some(log), applied, peers }
         };
         if self.has_immutable_source() {
@@ -124,8 +137,8 @@ impl Engine {
         }
     }
 
-    /// Stores the refreshes at the start, and again when the peers change or everything must be checked. Runs for as long as it is
-    /// polled.
+    /// Stores the refreshes at the start, and again when the peers or the log for them change, or everything must be checked.
+    /// Runs for as long as it is polled.
     pub(super) async fn keep_refreshes_stored(&self) {
         if !self.has_immutable_source() {
             // The next process may have an immutable source, and must not trust the footers that this process leaves.
@@ -133,7 +146,10 @@ impl Engine {
         }
         let mut stored = None;
         while self.store.disk().is_enabled() {
-            let current = Some((self.catalog.tables().refreshed_at(""), self.peer_processes(&self.cluster().all_zones_map())));
+            let peers = self.peer_processes(&self.cluster().all_zones_map());
+            // Only peers need the log of writes, so a standalone server does not store it after each one.
+            let latest_change = self.cluster().gossip_addr().and(self.shared_changes.latest_id());
+            let current = Some((self.catalog.tables().refreshed_at(""), peers, latest_change));
             if stored != current {
                 stored = current;
                 self.store_refreshes(false).await;

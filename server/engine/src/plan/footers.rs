@@ -221,7 +221,10 @@ impl FooterCache {
         of_peers: impl Fn(PeerFooterQuery) -> PeerFooterFuture,
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<PackedFooter>> {
-        let freshness = object.source().freshness();
+        let freshness = match object.source().freshness() {
+            Freshness::Ttl(ttl) => Freshness::Ttl(self.changes.ttl_after_suspends(ttl, arrived_at)),
+            other => other,
+        };
         let revalidation = object.source().revalidation();
         let extended = revalidation.extend(freshness);
         let is_usable = |known: &ResidentFooter| {

@@ -8,7 +8,8 @@
 //! is full, the least recently changed URL is merged into its parent. That invalidates more than necessary, but never loses a
 //! change.
 //!
-//! After a suspend or a pause of this process (`heartbeat.rs`), the next lookup first records that everything must be checked.
+//! After a suspend or a pause of this process (`heartbeat.rs`), the next lookup first records that everything must be checked. A
+//! server without peers cannot have missed a change, so it only adds the suspended time to the ages of its values.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::{PoisonError, RwLock};
@@ -77,11 +78,13 @@ struct UrlChanges {
 }
 
 /// What a log knows about the times in which it could not record changes.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Gaps {
     heartbeat: Heartbeat,
     /// See [`ChangeLog::set_unknown_until`].
     unknown_until: Option<Instant>,
+    /// The end of the last suspend of a server without peers, and the total length of its suspends.
+    suspends: Option<(Instant, Duration)>,
 }
 
 /// A size-limited log of which URLs may have changed, and when. All times come from this process's clock.
@@ -118,17 +121,41 @@ fn combined_id(ids: &[u64]) -> u64 {
 
 impl ChangeLog {
     pub fn new(max_urls: usize) -> Self {
-        let gaps = Gaps { heartbeat: Heartbeat::now(Duration::MAX), unknown_until: None };
+        let gaps = Gaps { heartbeat: Heartbeat::now(Duration::MAX), unknown_until: None, suspends: None };
         Self { urls: RwLock::new(LruCache::unbounded()), max_urls: max_urls.max(1), gaps: RwLock::new(gaps) }
     }
 
     /// Notes that this process is running. If it was absent since the last call, records that everything must be checked. A gap
-    /// of more than `max_gap` before the next call counts as an absence.
+    /// of more than `max_gap` before the next call counts as an absence. A server without peers passes `Duration::MAX`.
     pub fn beat(&self, max_gap: Duration) {
         let mut gaps = self.gaps.write().unwrap_or_else(PoisonError::into_inner);
-        if std::mem::replace(&mut gaps.heartbeat, Heartbeat::now(max_gap)).is_overdue() {
+        let last = std::mem::replace(&mut gaps.heartbeat, Heartbeat::now(max_gap));
+        if !last.is_overdue() {
+            return;
+        }
+        if max_gap == Duration::MAX {
+            let earlier = gaps.suspends.map_or(Duration::ZERO, |(_, total)| total);
+            gaps.suspends = Some((Instant::now(), earlier.saturating_add(last.suspended())));
+        } else {
             self.record("", Demand::Check);
         }
+    }
+
+    /// Shortens `ttl` for a request that arrived at `now`, so that it admits no value that the time of a suspend has made too old.
+    pub fn ttl_after_suspends(&self, ttl: Duration, now: Instant) -> Duration {
+        let Some((ended_at, total)) = self.current_gaps().suspends else { return ttl };
+        ttl.saturating_sub(total).max(now.duration_since(ended_at)).min(ttl)
+    }
+
+    /// Returns the gaps, after noting an absence that no heartbeat has seen yet.
+    fn current_gaps(&self) -> Gaps {
+        let read = || *self.gaps.read().unwrap_or_else(PoisonError::into_inner);
+        let gaps = read();
+        if !gaps.heartbeat.is_overdue() {
+            return gaps;
+        }
+        self.beat(gaps.heartbeat.max_gap);
+        read()
     }
 
     /// Makes lookups assume that everything was refreshed at `at`. Unlike a recorded change, this can be withdrawn with `None`.
@@ -207,10 +234,7 @@ impl ChangeLog {
     }
 
     fn at(&self, url: &str) -> UrlChanges {
-        let Gaps { heartbeat, unknown_until } = *self.gaps.read().unwrap_or_else(PoisonError::into_inner);
-        if heartbeat.is_overdue() {
-            self.beat(heartbeat.max_gap);
-        }
+        let unknown_until = self.current_gaps().unknown_until;
         let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
         let mut found = UrlChanges::default();
         found.own.0[Demand::Check as usize] = unknown_until;
@@ -311,6 +335,20 @@ mod tests {
             assert_eq!(changed_at.is_some(), is_absence, "{wall} s and {monotonic} s");
             assert_eq!(log.covering("s3://lake/t/", Demand::ALL), changed_at);
         }
+    }
+
+    #[test]
+    fn a_suspend_only_ages_the_values_of_a_server_without_peers() {
+        let seconds = Duration::from_secs;
+        let log = ChangeLog::default();
+        log.gaps.write().unwrap().heartbeat.wall -= seconds(45);
+        assert_eq!(log.covering("s3://lake/t/", Demand::ALL), None);
+        let (woke_at, suspended) = log.current_gaps().suspends.unwrap();
+        assert!(suspended > seconds(44));
+        let ttl = |ttl, later| log.ttl_after_suspends(seconds(ttl), woke_at + seconds(later));
+        assert_eq!(ttl(3_600, 0) + suspended, seconds(3_600));
+        // Only the values that were requested since the suspend are fresh.
+        assert_eq!([ttl(30, 0), ttl(30, 5), ttl(30, 90)], [0, 5, 30].map(seconds));
     }
 
     proptest! {

@@ -20,15 +20,18 @@ pub(super) struct Heartbeat {
 
 impl Heartbeat {
     pub(super) fn now(max_gap: Duration) -> Self {
-        // The clocks are read in the opposite order in `is_overdue`, so a delay between two reads never looks like a suspend.
+        // The clocks are read in the opposite order in `suspended`, so a delay between two reads never looks like a suspend.
         let monotonic = Instant::now();
         Self { monotonic, wall: SystemTime::now(), max_gap }
     }
 
+    /// Returns the time since this heartbeat that the monotonic clock has not counted.
+    pub(super) fn suspended(&self) -> Duration {
+        self.wall.elapsed().unwrap_or_default().saturating_sub(self.monotonic.elapsed())
+    }
+
     /// Returns whether the process has been suspended or paused since this heartbeat.
     pub(super) fn is_overdue(&self) -> bool {
-        let on_wall = self.wall.elapsed().unwrap_or_default();
-        let gap = self.monotonic.elapsed();
-        on_wall > gap + MIN_SUSPEND || gap > self.max_gap
+        self.suspended() > MIN_SUSPEND || self.monotonic.elapsed() > self.max_gap
     }
 }

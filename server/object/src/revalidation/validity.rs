@@ -66,7 +66,7 @@ impl Validity {
     /// Creates the freshness rule for a request that arrived at `arrived_at`. A cached value is fresh if it was fetched after
     /// the last change to `url`, and less than `ttl` before the request arrived.
     pub fn new(log: &Arc<ChangeLog>, url: Arc<str>, observed: Observed, arrived_at: Instant, ttl: Duration) -> Self {
-        let fresh_since = arrived_at.checked_sub(ttl.saturating_sub(TICK));
+        let fresh_since = arrived_at.checked_sub(log.ttl_after_suspends(ttl, arrived_at).saturating_sub(TICK));
         let changed_at = observed.changed_at(log, &url);
         Self { log: Arc::clone(log), url, observed, arrived_at, ttl, fresh_since }.after(changed_at)
     }
