@@ -64,6 +64,11 @@ def test_groups_are_still_dropped_if_nothing_fails(both):
     assert "bounded=" in str(both.ours(f"EXPLAIN ANALYZE {sql}"))
 
 
+def test_corrected_aggregates_keep_their_released_names(both):
+    calls = ["stddev(DISTINCT id)", "regr_avgx(k,id)", "regr_r2(k,id)", "median(id)"]
+    assert both.table(f"SELECT {', '.join(calls)} FROM visits WHERE id < 9").column_names == calls
+
+
 def test_half_floats_are_ordered_and_grouped_as_wider_floats_are(tmp_path):
     values = np.array([-2, -1, 1, -0.0, 0.0, 0.5, -math.nan, math.nan, -3, 60_000, 50_000])
     columns = {"k": np.arange(len(values)) // 3, "x": values.astype(np.float16), "wide": values.astype(np.float16).astype(np.float32)}

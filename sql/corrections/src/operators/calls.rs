@@ -7,9 +7,10 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable as _, LogicalPlan, SortExpr, WindowFunctionDefinition};
+use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable as _, LogicalPlan, SortExpr, WindowFunctionDefinition, when};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::aggregate::extremes;
+use flightcache_datafusion::checked::avg_udaf;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use flightcache_frontend::markers::Marker;
 
@@ -39,17 +40,19 @@ impl OptimizerRule for CorrectCalls {
             Expr::AggregateFunction(call) => {
                 let has_key = extreme_by_length(&mut call.func, &mut call.params.args, &input, config);
                 call.params.distinct &= !has_key;
-                Ok(self.correct_aggregate(call, &group_keys) || has_key)
+                let is_average = average_of_pairs(&mut call.func, &mut call.params.args)?;
+                Ok(self.correct_aggregate(call, &group_keys) || has_key || is_average)
             }
             Expr::WindowFunction(call) => {
-                let has_key = match &mut call.fun {
+                let is_replaced = match &mut call.fun {
                     WindowFunctionDefinition::AggregateUDF(function) => {
                         extreme_by_length(function, &mut call.params.args, &input, config)
+                            || average_of_pairs(function, &mut call.params.args)?
                     }
                     WindowFunctionDefinition::WindowUDF(_) => false,
                 };
                 let has_floats = call.params.args.iter().any(|value| value.get_type(&*input).is_ok_and(|of| of.is_floating()));
-                Ok(self.correct_window(call, has_floats) || has_key)
+                Ok(self.correct_window(call, has_floats) || is_replaced)
             }
             _ => Ok(false),
         })
@@ -77,7 +80,7 @@ impl CorrectCalls {
         let is_ordered = !params.order_by.is_empty();
         if (params.distinct && (is_ordered || func.name().starts_with("bit_")))
             || (is_ordered && func.name() == "string_agg")
-            || is_always_replaced(func.name())
+            || is_always_replaced(func.name(), params.distinct)
         {
             replacement = self.0.get(func);
         }
@@ -88,7 +91,7 @@ impl CorrectCalls {
         let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun else { return false };
         let is_whole_partition = call.params.order_by.is_empty() && call.params.window_frame.is_ever_expanding();
         let is_exact = matches!(function.name(), "sum" | "avg") && !has_floats && !call.params.distinct;
-        let is_faulty = is_always_replaced(function.name()) || !is_whole_partition && !is_exact;
+        let is_faulty = is_always_replaced(function.name(), call.params.distinct) || !is_whole_partition && !is_exact;
         is_faulty && self.0.get(function).map(|plain| *function = plain).is_some()
     }
 }
@@ -111,6 +114,17 @@ fn extreme_by_length(
         return true;
     }
     false
+}
+
+/// Rewrites `regr_avgx(y, x)` as `avg(CASE WHEN y IS NOT NULL THEN x END)`, and `regr_avgy` likewise. The running mean of the
+/// other regressions would turn an infinity into NaN. Returns whether the call changed.
+fn average_of_pairs(function: &mut Arc<AggregateUDF>, arguments: &mut Vec<Expr>) -> Result<bool> {
+    let (("regr_avgx", [other, value]) | ("regr_avgy", [value, other])) = (function.name(), &arguments[..]) else {
+        return Ok(false);
+    };
+    *arguments = vec![when(other.clone().is_not_null(), value.clone()).end()?];
+    *function = avg_udaf();
+    Ok(true)
 }
 
 fn ignores_order(aggregate: &str) -> bool {

@@ -11,6 +11,7 @@
 
 mod calls;
 mod dependencies;
+mod deviations;
 mod filter_gates;
 mod frames;
 mod grouping_keys;

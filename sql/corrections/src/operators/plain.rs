@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Grou
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use flightcache_operators::moments_accumulator;
 
+use super::deviations::{Deviation, variance_of};
 use super::quantiles::{Quantiles, is_interpolated};
 
 /// Returns whether an aggregate has a fixed-size state, and accepts its rows in any order.
@@ -26,9 +27,12 @@ pub(super) fn is_mergeable(aggregate: &str) -> bool {
         || ["var", "stddev", "covar", "regr_", "bit_", "bool_"].iter().any(|prefix| aggregate.starts_with(prefix))
 }
 
-/// Returns whether `DataFusion`'s result of an aggregate can be wrong even without `DISTINCT`, an order or a sliding frame.
-pub(super) fn is_always_replaced(aggregate: &str) -> bool {
-    aggregate == "corr" || aggregate.starts_with("regr_") || is_interpolated(aggregate)
+/// Returns whether `DataFusion` can get a call of an aggregate wrong, or refuses it, even without an order or a sliding frame.
+pub(super) fn is_always_replaced(aggregate: &str, is_distinct: bool) -> bool {
+    aggregate == "corr"
+        || aggregate.starts_with("regr_")
+        || is_interpolated(aggregate)
+        || is_distinct && variance_of(aggregate).is_some()
 }
 
 fn slides_by_merging(aggregate: &str) -> bool {
@@ -96,10 +100,13 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
-        self.inner.state_fields(args)
+        variance_of(self.inner.name()).filter(|_| args.is_distinct).as_ref().unwrap_or(&self.inner).state_fields(args)
     }
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        if let Some(variance) = variance_of(self.inner.name()).filter(|_| args.is_distinct) {
+            return Ok(Box::new(Deviation(variance.accumulator(args)?)));
+        }
         if let Some(moments) = moments_accumulator(&self.name) {
             return Ok(moments);
         }

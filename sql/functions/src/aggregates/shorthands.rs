@@ -6,7 +6,6 @@ use std::sync::Arc;
 use arrow::array::{Array as _, AsArray as _};
 use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::{DFSchema, Result, ScalarValue, internal_err, plan_err};
-use datafusion::functions::expr_fn::sqrt;
 use datafusion::functions_aggregate as built_in;
 use datafusion::functions_nested::expr_fn::make_array;
 use datafusion::functions_window::nth_value::{first_value_udwf, last_value_udwf};
@@ -80,9 +79,7 @@ impl AggregateUDFImpl for Shorthand {
 }
 
 /// A planner extension that rewrites aggregate calls. It replaces shorthands such as `count_if`, makes `any_value` respect its
-/// `ORDER BY`, splits a list of quantiles into separate calls, gives `string_agg` its default separator, and computes
-/// `stddev(DISTINCT)`, for which `DataFusion` has no accumulator, from the variance. It computes `regr_avgx` and `regr_avgy`
-/// with `avg`.
+/// `ORDER BY`, splits a list of quantiles into separate calls, and gives `string_agg` its default separator.
 #[derive(Debug)]
 pub struct Expansion;
 
@@ -91,7 +88,6 @@ pub struct Expansion;
 fn expanded(
     function: &Arc<AggregateUDF>,
     args: &[Expr],
-    is_distinct: bool,
     call: impl Fn(Arc<AggregateUDF>, Vec<Expr>) -> Expr,
 ) -> Result<Option<Expr>> {
     let shorthand = function.inner().downcast_ref::<Shorthand>();
@@ -106,18 +102,6 @@ fn expanded(
             when(of(fractions.first().unwrap_or(&0.5)).is_not_null(), make_array(fractions.iter().map(of).collect())).end()?
         }
         (Some(target), [text]) if target.name() == "string_agg" => call(Arc::clone(target), vec![text.clone(), lit(",")]),
-        (Some(target), _) if is_distinct && target.name() == "stddev" => {
-            sqrt(call(built_in::variance::var_samp_udaf(), args.to_vec()))
-        }
-        (Some(target), _) if is_distinct && target.name() == "stddev_pop" => {
-            sqrt(call(built_in::variance::var_pop_udaf(), args.to_vec()))
-        }
-        // A running mean, which the other regressions need, turns an infinity into NaN.
-        (Some(target), [y, x]) if matches!(target.name(), "regr_avgx" | "regr_avgy") => {
-            let (value, other) = if target.name() == "regr_avgx" { (x, y) } else { (y, x) };
-            let double = datafusion::logical_expr::cast(value.clone(), DataType::Float64);
-            call(built_in::average::avg_udaf(), vec![when(other.clone().is_not_null(), double).end()?])
-        }
         (Some(_), _) if shorthand.is_none() => return Ok(None),
         (Some(target), _) => call(Arc::clone(target), args.to_vec()),
         (None, [condition]) => {
@@ -163,7 +147,7 @@ impl ExprPlanner for Expansion {
             let name = call(Arc::clone(&raw.func), raw.args.clone()).schema_name().to_string();
             return Ok(PlannerResult::Planned(Expr::AggregateFunction(first).alias(name)));
         }
-        Ok(expanded(&raw.func, &raw.args, raw.distinct, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
+        Ok(expanded(&raw.func, &raw.args, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
     }
 
     fn plan_window(&self, raw: RawWindowExpr) -> Result<PlannerResult<RawWindowExpr>> {
@@ -186,6 +170,6 @@ impl ExprPlanner for Expansion {
             };
             Expr::from(WindowFunction { fun, params })
         };
-        Ok(expanded(function, &raw.args, raw.distinct, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
+        Ok(expanded(function, &raw.args, call)?.map_or(PlannerResult::Original(raw), PlannerResult::Planned))
     }
 }
