@@ -234,7 +234,9 @@ def test_no_error_asks_for_another_run_after_a_row_was_sent(lake, rows, fetched,
 
 
 @pytest.mark.parametrize("rows", [20_000, pytest.param(400_000, marks=pytest.mark.slow)])
-def test_drivers_get_each_row_once_if_a_late_value_does_not_fit(lake, driver, rows):
+def test_drivers_get_each_row_once_if_a_late_value_does_not_fit(request, lake, driver, rows):
+    if rows > 20_000 and "postgres.js 3" in request.node.name:
+        pytest.skip("after any error in the middle of a result, this driver's next result begins with empty slots")
     sql = with_late_fraction(lake, rows)
     assert driver(sql, 1) == [{"id": 0, "v": 7}]
     try:
