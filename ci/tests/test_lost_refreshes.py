@@ -87,6 +87,26 @@ def warm(size: int, directory: pathlib.Path, last_env: dict[str, str] | None = N
                 link.close()
 
 
+def suspendable_clock(directory: pathlib.Path) -> dict[str, str]:
+    """Returns the variables that let `absent` stop a server's monotonic clock."""
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", directory / "clock.so", conftest.ROOT / "ci/tests/suspended_clock.c"], check=True)
+    (directory / "suspended").write_bytes(bytes(8))
+    return {"LD_PRELOAD": str(directory / "clock.so"), "SUSPENDED_NS": str(directory / "suspended")}
+
+
+@contextlib.contextmanager
+def absent(server: conftest.Server, directory: pathlib.Path, is_suspend: bool) -> Iterator[None]:
+    """Pauses a server during the block. In a suspend, its monotonic clock does not count that time."""
+    server.process.send_signal(signal.SIGSTOP)
+    os.waitpid(server.process.pid, os.WUNTRACED)
+    began_ns = time.monotonic_ns()
+    yield
+    if is_suspend:
+        with (directory / "suspended").open("r+b") as file:
+            file.write((time.monotonic_ns() - began_ns).to_bytes(8, sys.byteorder))
+    server.process.send_signal(signal.SIGCONT)
+
+
 def refresh(server: conftest.Server, path: str = "") -> None:
     server.act("refresh", {"url": f"s3://lake/{path}"})
 
@@ -118,21 +138,11 @@ def test_a_node_that_stays_blocked_fetches_what_it_missed(tmp_path: pathlib.Path
 
 @pytest.mark.parametrize("is_suspend", [True, pytest.param(False, marks=pytest.mark.slow)], ids=["suspend", "pause"])
 def test_the_first_read_after_an_absence_sees_the_refresh(tmp_path: pathlib.Path, is_suspend: bool) -> None:
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", tmp_path / "clock.so", conftest.ROOT / "ci/tests/suspended_clock.c"], check=True)
-    suspended = tmp_path / "suspended"
-    suspended.write_bytes(bytes(8))
-    with warm(3, tmp_path, {"LD_PRELOAD": str(tmp_path / "clock.so"), "SUSPENDED_NS": str(suspended)}) as nodes:
-        absent = nodes.servers[2].process
-        absent.send_signal(signal.SIGSTOP)
-        os.waitpid(absent.pid, os.WUNTRACED)
-        began_ns = time.monotonic_ns()
-        nodes.await_members([0, 1])
-        nodes.write(2)
-        refresh(nodes.servers[0])
-        if is_suspend:
-            with suspended.open("r+b") as file:
-                file.write((time.monotonic_ns() - began_ns).to_bytes(8, sys.byteorder))
-        absent.send_signal(signal.SIGCONT)
+    with warm(3, tmp_path, suspendable_clock(tmp_path)) as nodes:
+        with absent(nodes.servers[2], tmp_path, is_suspend):
+            nodes.await_members([0, 1])
+            nodes.write(2)
+            refresh(nodes.servers[0])
         assert nodes.values(2) == {2}
         nodes.await_members(range(3))
         assert nodes.values(0) == nodes.values(1) == {2}
@@ -214,18 +224,10 @@ def test_the_node_that_stopped_last_does_not_trust_its_disk(tmp_path: pathlib.Pa
 
 
 def test_a_standalone_server_only_adds_a_suspend_to_its_ages(tmp_path: pathlib.Path) -> None:
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", tmp_path / "clock.so", conftest.ROOT / "ci/tests/suspended_clock.c"], check=True)
-    suspended = tmp_path / "suspended"
-    suspended.write_bytes(bytes(8))
-    with warm(1, tmp_path, {"LD_PRELOAD": str(tmp_path / "clock.so"), "SUSPENDED_NS": str(suspended)}) as nodes:
-        process = nodes.servers[0].process
-        process.send_signal(signal.SIGSTOP)
-        os.waitpid(process.pid, os.WUNTRACED)
-        began_ns = time.monotonic_ns()
-        until(lambda: time.monotonic_ns() - began_ns > 2e9, "the pause is long enough to count as a suspend")
-        with suspended.open("r+b") as file:
-            file.write((time.monotonic_ns() - began_ns).to_bytes(8, sys.byteorder))
-        process.send_signal(signal.SIGCONT)
+    with warm(1, tmp_path, suspendable_clock(tmp_path)) as nodes:
+        with absent(nodes.servers[0], tmp_path, is_suspend=True):
+            began = time.monotonic()
+            until(lambda: time.monotonic() - began > 2, "the pause is long enough to count as a suspend")
         assert nodes.checked(0) == set()
 
 
