@@ -25,7 +25,8 @@ use crate::errors::{Failure, exception};
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
 /// Maximum time that a fork waits for busy threads to pause. A thread that is still computing does not endanger the fork.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Stack size of the runtime's threads. A plan's operators and expressions call each other, as deeply as `push_down` lets them nest.
+/// Stack size of the runtime's threads, in bytes. Operators and expressions are evaluated recursively, so the stack must hold
+/// the deepest plan that `push_down` accepts.
 const STACK_BYTES: usize = 16 << 20;
 /// Maximum number of threads besides the workers. Each Python function that runs or waits in a plan occupies one
 /// (`push_down/tasks.rs`), and requests need further threads. So this must exceed the partitions of all running plans.

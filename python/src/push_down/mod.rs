@@ -2,8 +2,9 @@
 //!
 //! 1. The user's session optimises the plan, and encodes it as protobuf (`flightcache/_push_down.py`).
 //! 2. Tables and functions cannot be encoded, so `codec.rs` keeps them and writes their handles.
-//! 3. This side decodes the plan (`decode.rs`), with its own tables and built-in functions in place of their FFI wrappers. `plan.rs` adapts
-//!    the plan to these tables. The plan is not analysed again, so it keeps the session's meaning and types.
+//! 3. `decode.rs` decodes the plan, and replaces the FFI wrappers of this package's tables and of built-in functions by the
+//!    originals. `plan.rs` adapts the plan to these tables. The plan is not analysed again, so it keeps the session's meaning
+//!    and types.
 //! 4. The plan goes back as a table (`query.rs`), which creates new operators for each execution. `tasks.rs` keeps
 //!    the operators that may call Python off the threads that requests need.
 //!

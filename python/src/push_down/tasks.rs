@@ -33,7 +33,8 @@ pub(super) fn spawning<T>(calls_python: bool, work: impl FnOnce() -> T) -> T {
 
 /// Makes the batches of a scan yield to the runtime, if a plan that may call Python reads them.
 ///
-/// Off the workers, tokio does not force a task to yield. A slow function over a scan that is always ready could not be cancelled.
+/// Tokio forces a task to yield only on its worker threads. On another thread, a plan that calls a slow function would never
+/// yield while its scan has batches ready, and so could not be cancelled.
 pub(crate) fn interruptible<T: Send + 'static>(batches: BoxStream<'static, T>) -> BoxStream<'static, T> {
     if CALLS_PYTHON.try_get().is_err() {
         return batches;

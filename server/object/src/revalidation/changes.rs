@@ -77,7 +77,7 @@ struct UrlChanges {
     ids: Vec<u64>,
 }
 
-/// What a log knows about the times in which it could not record changes.
+/// The state that tracks the periods in which this process was not running, and so could not record changes.
 #[derive(Clone, Copy, Debug)]
 struct Gaps {
     heartbeat: Heartbeat,

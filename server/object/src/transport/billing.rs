@@ -1,4 +1,4 @@
-//! What a store charges for a request. The rules are from these pages:
+//! Decides whether a store charges for a request. The rules are from these pages:
 //!
 //! - S3: "Billing for Amazon S3 error responses", in the user guide.
 //! - GCS: "Cloud Storage pricing", under operation charges.

@@ -18,7 +18,7 @@ const NAME: &str = "refreshed";
 const PARTIAL_NAME: &str = "refreshed.partial";
 const VERSION: u64 = 1;
 
-/// What a process leaves to the next one about changes in the stores.
+/// The refreshes, the log of changes and the peers that a server stores for its next start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredRefreshes {
     /// The objects and folders whose footers must be checked before their next use. The empty URL covers all objects.

@@ -21,8 +21,9 @@ type StatisticsOf<'a> = &'a dyn Fn(usize) -> Option<ColumnStatistics>;
 
 /// Returns whether an expression over a table calls `DataFusion`'s own `date_bin` or `date_trunc` for times that may be distant.
 ///
-/// For a distant time, `date_bin` returns NULL, so statistics must prove that there is none. `date_trunc` fails instead, so a scan
-/// can only turn an error into the right value. It counts only if statistics show a distant time.
+/// `DataFusion`'s `date_bin` returns NULL for a distant time, so the result is true unless statistics rule out such times.
+/// Its `date_trunc` fails for a distant time, so a scan could only turn an error into the right value. For `date_trunc`, this
+/// function therefore returns true only if statistics show a distant time.
 pub(crate) fn may_reach_distant_times(expr: &Arc<dyn PhysicalExpr>, statistics: StatisticsOf<'_>) -> bool {
     let reaches = |call: &ScalarFunctionExpr| {
         let mut are_near = call.args().iter().skip(TIME).map(|time| is_near(time, statistics));

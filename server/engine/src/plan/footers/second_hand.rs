@@ -76,8 +76,10 @@ pub(super) fn confirmed_on_disk(footer: &PackedFooter, asked: Option<&PeerFooter
 impl FooterCache {
     /// Returns a footer with the confirmation time to report to a peer, which may have requested an outdated version by name.
     ///
-    /// That time is [`UNCHECKED_AGE`] ago in two cases. After a suspend, the footer is older than this node's clock shows. And
-    /// after a refresh of an immutable object, the peer may no longer remember the refresh.
+    /// The footer is reported as [`UNCHECKED_AGE`] old in two cases:
+    ///
+    /// - This node was suspended, so the footer is older than this node's clock shows.
+    /// - The object is immutable and was refreshed, and the peer may no longer remember that refresh.
     pub(crate) fn dated_for_peer(&self, (footer, confirmed_at): (Arc<PackedFooter>, Instant)) -> (Arc<PackedFooter>, Instant) {
         let url = if footer.object.source().freshness() == Freshness::Immutable { footer.object.url() } else { "" };
         let is_unchecked = Some(confirmed_at) <= self.changes.covering(url, &[Demand::Check]);
