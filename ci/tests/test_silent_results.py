@@ -22,8 +22,9 @@ MONTHS = "SELECT date_trunc('month', Day) AS day, sum(Amount) FROM sales GROUP B
 
 def tables():
     ids = np.arange(ROWS)
-    # The keys 0 and 1 are frequent. Every other key has one row, but for the first, which has two.
-    keys = np.where(ids >= ROWS * 0.9, ids % 2, np.maximum(ids, 1) * 1_000_000_007)
+    # The keys 0 and 1 are frequent in every row group, because a partition stops dropping groups if its first rows have no frequent key.
+    # Every other key has one row, but for the first, which has two.
+    keys = np.where(ids % 10 == 5, ids // 10 % 2, np.maximum(ids, 1) * 1_000_000_007)
     return {
         "visits": {"id": ids, "k": keys, "huge": np.where(ids < 2, -(2**62) - 1, 1)},
         "sales": {"Day": pa.array([1, 2, 40], pa.date32()), "Amount": [1, 2, 4]},
