@@ -1,6 +1,6 @@
 //! Computes how much work a dollar buys, by pricing the CPU time, memory and store requests that a benchmark has measured.
 //!
-//! The method and its limits are in `docs/benchmarks/cost.md`.
+//! The method and its limits are in `docs/benchmarks/README.md#work-for-a-dollar`.
 
 use serde::{Deserialize, Serialize};
 
