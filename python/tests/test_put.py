@@ -230,6 +230,6 @@ def test_a_server_that_only_reads(lake, caplog):
 
 def test_the_page_and_the_example(cache, writable, lake):
     block = re.search(r"## Write\n+```python\n(.*?)```", (ROOT / "python/README.md").read_text(), re.DOTALL)[1]
-    exec(block.replace("s3://lake/", f"file://{lake}/").replace("grpc://127.0.0.1:50051", writable.uri), {"cache": cache, "polars": pl})
+    exec(block.replace("s3://lake/", f"file://{lake}/").replace("grpc://localhost:50051", writable.uri), {"cache": cache, "polars": pl})
     assert pq.read_table(lake / "out/fees").to_pydict() == {"payer": ["card"], "fee": [3.0]}
     assert "card" in subprocess.check_output([sys.executable, ROOT / "examples/put_and_join.py", writable.uri, f"file://{lake}/trips/"], text=True)
