@@ -9,64 +9,73 @@
 //! `FileSource` under `DataFusion`'s `DataSourceExec`, so partitions, ordering, repartitioning, dynamic filters and display work
 //! as they do for native Parquet.
 //!
-//! Reading order: [`CachedTable`] (the table provider), [`CachedSource`] (the scan in a plan), `opener.rs` (which requests a scan
-//! sends, and when), [`predicate`] (filters on the wire), [`aggregate`] (partial aggregates computed by the cache), [`rules`]
-//! (optimizer rules), [`statistics`], [`spread`] and `codec` (scans distributed over several nodes), [`checked`] (overflow is an
-//! error).
+//! Each folder imports only the folders above it.
+//!
+//! | folder | job |
+//! |---|---|
+//! | `expressions/` | The meaning of arithmetic ([`checked`]), calendars, [`monotone`] functions and nested fields. |
+//! | `metadata/` | A table's snapshot, with the [`statistics`] that prune its objects. |
+//! | `wire/` | What a request carries: a [`predicate`], a partial [`aggregate`], or an order with a limit. |
+//! | `scan/` | The [`Cache`], the scan in a plan ([`CachedSource`]), and its requests. |
+//! | `table/` | The table provider, [`CachedTable`]. Start reading here. |
+//! | `rules/` | The optimizer [`rules`], which move work into scans. |
+//!
 //! The tests in `sql/pipeline/src/faults` say when a workaround for a library can be deleted.
 
-pub mod aggregate;
-pub mod amended;
-#[doc(hidden)]
-pub mod barrier;
-mod cache;
-pub mod calendar;
-#[doc(hidden)]
-pub mod categories;
-pub mod checked;
-#[cfg(feature = "codec")]
-pub mod codec;
-#[doc(hidden)]
-pub mod fields;
-pub mod identifiers;
-pub mod join_filters;
-mod join_keys;
-pub mod monotone;
-#[doc(hidden)]
-pub mod object_runs;
-mod opener;
-mod order;
-#[doc(hidden)]
-pub mod output_size;
-pub mod predicate;
-mod prune;
+mod expressions;
+mod metadata;
 pub mod rules;
-mod scalars;
-mod single_pass;
-mod snapshot;
-mod source;
-pub mod spread;
-mod statement_snapshots;
-pub mod statistics;
+mod scan;
 mod table;
-#[doc(hidden)]
-pub mod top;
+mod wire;
 
 /// Re-export of the library version that this crate's public API uses.
 pub use {arrow, datafusion};
 
-pub use cache::{Cache, SharedScanStats};
-#[doc(hidden)]
-pub use flightcache_frontend::error;
+// Programs depend on the paths below, which do not follow the folders.
+pub use expressions::{amended, calendar, checked, monotone, scalars::scalars_to_array};
 pub use flightcache_frontend::literals::{exact_literals, keep_digits, keep_digits_of_expr, with_exact_literals};
 pub use flightcache_frontend::{
     answer_schema, check_type_argument, markers, number_placeholders, schema, stand_in, time_travel, to_datafusion,
 };
-pub use scalars::scalars_to_array;
-pub use single_pass::single_pass;
+pub use metadata::statistics;
+pub use scan::cache::{Cache, SharedScanStats};
+#[cfg(feature = "codec")]
+pub use scan::codec;
+pub use scan::{single_pass::single_pass, source::CachedSource, spread};
+pub use table::{CachedTable, identifiers};
+pub use wire::predicate;
 #[doc(hidden)]
-pub use snapshot::TableSnapshot;
-pub use source::CachedSource;
-pub use table::CachedTable;
+pub use {
+    expressions::categories,
+    expressions::file_functions::{FILE_FUNCTIONS, ROW_INDEX_COLUMN, row_index_field},
+    flightcache_frontend::error,
+    metadata::snapshot::TableSnapshot,
+    rules::generic::{GenericPlan, OnlyScan},
+    rules::object_runs,
+};
+
+/// Partial aggregates that the server computes during the scan.
+pub mod aggregate {
+    pub use crate::{expressions::extremes, wire::aggregate::*};
+}
+/// Uses the keys of a hash join's build side to filter the scans below its probe side.
+pub mod join_filters {
+    pub use crate::rules::join_filters::JoinFilters;
+}
 #[doc(hidden)]
-pub use table::{FILE_FUNCTIONS, GenericPlan, OnlyScan, ROW_INDEX_COLUMN, row_index_field};
+pub mod barrier {
+    pub use crate::{expressions::casts::cast_never_fails, rules::barrier::*};
+}
+#[doc(hidden)]
+pub mod fields {
+    pub use crate::{expressions::fields::*, rules::fields::*};
+}
+#[doc(hidden)]
+pub mod output_size {
+    pub use crate::{rules::output_size::returns_much, scan::history::ScanHistory};
+}
+#[doc(hidden)]
+pub mod top {
+    pub use crate::{rules::top::ScanTopRows, wire::top::*};
+}

@@ -13,7 +13,7 @@ use datafusion::common::hash_utils::create_hashes;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 
 /// A digest of the code that encodes our own plan nodes. A test below prints the new value when that code changes.
-const CODEC: &str = "aac79666";
+const CODEC: &str = "9f5c652e";
 /// `datafusion-distributed` exports no version, so `Cargo.toml` pins this one.
 const DISTRIBUTED_VERSION: &str = "4.0.0";
 
@@ -51,12 +51,12 @@ mod tests {
         let actions = include_str!("../../../../flight-proto/src/action/table.rs");
         let sources = [
             include_str!("codec.rs"),
-            include_str!("../../../../sql/datafusion/src/codec.rs"),
+            include_str!("../../../../sql/datafusion/src/scan/codec.rs"),
             include_str!("../../../../sql/frontend/src/schema.rs"),
             // Include the aggregate functions in the digest, because encoded plans refer to them by name, and our `sum` has a
             // different intermediate state than `DataFusion`'s.
-            include_str!("../../../../sql/datafusion/src/checked/aggregate.rs"),
-            include_str!("../../../../sql/datafusion/src/checked/operation.rs"),
+            include_str!("../../../../sql/datafusion/src/expressions/checked/aggregate.rs"),
+            include_str!("../../../../sql/datafusion/src/expressions/checked/operation.rs"),
             definition(actions, "TableObject"),
             definition(actions, "SortedBy"),
         ];

@@ -19,7 +19,8 @@ use datafusion::optimizer::AnalyzerRule;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use flightcache_dialect::{IF_VOLATILE, MATERIALIZED_ALIAS};
 
-use crate::table::{FILE_FUNCTIONS, is_cached, with_function_columns};
+use crate::expressions::file_functions::FILE_FUNCTIONS;
+use crate::table::{is_cached, with_function_columns};
 
 /// The analyzer rule that replaces calls of the file functions over cached tables. Calls over other tables are left to
 /// `DataFusion`.

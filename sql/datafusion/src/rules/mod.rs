@@ -1,9 +1,17 @@
 //! The optimizer rules that make plans read through the cache, and push work into it.
 
 mod aggregates;
+pub(crate) mod barrier;
+pub(crate) mod fields;
 mod file_functions;
+pub(crate) mod generic;
+pub(crate) mod join_filters;
+#[doc(hidden)]
+pub mod object_runs;
 mod offsets;
+pub(crate) mod output_size;
 mod reroute;
+pub(crate) mod top;
 
 use std::sync::Arc;
 
@@ -11,7 +19,6 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::prelude::SessionConfig;
 
-pub(crate) use aggregates::is_total_cast;
 pub use aggregates::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
 #[doc(hidden)]
 pub use file_functions::FileFunctions;
@@ -19,10 +26,10 @@ pub use file_functions::FileFunctions;
 pub use offsets::{SkipRowGroups, skip_sorted_row_groups};
 pub use reroute::Reroute;
 
-use crate::checked::GuardArithmetic;
-use crate::fields::{FieldsPlanner, MergeFields, NumberParameters};
-use crate::join_filters::JoinFilters;
-use crate::top::ScanTopRows;
+use self::fields::{FieldsPlanner, MergeFields, NumberParameters};
+use self::join_filters::JoinFilters;
+use self::top::ScanTopRows;
+use crate::expressions::checked::GuardArithmetic;
 
 /// Adds the rules of this crate to a session, each at its required position.
 ///

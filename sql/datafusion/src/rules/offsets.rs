@@ -30,11 +30,9 @@ use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, Partition
 use flightcache_proto::action::TableObject;
 
 pub use self::sorted::skip_sorted_row_groups;
-use crate::opener::{RowGroups, row_groups_of};
-use crate::source::CachedSource;
-use crate::spread::cached_scan;
-use crate::statistics::FileStatistics;
-use crate::table::GenericScan;
+use crate::metadata::file_statistics::FileStatistics;
+use crate::scan::opener::{RowGroups, row_groups_of};
+use crate::scan::source::{CachedSource, GenericScan, cached_scan};
 
 type Plan = Arc<dyn ExecutionPlan>;
 

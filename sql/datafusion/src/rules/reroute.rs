@@ -12,12 +12,12 @@ use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
+use flightcache_frontend::to_datafusion;
 use flightcache_proto::action::SourcesInfo;
 
-use crate::cache::Cache;
-use crate::error::to_datafusion;
-use crate::object_runs::calls_file_function;
-use crate::source::{CachedSource, file_url};
+use crate::expressions::file_functions::calls_file_function;
+use crate::scan::cache::Cache;
+use crate::scan::source::{CachedSource, file_url};
 
 /// Makes Parquet scans read through the cache, if their files belong to one of its sources.
 ///

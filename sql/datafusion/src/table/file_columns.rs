@@ -23,14 +23,8 @@ use flightcache_macros::async_impl;
 use flightcache_proto::action::TableObject;
 
 use super::CachedTable;
-use crate::spread::cached_scan;
-
-const PATH_COLUMN: &str = "__flightcache_file_path";
-/// Name of the column that holds each row's index in its file. A scan must request it as its last column. The index counts
-/// deleted rows too.
-pub const ROW_INDEX_COLUMN: &str = "__flightcache_row_index";
-/// The functions that only a scan can compute, each with the name of its column.
-pub const FILE_FUNCTIONS: [(&str, &str); 2] = [("input_file_name", PATH_COLUMN), ("file_row_index", ROW_INDEX_COLUMN)];
+use crate::expressions::file_functions::{FILE_FUNCTIONS, PATH_COLUMN, ROW_INDEX_COLUMN, row_index_field};
+use crate::scan::source::cached_scan;
 
 #[derive(Debug)]
 struct FileColumnsTable {
@@ -57,10 +51,6 @@ pub(crate) fn with_file_names(table: &Arc<dyn TableProvider>, column: &str) -> O
 /// results of [`FILE_FUNCTIONS`].
 pub(crate) fn with_function_columns(table: &dyn TableProvider) -> Option<Arc<dyn TableProvider>> {
     with_fields(table, &[Field::new(PATH_COLUMN, DataType::Utf8, true), row_index_field()])
-}
-
-pub fn row_index_field() -> Field {
-    Field::new(ROW_INDEX_COLUMN, DataType::Int64, true)
 }
 
 fn with_fields(table: &dyn TableProvider, added: &[Field]) -> Option<Arc<dyn TableProvider>> {

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::utils::collect_columns;
+use flightcache_frontend::{schema, to_datafusion};
 use flightcache_proto::action::TablePart;
 use flightcache_proto::predicate::FIELDS_VERSION;
 use flightcache_proto::{Error, ErrorKind};
 
-use crate::cache::Cache;
-use crate::error::to_datafusion;
-use crate::fields::CALLS_VERSION;
-use crate::snapshot::TableSnapshot;
-use crate::{predicate, schema};
+use crate::expressions::fields::CALLS_VERSION;
+use crate::metadata::snapshot::TableSnapshot;
+use crate::scan::cache::Cache;
+use crate::wire::predicate;
 
 impl TableSnapshot {
     /// Requests the snapshot with which a table is opened. It lists all objects, unless the schema can be determined without them

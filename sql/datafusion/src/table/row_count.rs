@@ -6,10 +6,10 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::physical_expr::create_physical_expr;
+use flightcache_frontend::to_datafusion;
 
 use super::CachedTable;
-use crate::error::to_datafusion;
-use crate::predicate;
+use crate::wire::predicate;
 
 impl CachedTable {
     /// Returns the number of rows that match an analysed filter over unqualified columns. Returns `None` unless metadata and

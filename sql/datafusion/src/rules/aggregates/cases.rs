@@ -13,7 +13,7 @@ use datafusion::physical_expr::expressions::{CaseExpr, CastExpr, Literal, case, 
 use super::expressions::columns;
 use super::grouping::{FinerKeys, Grouping, Measure};
 use super::{Expr, Plan};
-use crate::checked::may_fail;
+use crate::expressions::checked::may_fail;
 
 /// Describes how to derive the states of a conditional aggregate from a grouping that has the conditions as extra keys.
 struct Choice {

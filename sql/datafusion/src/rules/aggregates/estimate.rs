@@ -15,8 +15,8 @@ use super::Expr;
 use super::expressions::{number, refined_times};
 use super::grouping::Grouping;
 use super::scan_rows::ScanRows;
-use crate::checked::{as_binary, never_fails};
-use crate::statistics::FileStatistics;
+use crate::expressions::checked::{as_binary, never_fails};
+use crate::metadata::file_statistics::FileStatistics;
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// Range of a nanosecond timestamp, in seconds before and after 1970.

@@ -12,11 +12,12 @@ use datafusion::physical_expr::expressions::{
     NotExpr, TryCastExpr,
 };
 use datafusion::physical_expr_common::physical_expr::is_volatile;
+use flightcache_frontend::markers::Marker;
 
 use super::Expr;
-use crate::amended::built_in;
-use crate::checked::{Operation, may_fail};
-use crate::markers::Marker;
+use crate::expressions::amended::built_in;
+use crate::expressions::casts::is_total_cast;
+use crate::expressions::checked::{Operation, may_fail};
 
 /// Maximum number of nodes in an expression after inlining. Each projection may double the number.
 const MAX_NODES: usize = 10_000;
@@ -168,27 +169,6 @@ fn is_total_operation(binary: &BinaryExpr, result: &DataType) -> bool {
             result.is_floating() || (result.is_integer() && number(binary.right()).is_some_and(|by| by > 0.0))
         }
         _ => false,
-    }
-}
-
-pub(crate) fn is_total_cast(from: &DataType, to: &DataType) -> bool {
-    use DataType::{Date32, Decimal128, Dictionary, Timestamp};
-    match (from, to) {
-        _ if CastExpr::check_bigger_cast(to, from) => true,
-        (Dictionary(_, values), _) => is_total_cast(values, to),
-        (Decimal128(from_precision, from_scale), Decimal128(precision, scale)) => {
-            let digits = |precision: u8, scale: i8| i16::from(precision) - i16::from(scale);
-            scale >= from_scale && digits(*precision, *scale) >= digits(*from_precision, *from_scale)
-        }
-        (_, Decimal128(precision, scale)) if from.is_integer() => {
-            let digits = from.primitive_width().map_or(i16::MAX, |bytes| (bytes as i16 * 5 + 1) / 2);
-            *scale >= 0 && i16::from(*precision) - i16::from(*scale) >= digits
-        }
-        // Adding a time zone to a local time can fail, because daylight saving skips some local times.
-        (Timestamp(_, from_zone), Timestamp(_, zone)) => from_zone.is_some() || zone.is_none(),
-        (Timestamp(..), Date32) => true,
-        _ if from.is_integer() && to.is_signed_integer() => from.primitive_width() < to.primitive_width(),
-        _ => (from.is_numeric() && to.is_floating()) || (from.is_string() && to.is_string()),
     }
 }
 

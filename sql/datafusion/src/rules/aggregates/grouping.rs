@@ -13,7 +13,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 
 use super::expressions::{columns, inlined};
 use super::{Expr, Plan};
-use crate::aggregate::needed_version;
+use crate::wire::aggregate::needed_version;
 
 /// The keys and aggregates of a partial aggregate. Its output is the keys, then the states of each aggregate.
 #[derive(Clone)]

@@ -27,7 +27,6 @@ use std::sync::Arc;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 pub use eager::EagerAggregation;
-pub(crate) use expressions::is_total_cast;
 pub use percentiles::UnorderPercentiles;
 pub use pushdown::AggregatePushdown;
 

@@ -18,16 +18,16 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
+use flightcache_frontend::markers::unhidden;
 
 use super::estimate::Estimator;
 use super::expressions::{cannot_fail, column, columns, inlined, is_finer_key};
 use super::grouping::{FinerKeys, Grouping, replace_parts};
 use super::scan_rows::{ScanRows, passed_on};
 use super::{Expr, Plan};
-use crate::aggregate::{PushedAggregate, can_say};
-use crate::calendar::may_reach_distant_times;
-use crate::fields::{has_costly_call, name_of_call};
-use crate::markers::unhidden;
+use crate::expressions::calendar::may_reach_distant_times;
+use crate::expressions::fields::{has_costly_call, name_of_call};
+use crate::wire::aggregate::{PushedAggregate, can_say};
 
 /// Minimum number of input rows per group for pushing an aggregate into a scan. If there are known to be fewer, the scan returns
 /// plain rows, because grouping twice would gain little.

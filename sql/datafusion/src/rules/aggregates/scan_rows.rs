@@ -11,9 +11,8 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 
 use super::expressions::inlined;
 use super::{Expr, Plan};
-use crate::barrier::BarrierExec;
-use crate::source::CachedSource;
-use crate::spread::cached_scan;
+use crate::rules::barrier::BarrierExec;
+use crate::scan::source::{CachedSource, cached_scan};
 
 /// Describes a plan that only filters and projects one table scan, using expressions over the table's columns.
 pub(super) struct ScanRows<'a> {

@@ -30,12 +30,12 @@ use flightcache_proto::action::TableObject;
 use futures::future::join_all;
 
 use super::{Plan, passes_whole};
-use crate::opener::{RowGroups, row_groups_of};
-use crate::scalars::scalars_to_array;
-use crate::source::CachedSource;
-use crate::spread::cached_scan;
-use crate::statistics::{FileStatistics, read_bounds};
-use crate::top::{MAX_TOP_ROWS, Top};
+use crate::expressions::scalars::scalars_to_array;
+use crate::metadata::file_statistics::FileStatistics;
+use crate::metadata::statistics::read_bounds;
+use crate::scan::opener::{RowGroups, row_groups_of};
+use crate::scan::source::{CachedSource, cached_scan};
+use crate::wire::top::{MAX_TOP_ROWS, Top};
 
 /// Maximum number of files of a plan for which the bounds of row groups are fetched.
 const MAX_FETCHED_FILES: usize = 16;

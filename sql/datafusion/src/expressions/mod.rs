@@ -1,0 +1,12 @@
+//! The meaning of expressions: arithmetic, calendars, casts, monotone functions and nested fields.
+
+pub mod amended;
+pub mod calendar;
+pub(crate) mod casts;
+pub mod categories;
+pub mod checked;
+pub mod extremes;
+pub(crate) mod fields;
+pub(crate) mod file_functions;
+pub mod monotone;
+pub(crate) mod scalars;
