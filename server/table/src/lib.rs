@@ -28,6 +28,7 @@ mod file_metadata;
 mod iceberg;
 mod kept;
 mod mapping;
+mod name_format;
 mod names;
 mod nested_partitions;
 mod open;
@@ -77,10 +78,10 @@ pub use self::file_metadata::of_part as metadata_of_part;
 #[doc(hidden)]
 pub use self::kept::KeptTable;
 pub use self::mapping::{ColumnMapper, ColumnSource};
-pub use self::names::MAX_NAME_BYTES;
+pub use self::name_format::{MAX_NAME_BYTES, name_in_schema};
 #[doc(hidden)]
 pub use self::names::{Erasure, MAX_ERASURES};
-pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_in_own_schema, is_table_name, name_in_schema};
+pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_in_own_schema, is_table_name};
 #[doc(hidden)]
 pub use self::refresh::Refresh;
 pub use self::rules::{FieldNames, MappingRules};

@@ -29,10 +29,11 @@ use tokio::sync::{Mutex, watch};
 use self::datasets::Datasets;
 pub use self::datasets::is_table_name;
 use self::file::TableFile;
-pub use self::records::{Erasure, History, MAX_ERASURES, MAX_NAME_BYTES};
+pub use self::records::{Erasure, History, MAX_ERASURES};
 use self::records::{MAX_CREATED, Records, check_lengths};
-pub use self::rights::{is_in_own_schema, name_in_schema};
+pub use self::rights::is_in_own_schema;
 use super::discovery::Discovery;
+use super::name_format::name_in_schema;
 use super::view::ViewDefinition;
 
 /// The table and view names that a server knows. A configured name hides a created name. Both hide a dataset of that name in any

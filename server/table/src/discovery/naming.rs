@@ -9,7 +9,7 @@ use super::folder::{ANY_DATE, Subfolder};
 use super::verdict::{Standing, Verdicts};
 use super::{Discovered, Names};
 use crate::directory::has_parquet_extension;
-use crate::names::{MAX_NAME_BYTES, name_in_schema};
+use crate::name_format::{MAX_NAME_BYTES, name_in_schema};
 
 const DEFAULT_SCHEMA: &str = "public";
 const RESERVED_SCHEMAS: [&str; 3] = ["information_schema", "pg_catalog", "system"];

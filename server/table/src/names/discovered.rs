@@ -6,8 +6,9 @@ use flightcache_base::caller::Caller;
 use flightcache_guard::{exempt, exempt_future};
 use flightcache_proto::Error;
 
-use super::{MAX_NAME_BYTES, TableRegistry, name_in_schema};
-use crate::DiscoveryReport;
+use super::TableRegistry;
+use crate::discovery::DiscoveryReport;
+use crate::name_format::{MAX_NAME_BYTES, name_in_schema};
 
 impl TableRegistry {
     #[doc(hidden)]

@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 pub use self::erasures::{Erasure, MAX_ERASURES};
 use self::grants::{Run, is_ledger, unmarked};
 use super::super::definition::MAX_DEFINITION_BYTES;
+use super::super::name_format::MAX_NAME_BYTES;
 use super::super::view::ViewDefinition;
 
 /// Maximum number of tables, views and warm rules that users may create, counted together.
@@ -46,8 +47,6 @@ const MAX_LEDGERS: usize = 2 * MAX_REPLICATED;
 const VIEW_STEP_MS: u64 = 100;
 /// Exclusive upper bound on the time of a record, which ensures that JSON numbers represent times exactly.
 const MAX_AT: u64 = 1 << 53;
-/// Maximum length of a table or view name, in bytes.
-pub const MAX_NAME_BYTES: usize = 256;
 /// Maximum length of a table's URL, in bytes. Keys in S3 have at most 1,024 bytes.
 const MAX_URL_BYTES: usize = 4 << 10;
 

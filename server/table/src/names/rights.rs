@@ -11,12 +11,6 @@ use super::super::definition::TableDefinition;
 use super::super::view::{Grants, ViewDefinition};
 use super::{NameKind, Origin, TableRegistry};
 
-/// Returns the name under which a table or view in a writable schema is registered, such as `etl/orders`. The scratch dataset
-/// that stores such a table has the same name.
-pub fn name_in_schema(schema: &str, table: &str) -> String {
-    format!("{schema}/{table}")
-}
-
 /// Returns whether a name is in a schema that the caller may write.
 pub fn is_in_own_schema(name: &str, caller: &Caller) -> bool {
     caller.split_schema(name).is_some_and(|(schema, _)| caller.may_write(&format!("{SCRATCH_ROOT}{schema}/")))
