@@ -1,7 +1,7 @@
 //! The Flightcache server: Parquet from object stores, kept as column chunks, served over Arrow Flight.
 //!
 //! ```text
-//!  flight/ --ticket--> table --snapshot--> catalog --plan--> scan --row group, columns--> store --> memory | disk | servers | S3
+//!  flight/ --ticket--> table --snapshot--> planner --plan--> scan --row group, columns--> store --> memory | disk | servers | S3
 //!     ^                                                        |
 //!     +-------------------- batches, chunks -------------------+
 //! ```

@@ -113,13 +113,13 @@ async fn serve(flags: &Flags, settings: &Settings, lines: &LogWriter) -> ExitCod
         server.ready().await;
         if settings.data_directory.is_none() {
             tracing::info!("no data_directory: created tables, views, grants and warm rules are lost when the last node stops");
-        } else if is_new && server.engine().catalog().tables().names().recorded_names().is_empty() {
+        } else if is_new && server.engine().planner().tables().names().recorded_names().is_empty() {
             tracing::warn!(
                 "the data directory is new, and no node has created tables, views, grants or warm rules: if there were any, \
                  replay a `flightcache dump`"
             );
         }
-        let names = server.engine().catalog().tables().names();
+        let names = server.engine().planner().tables().names();
         if !names.discovers() && settings.catalogs.is_empty() && names.names(&Caller::everybody()).is_empty() {
             tracing::info!("this server has no tables: --discover finds those in its sources. Until then, query URLs");
         }

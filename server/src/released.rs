@@ -7,9 +7,10 @@
 /// [Deprecated](crate#what-programs-should-use).
 pub mod catalog {
     pub use flightcache_engine::plan::{
-        Catalog, CatalogConfig, Described, FileSchema, Footer, FooterCache, FooterSummary, OpenTable, PackedFooter, PeerFooter,
-        PeerFooterFuture, PeerFooterQuery, PeerFooterSource, Purpose, Reading, ScanPlan, StepBound, TableDescription,
-        announced_schema, check_widths, fixed_bytes, restart_on_change, sql_schema,
+        Described, FileSchema, Footer, FooterCache, FooterSummary, OpenTable, PackedFooter, PeerFooter, PeerFooterFuture,
+        PeerFooterQuery, PeerFooterSource, Purpose, Reading, ScanPlan, ScanPlanner as Catalog,
+        ScanPlannerConfig as CatalogConfig, StepBound, TableDescription, announced_schema, check_widths, fixed_bytes,
+        restart_on_change, sql_schema,
     };
 }
 

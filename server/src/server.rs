@@ -94,7 +94,7 @@ impl Server {
         let sources = open_sources(settings, &metrics)?;
         let server = Self::launch(settings, flags, sources, metrics, true).await?;
         // Check the sources in the background and with a timeout, so that an unavailable object store cannot block startup.
-        tokio::spawn(server.engine.catalog().sources().clone().warn_of_failing());
+        tokio::spawn(server.engine.planner().sources().clone().warn_of_failing());
         Ok(server)
     }
 
@@ -168,14 +168,14 @@ impl Server {
         let writing = WriteConfig { writable: settings.writable.clone(), data_directory: settings.data_directory.clone() };
         engine.writer().configure(writing, tokio::runtime::Handle::current())?;
         let scratch = engine.scratch().map(|scratch| AbortOnDropHandle::new(tokio::spawn(Arc::clone(scratch).run())));
-        let catalog = engine.catalog();
-        catalog.tables().catalogs().configure(
+        let planner = engine.planner();
+        planner.tables().catalogs().configure(
             &settings.catalogs,
-            catalog.sources(),
+            planner.sources(),
             settings.freshness,
             settings.store_timeout,
         )?;
-        catalog.tables().discover(&settings.discovery_roots(true), &settings.discovery_roots(false), engine.ledger());
+        planner.tables().discover(&settings.discovery_roots(true), &settings.discovery_roots(false), engine.ledger());
         // This setting is process-wide. Only ever turn it off, so that a server with default settings does not re-enable it for
         // another server in the same process.
         if !settings.sql_unwind {

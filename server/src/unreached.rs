@@ -45,7 +45,7 @@ pub(crate) struct UnreachedSources {
 
 impl UnreachedSources {
     pub(crate) fn new(engine: &Engine, checks_sources: bool) -> Self {
-        let sources = engine.catalog().sources().iter().filter(|source| checks_sources && source.root() != SCRATCH_ROOT);
+        let sources = engine.planner().sources().iter().filter(|source| checks_sources && source.root() != SCRATCH_ROOT);
         Self { cluster: Arc::clone(engine.cluster()), peers: Arc::clone(engine.peers()), sources: sources.cloned().collect() }
     }
 

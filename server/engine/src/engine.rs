@@ -1,4 +1,4 @@
-//! The entry point for a server's requests. The engine is a thin layer over the catalog, the chunk store and the scanner, which
+//! The entry point for a server's requests. The engine is a thin layer over the planner, the chunk store and the scanner, which
 //! do not depend on the engine.
 
 mod catch_up;
@@ -58,7 +58,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use self::residency::{HotColumn, HotObject, Hottest};
 pub use self::statistics::TierCounts;
-use crate::plan::{Catalog, CatalogConfig, ObjectPlan, PackedFooter, Purpose, ScanPlan, task_panicked};
+use crate::plan::{ObjectPlan, PackedFooter, Purpose, ScanPlan, ScanPlanner, ScanPlannerConfig, task_panicked};
 use crate::reuse::ResultCache;
 use crate::scan::Scanner;
 use crate::store::peers::{FooterAnswer, MESSAGE_BYTES, PeerAnswer, PeerPool, footer_answer, resident_footer};
@@ -124,7 +124,7 @@ type ResidentChunks = HashMap<(u32, u32), u64>;
 
 /// The state of a server, independent of the protocols through which clients reach it.
 pub struct Engine {
-    catalog: Arc<Catalog>,
+    planner: Arc<ScanPlanner>,
     store: Arc<Store>,
     results: Arc<ResultCache>,
     scanner: Arc<Scanner>,
@@ -171,22 +171,22 @@ impl Engine {
         let (connect, rate) = (config.connect.clone(), config.peer_bytes_per_second);
         let peers = PeerPool::new(cluster, connect, rate, Arc::clone(&memory), Arc::clone(&metrics));
         let disk = DiskCache::open(&config.disk, &memory, &metrics)?;
-        let catalog = CatalogConfig { sources, peers: Arc::clone(&peers) as Arc<_>, disk: Arc::clone(&disk) };
-        let catalog = Catalog::new(catalog, &memory, &limits, Arc::clone(&metrics));
-        catalog.tables().share_listings(Arc::clone(&peers) as Arc<_>);
-        let store = Store::new(&memory, config.partitions, &catalog, disk, limits, Arc::clone(&peers), Arc::clone(&metrics));
+        let planner = ScanPlannerConfig { sources, peers: Arc::clone(&peers) as Arc<_>, disk: Arc::clone(&disk) };
+        let planner = ScanPlanner::new(planner, &memory, &limits, Arc::clone(&metrics));
+        planner.tables().share_listings(Arc::clone(&peers) as Arc<_>);
+        let store = Store::new(&memory, config.partitions, &planner, disk, limits, Arc::clone(&peers), Arc::clone(&metrics));
         let results = ResultCache::new(&memory, config.reuse, &metrics);
-        let scanner = Scanner::new(&catalog, &store, &results, Arc::clone(&metrics), config.read_ahead_bytes, recorder);
+        let scanner = Scanner::new(&planner, &store, &results, Arc::clone(&metrics), config.read_ahead_bytes, recorder);
         let started_at = std::time::Instant::now();
         let slow_requests = Arc::new(SlowRequests::default());
-        let writer = Writer::new(&catalog, &store, &peers, &metrics);
+        let writer = Writer::new(&planner, &store, &peers, &metrics);
         let ledger = Arc::default();
-        let warmer = Warmer::new(&catalog, &store, &ledger);
+        let warmer = Warmer::new(&planner, &store, &ledger);
         let stored = store.disk().refreshed_before();
         let log = stored.log.as_deref().unwrap_or_default();
         let shared_changes = shared_log::SharedLog::restore(&stored.applied, log, catch_up::before_start());
         let engine = Self {
-            catalog,
+            planner,
             store,
             results,
             scanner,
@@ -208,9 +208,14 @@ impl Engine {
         Ok(Arc::new(engine))
     }
 
-    /// Returns the catalog of objects, footers and plans.
-    pub fn catalog(&self) -> &Arc<Catalog> {
-        &self.catalog
+    /// Returns the planner of scans. This is the released name of `planner`.
+    pub fn catalog(&self) -> &Arc<ScanPlanner> {
+        &self.planner
+    }
+
+    #[doc(hidden)]
+    pub fn planner(&self) -> &Arc<ScanPlanner> {
+        &self.planner
     }
 
     /// Returns the scanner, which executes scan plans.
@@ -225,7 +230,7 @@ impl Engine {
 
     /// Returns the store of scratch datasets, or `None` without `--scratch-capacity`.
     pub fn scratch(&self) -> Option<&Arc<Scratch>> {
-        self.catalog.sources().scratch()
+        self.planner.sources().scratch()
     }
 
     /// Returns the writer, which runs puts and deletes.
@@ -306,7 +311,7 @@ impl Engine {
     /// Returns the footer that another server requests. Fails with `NotFound` unless a fresh enough footer is in memory.
     pub fn peer_footer(&self, request: &FooterRequest, caller: &Caller) -> Result<FooterAnswer> {
         caller.check_server()?;
-        resident_footer(self.catalog.footers(), request).ok_or_else(|| {
+        resident_footer(self.planner.footers(), request).ok_or_else(|| {
             Error::new(
                 ErrorKind::NotFound,
                 format!("{}: no such footer is resident, of a version that is fresh enough", request.url),
@@ -329,7 +334,7 @@ impl Engine {
     pub async fn cached_peer_footer(&self, request: &FooterRequest, caller: &Caller) -> Result<FooterAnswer> {
         // The requesting node may have started after the table was refreshed, and so may not know of the refresh. Do not send
         // it a footer that was last validated before the refresh.
-        let refreshed_at = self.catalog.tables().refreshed_at(&request.url).filter(|_| request.version.is_none());
+        let refreshed_at = self.planner.tables().refreshed_at(&request.url).filter(|_| request.version.is_none());
         let max_age_ms = request.max_age_ms.into_iter().chain(refreshed_at.map(|at| at.elapsed().as_millis() as u64)).min();
         let request = &FooterRequest { max_age_ms, ..request.clone() };
         let missing = match self.peer_footer(request, caller) {
@@ -338,20 +343,20 @@ impl Engine {
             Err(error) if error.kind == ErrorKind::NotFound && request.max_age_ms.is_none() => error,
             found => return found,
         };
-        let Ok(object) = self.catalog.sources().object(&request.url, caller) else { return Err(missing) };
-        let on_disk = self.catalog.footers().on_disk_for_peer(&object, request.version.is_some()).await;
-        on_disk.and_then(|found| footer_answer(self.catalog.footers().dated_for_peer(found), request)).ok_or(missing)
+        let Ok(object) = self.planner.sources().object(&request.url, caller) else { return Err(missing) };
+        let on_disk = self.planner.footers().on_disk_for_peer(&object, request.version.is_some()).await;
+        on_disk.and_then(|found| footer_answer(self.planner.footers().dated_for_peer(found), request)).ok_or(missing)
     }
 
     /// Responds to another server's request for a listing, in bounded messages.
     #[doc(hidden)]
     pub async fn peer_listing(&self, request: Bytes, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<Vec<Bytes>> {
         caller.check_server()?;
-        let catalog = Arc::clone(&self.catalog);
+        let planner = Arc::clone(&self.planner);
         let meter = Arc::clone(meter);
         // Spawn the listing, so that it finishes even if the peer stops waiting. The next request then finds the listing
         // cached.
-        let listing = tokio::spawn(async move { catalog.tables().listing_for_peer(&request, &meter).await });
+        let listing = tokio::spawn(async move { planner.tables().listing_for_peer(&request, &meter).await });
         let listing = Bytes::from(listing.await.map_err(|e| Error::internal(format!("listing for a peer: {e}")))??);
         Ok(listing.chunks(MESSAGE_BYTES).map(|message| listing.slice_ref(message)).collect())
     }
@@ -367,7 +372,7 @@ impl Engine {
     /// Objects whose footers were evicted are omitted.
     pub fn resident_objects(&self, caller: &Caller) -> Vec<(Arc<PackedFooter>, u64)> {
         let resident = self.store.uses();
-        let footers = self.catalog.footers().resident().into_iter().filter(|footer| caller.may_read(footer.object.url()));
+        let footers = self.planner.footers().resident().into_iter().filter(|footer| caller.may_read(footer.object.url()));
         let bytes = |footer: &Arc<PackedFooter>| Some(resident.get(footer.id.as_ref()?)?.values().map(|(_, bytes)| bytes).sum());
         let mut objects: Vec<_> = footers.filter_map(|footer| bytes(&footer).map(|bytes| (footer, bytes))).collect();
         objects.sort_by(|(a, _), (b, _)| a.object.url().cmp(b.object.url()));
@@ -413,7 +418,7 @@ impl Engine {
                 let record = record.as_ref().map(|record| record.row_group(&footer.traced(row_group)));
                 let load = async move {
                     let planned = footer;
-                    let footer = engine.catalog.open(&planned, &meter).await?;
+                    let footer = engine.planner.open(&planned, &meter).await?;
                     let populate = plan.request.populate;
                     let group = RowGroupRef { populate, record, ..RowGroupRef::new(footer, row_group, id, meter) };
                     if engine.store.warm_at_owner(&group, &files).await.is_ok() {
@@ -422,7 +427,7 @@ impl Engine {
                     engine.store.expect(&group, &files);
                     let loaded = engine.store.chunks(&group, &files).await;
                     group.tally.save_nothing();
-                    loaded.map(drop).map_err(|error| engine.catalog.invalidate_after(error, &planned))
+                    loaded.map(drop).map_err(|error| engine.planner.invalidate_after(error, &planned))
                 };
                 async move { AbortOnDropHandle::new(tokio::spawn(load)).await.unwrap_or_else(|panic| Err(task_panicked(&url, "warming", panic))) }
             }).buffered(WARM_AT_A_TIME);

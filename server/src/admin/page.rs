@@ -284,7 +284,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         hottest,
         nodes: nodes.collect(),
         tables: page.sql.table_names(&caller),
-        sources: sources::states(engine.catalog().sources(), &caller),
+        sources: sources::states(engine.planner().sources(), &caller),
         problems: problems::visible_to(&caller, engine),
         warm,
         sizing: sizing.unwrap_or_default(),

@@ -74,7 +74,7 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
         }
         // Check only tables that are given as a URL or are in an external catalog. Any other name may refer to a table that was
         // created with SQL, which this check cannot see.
-        let is_known = |url: &str| url.contains("://") || engine.catalog().tables().catalogs().parse(url).is_some();
+        let is_known = |url: &str| url.contains("://") || engine.planner().tables().catalogs().parse(url).is_some();
         if TableDefinition::parse(text).is_ok_and(|table| is_known(table.url()) && !is_skipped(table.url())) {
             let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(text) };
             findings.problems.extend(plan(&engine, format!("warm rule {}", rule.name), scan).await);
@@ -96,8 +96,8 @@ pub(super) fn engine(
     };
     let alone = Cluster::fixed(SlotMap::single(1, Node { id: "check".to_owned(), ..Node::default() }));
     let engine = Engine::new(&config, sources.registry.clone(), metrics, Arc::new(alone), None)?;
-    let catalog = engine.catalog();
-    catalog.tables().catalogs().configure(catalogs, catalog.sources(), settings.freshness, settings.store_timeout)?;
+    let planner = engine.planner();
+    planner.tables().catalogs().configure(catalogs, planner.sources(), settings.freshness, settings.store_timeout)?;
     Ok(engine)
 }
 
@@ -107,6 +107,6 @@ async fn plan(engine: &Engine, subject: String, scan: ScanRequest) -> Option<Str
     let ticket = Ticket::Scan(ScanRequest { limit: Some(1), ..scan });
     let caller = Caller::everybody();
     let meter = Arc::default();
-    let planned = within(TABLE_TIMEOUT, Box::pin(engine.catalog().plan(&ticket, &caller, &meter))).await;
+    let planned = within(TABLE_TIMEOUT, Box::pin(engine.planner().plan(&ticket, &caller, &meter))).await;
     planned.err().map(|error| format!("{subject}: {error}"))
 }

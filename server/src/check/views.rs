@@ -20,7 +20,7 @@ pub(super) async fn check(settings: &Settings, engine: &Arc<Engine>, is_skipped:
     }
     let config = SqlConfig { spill_bytes: 0, one_node_bytes: None, ..settings.sql() };
     let sql = Sql::new(config, Arc::clone(engine), tokio::runtime::Handle::current())?;
-    let names = engine.catalog().tables().names();
+    let names = engine.planner().tables().names();
     let roles: Arc<[_]> = settings.access.iter().flat_map(|access| &access.roles).cloned().map(Arc::new).collect();
     let everybody = Caller::new(CallerKind::Everybody, String::new(), "", Vec::new(), ()).logged_in(roles, None);
     let mut planned = 0;

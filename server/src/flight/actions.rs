@@ -74,7 +74,7 @@ pub(super) async fn run(
         action::LAYOUT => Box::pin(layout(sql, ScanRequest::parse(body)?, caller, meter)).await?,
         action::BOUNDS => {
             let request: BoundsRequest = parse(name, body)?;
-            let bounds = engine.catalog().bounds(&request.url, &request.column, caller).await;
+            let bounds = engine.planner().bounds(&request.url, &request.column, caller).await;
             vec![to_result(&audited(caller, name, &request.url, bounds)?)]
         }
         action::SOURCES => return Ok(sources(sql, body, caller).await),
@@ -159,7 +159,7 @@ pub(super) async fn run(
         action::WARM => {
             let request = ScanRequest::parse(body)?;
             describe(name, &request, caller, meter);
-            engine.catalog().tables().check(&request.url, caller).await?;
+            engine.planner().tables().check(&request.url, caller).await?;
             caller.audit(name, &request.url, 0, 0, "ok");
             return Ok(engine
                 .warm_all_zones(request, caller.clone(), Arc::clone(meter))
@@ -210,14 +210,14 @@ pub(super) async fn probe(engine: &Engine, body: &[u8], caller: &Caller) -> Resu
     let request: ProbeRequest = if body.is_empty() { ProbeRequest::default() } else { parse(action::PROBE, body)? };
     if let Some(url) = &request.sample {
         caller.check_server()?;
-        engine.catalog().sources().object(url, caller)?.read_sample().await?;
+        engine.planner().sources().object(url, caller)?.read_sample().await?;
         return Ok(vec![to_result(&true)?]);
     }
     let Some(root) = &request.source else {
         return Ok(vec![to_result(&engine.peers().probed(&request))?, ActionResult { body: Bytes::from_static(&PADDING) }]);
     };
     caller.check_server()?;
-    let source = engine.catalog().sources().iter().find(|source| source.root() == root);
+    let source = engine.planner().sources().iter().find(|source| source.root() == root);
     match source {
         Some(source) if source.is_well().await => Ok(Vec::new()),
         _ => Err(Error::new(ErrorKind::Unavailable, "this node cannot confirm that the source's store is healthy")),
@@ -228,16 +228,16 @@ async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, 
     // A body that cannot be parsed means the default request, because clients may send an empty or meaningless body.
     let request: SourcesRequest = serde_json::from_slice(body).unwrap_or_default();
     if request.catalog_wait_ms > 0 {
-        sql.engine().catalog().tables().names().discover(caller).await;
+        sql.engine().planner().tables().names().discover(caller).await;
     }
-    let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().catalog().sources_info(caller) };
+    let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().planner().sources_info(caller) };
     // A wait of exactly 1 ms means that the Python client, in any release, has just failed to resolve a table name. Some tables
     // can be queried but are normally left out of listings. Add these tables, because the client may be looking for one of
     // them.
     if request.catalog_wait_ms == 1 {
-        sources.tables.extend(sql.engine().catalog().tables().names().unlisted(caller));
+        sources.tables.extend(sql.engine().planner().tables().names().unlisted(caller));
     }
-    let search_gaps = sql.engine().catalog().tables().names().search_gaps(caller);
+    let search_gaps = sql.engine().planner().tables().names().search_gaps(caller);
     let catalogs = sql.external_catalogs(caller);
     // Released clients use this action as a ping, and wait only for the response headers. Query the external catalogs inside
     // the response stream, so that they do not delay the headers.

@@ -51,7 +51,7 @@ pub(super) async fn run(
     let UrlRequest { url, .. } = parse(ACTION, body)?;
     let caller = request.caller.clone();
     caller.asks(ACTION, &url);
-    let object = engine.catalog().tables().sources().object(&url, &caller)?;
+    let object = engine.planner().tables().sources().object(&url, &caller)?;
     // The `read` right covers only Parquet. Other formats are needed only as input to a put, so they require `write`.
     if !engine.writer().is_enabled() || !caller.is_writer() {
         let message =
@@ -60,7 +60,7 @@ pub(super) async fn run(
     }
     check_data_file(&object, &caller)?;
     memory.grow(RANGE_BYTES + RESULT_BYTES)?;
-    let limits = engine.catalog().fetch_limits().clone();
+    let limits = engine.planner().fetch_limits().clone();
     let meter = Arc::clone(&request.meter);
     let (size, version) = match object.suffix(1, None, &limits, &meter).await {
         Ok(Suffix::Read { size, version, .. }) => (size, version),

@@ -139,11 +139,11 @@ impl FlightcacheService {
         }
         let url = request.url.clone();
         let is_of_table = request == ScanRequest::new(&url);
-        let catalog = self.engine.catalog();
-        let schema = match catalog.plan(&Ticket::Scan(request), caller, meter).await {
+        let planner = self.engine.planner();
+        let schema = match planner.plan(&Ticket::Scan(request), caller, meter).await {
             // Planning a scan fails if the table has too many files. Read the schema directly from the table in that case.
             Err(error) if error.kind == ErrorKind::ResourceExhausted && is_of_table => {
-                Box::pin(async { encapsulated_schema(&catalog.open_table(&url, caller, meter).await?.schema().await?.1) }).await
+                Box::pin(async { encapsulated_schema(&planner.open_table(&url, caller, meter).await?.schema().await?.1) }).await
             }
             plan => plan.and_then(|plan| encapsulated_schema(plan.answer_schema())),
         };

@@ -74,7 +74,7 @@ impl Sql {
         let activity = Activity::new(Arc::clone(&engine), io.clone());
         let runner = Arc::new(Runner::new(&config, &engine, &io, &activity)?);
         let writer = Writer::new(Arc::clone(&engine), Arc::clone(&runner));
-        let tables = Arc::clone(engine.catalog().tables().names());
+        let tables = Arc::clone(engine.planner().tables().names());
         tables.configure(config.tables);
         Ok(Arc::new(Self { engine, tables, io, activity, runner, writer, snapshot_bytes: Arc::default() }))
     }
@@ -279,7 +279,7 @@ impl Sql {
         let count = tables.len();
         let is_changed = self.tables.configure(tables);
         if is_changed {
-            self.engine.catalog().invalidate_plans();
+            self.engine.planner().invalidate_plans();
             flightcache_base::log!(info, tables = count, "the configured tables have changed");
         }
         is_changed

@@ -108,7 +108,7 @@ impl Engine {
             // Only the log for peers gets the actual time of a change from before this process started. A peer may have been
             // running for longer, and needs the time to tell which of its cached data is outdated.
             let here = if at.into_std() >= self.started_at { at } else { before_start() };
-            let apply = || self.catalog.tables().changes().record_at(url, Demand::Check, here);
+            let apply = || self.planner.tables().changes().record_at(url, Demand::Check, here);
             has_missed |= self.shared_changes.merge(url, at, ids.get(index).map_or(&[], Vec::as_slice), apply);
         }
         if has_missed {
@@ -143,7 +143,7 @@ impl Engine {
         }
         let error = self.exchange_changes(node, map, Notice::Started).await.err();
         let has_no_log = error.as_ref().is_some_and(|error| error.kind == ErrorKind::InvalidRequest);
-        let changes = self.catalog.tables().changes();
+        let changes = self.planner.tables().changes();
         if has_no_log || error.is_some() && undelivered != last.map_or(0, |last| last.undelivered) {
             changes.record("", Demand::Check);
         }
@@ -174,14 +174,14 @@ impl Engine {
     #[doc(hidden)]
     pub async fn catch_up_changes(&self) {
         if self.fetch_missed_changes().await {
-            self.catalog.tables().changes().record_at("", Demand::Check, before_start());
+            self.planner.tables().changes().record_at("", Demand::Check, before_start());
         }
     }
 
     /// Keeps this node and its peers informed of each other's changes. Runs for as long as it is polled.
     #[doc(hidden)]
     pub async fn replicate_changes(&self) {
-        let changes = Arc::clone(self.catalog.tables().changes());
+        let changes = Arc::clone(self.planner.tables().changes());
         let max_gap = self.cluster().gossip_addr().map_or(Duration::MAX, |_| self.cluster().tolerated_silence());
         // The heartbeat has its own task, so that other background work does not delay it.
         let _heartbeat = AbortOnDropHandle::new(tokio::spawn(async move {

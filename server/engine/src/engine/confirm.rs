@@ -42,7 +42,7 @@ impl Engine {
             &mut planning,
             |(engine, ticket, caller, meter)| {
                 async move {
-                    let plan = engine.catalog.plan_for(purpose, ticket, caller, meter).await?;
+                    let plan = engine.planner.plan_for(purpose, ticket, caller, meter).await?;
                     // A scan of one row group, or a lookup by row number, loads all its data before it sends a row. Such a scan
                     // can restart if an object was overwritten, so its versions need no check in advance.
                     let is_at_risk =
@@ -69,7 +69,7 @@ impl Engine {
     ) -> Result<(TableInfo, TableParts)> {
         let TableRequest { url, now, part, .. } = request;
         if now {
-            self.catalog.invalidate_url(&url, caller).await?;
+            self.planner.invalidate_url(&url, caller).await?;
         }
         let since = Instant::now();
         let mut describing = (self, url, part, caller, meter);
@@ -77,19 +77,19 @@ impl Engine {
             &mut describing,
             |(engine, url, part, caller, meter)| {
                 async move {
-                    let open = engine.catalog.open_table(url, caller, meter).await?;
+                    let open = engine.planner.open_table(url, caller, meter).await?;
                     let mut planned = None;
                     if let Some(TablePart::Scan { columns, predicate }) = part.clone().filter(|_| !open.table().is_versioned()) {
                         let scan =
                             Ticket::Scan(ScanRequest { columns: Some(columns), predicate, ..ScanRequest::new(url.as_str()) });
                         // Ignore planning errors here: the scan itself will report them.
-                        if let Ok(plan) = engine.catalog.plan_table(&open, &scan, Purpose::Describe).await {
+                        if let Ok(plan) = engine.planner.plan_table(&open, &scan, Purpose::Describe).await {
                             engine.confirm(&plan, true, since, meter).await?;
                             planned = Some(plan);
                         }
                     }
                     let what = Described::of_part(part.clone(), &open).await?;
-                    engine.catalog.describe_for(planned.as_deref(), &open, what, meter).await
+                    engine.planner.describe_for(planned.as_deref(), &open, what, meter).await
                 }
                 .boxed()
             },
@@ -111,7 +111,7 @@ impl Engine {
             (true, _) if may_skip || plan.request.limit.is_some() => return Ok(()),
             (was_confirmed, predicate) => !was_confirmed || predicate.is_none(),
         };
-        if self.catalog.is_unconfirmed(plan, since) && !self.is_cached(plan, needs_output).await {
+        if self.planner.is_unconfirmed(plan, since) && !self.is_cached(plan, needs_output).await {
             match self.ask_store(plan, since, meter).await {
                 Outcome::Responded(Err(error @ Error { kind: ErrorKind::Changed, .. })) => return Err(error),
                 // Ignore other errors: the scan will hit them itself if it does need the store.
@@ -127,13 +127,13 @@ impl Engine {
     async fn ask_store(&self, plan: &Arc<ScanPlan>, since: Instant, meter: &Arc<ScanMeter>) -> Outcome<()> {
         let revalidation = plan.objects.first().map(|object| object.footer.object.source().revalidation());
         let Some(revalidation) = revalidation.filter(|revalidation| revalidation.is_on()) else {
-            return Outcome::Responded(self.catalog.confirm(plan, since, meter).await);
+            return Outcome::Responded(self.planner.confirm(plan, since, meter).await);
         };
         let confirm = {
-            let catalog = Arc::clone(&self.catalog);
+            let planner = Arc::clone(&self.planner);
             let plan = Arc::clone(plan);
             let meter = Arc::clone(meter);
-            async move { catalog.confirm(&plan, since, &meter).await }.boxed()
+            async move { planner.confirm(&plan, since, &meter).await }.boxed()
         };
         revalidation.store().ask(Subject::Plan(plan.request.url.as_str().into()), confirm, meter).await
     }
@@ -172,7 +172,7 @@ impl Engine {
 
     /// Returns the row groups of `chunks` for which some chunk is neither in this server's memory nor on its disks.
     fn uncached_row_groups(&self, chunks: &ObjectChunks) -> Vec<u32> {
-        let footer = self.catalog.footers().resident_of(&chunks.url).map(|(footer, _)| footer);
+        let footer = self.planner.footers().resident_of(&chunks.url).map(|(footer, _)| footer);
         let footer = footer.filter(|footer| footer.id.as_ref().is_some_and(|id| id.footer == chunks.footer));
         let has = |row_group: u32, column: u32| {
             footer.as_ref().is_some_and(|footer| self.store.has_any_of(footer, row_group, column as usize))

@@ -11,7 +11,7 @@ const RUNS: [&str; 2] = ["3f2b1c9e-0d4a-4c1e-9b7f-5a6e8d2c4b10", "b1946ac9-2492-
 
 /// Starts discovery, and waits for the first search.
 async fn discover(lake: &Lake) {
-    let tables = lake.engine.catalog.tables();
+    let tables = lake.engine.planner.tables();
     tables.discover(&["s3://lake/".to_owned()], &[], &Arc::default());
     tables.names().finish_discovery().await;
 }
@@ -27,13 +27,13 @@ async fn searched(freshness: Freshness, keys: &str) -> Lake {
 }
 
 async fn listed(lake: &Lake) -> Vec<String> {
-    let names = lake.engine.catalog.tables().names();
+    let names = lake.engine.planner.tables().names();
     names.discover(&Caller::everybody()).await;
     names.names(&Caller::everybody())
 }
 
 fn list_warnings(lake: &Lake) -> String {
-    lake.engine.catalog.tables().names().listing_warnings(false, &Caller::everybody()).join(" ")
+    lake.engine.planner.tables().names().listing_warnings(false, &Caller::everybody()).join(" ")
 }
 
 async fn values(lake: &Lake, name: &str) -> Result<Vec<i64>> {

@@ -52,13 +52,13 @@ impl Engine {
     /// Erases a table, an object, a prefix or a glob on all nodes. An error names the running nodes that failed to erase it.
     pub async fn erase(&self, table: &str, caller: &Caller) -> Result<Erased> {
         caller.check_manage()?;
-        let targets = self.catalog.targets_of(table, true, caller).await?;
+        let targets = self.planner.targets_of(table, true, caller).await?;
         let urls = targets.iter().map(|target| match target {
             UrlTarget::Object(object) => object.url().to_owned(),
             UrlTarget::Many(pattern) => pattern.url().to_owned(),
         });
         // Limit the id to 53 bits, which a JSON number can represent exactly.
-        let record = self.catalog.tables().names().add_erasure(rand::random::<u64>() >> 11, urls.collect()).await?;
+        let record = self.planner.tables().names().add_erasure(rand::random::<u64>() >> 11, urls.collect()).await?;
         caller.audit("erase", table, 0, 0, "ok");
         let internal = |error: serde_json::Error| Error::internal(error.to_string());
         let notice = serde_json::to_vec(&TablesRequest { tables: vec![record] }).map_err(internal)?;
@@ -103,7 +103,7 @@ impl Engine {
     pub async fn take_erasure(&self, request: &TablesRequest, caller: &Caller) -> Result<Locations> {
         caller.check_server()?;
         // An erasure whose record could not be stored is still applied, and the failure is logged.
-        match self.catalog.tables().names().take(&request.tables).await {
+        match self.planner.tables().names().take(&request.tables).await {
             Err(error) if error.kind == ErrorKind::InvalidRequest => Err(error),
             _ => self.apply_erasures().await.map(|()| self.lost_nodes()),
         }
@@ -122,7 +122,7 @@ impl Engine {
     /// the cluster. Runs for as long as it is polled.
     pub async fn follow_erasures(&self) {
         let applying = async {
-            let names = self.catalog.tables().names();
+            let names = self.planner.tables().names();
             let mut version = names.version();
             version.mark_changed();
             let mut attempted = 0;
@@ -157,8 +157,8 @@ impl Engine {
 
     async fn apply_erasures(&self) -> Result<()> {
         let mut applied = self.erasures.applied.lock().await;
-        let known = self.catalog.tables().names().erasures();
-        let (disk, sources) = (self.store.disk(), self.catalog.sources());
+        let known = self.planner.tables().names().erasures();
+        let (disk, sources) = (self.store.disk(), self.planner.sources());
         let all = known.iter().flat_map(|erasure| &erasure.urls);
         self.peers.set_erased(ErasedUrls::new(all.map(String::as_str), sources), digest(&known));
 

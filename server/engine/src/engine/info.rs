@@ -23,7 +23,7 @@ impl Engine {
         caller: &Caller,
     ) -> Result<impl Stream<Item = Result<ObjectInfo>> + Send + use<>> {
         let meter = Arc::new(ScanMeter::default());
-        let plan = self.catalog.plan_for(Purpose::Show, &Ticket::Scan(ScanRequest::new(url)), caller, &meter).await?;
+        let plan = self.planner.plan_for(Purpose::Show, &Ticket::Scan(ScanRequest::new(url)), caller, &meter).await?;
         let engine = Arc::clone(self);
         let resident = self.resident(&plan);
         let mut table = self.summary(&plan, &resident, &meter).await?.map(Box::new);
@@ -73,7 +73,7 @@ impl Engine {
         resident: &HashMap<Arc<ObjectId>, ResidentChunks>,
         meter: &Arc<ScanMeter>,
     ) -> Result<ObjectInfo> {
-        let footer = self.catalog.open(&object.footer, meter).await?;
+        let footer = self.planner.open(&object.footer, meter).await?;
         let chunks = footer.id.as_ref().and_then(|id| resident.get(id));
         Ok(object_info(object, &footer, chunks.unwrap_or(&HashMap::new())))
     }

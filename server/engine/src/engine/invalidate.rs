@@ -20,7 +20,7 @@ impl Engine {
     /// Loads in flight still serve their readers, but their data is not cached.
     pub async fn evict(&self, url: &str, caller: &Caller) -> Result<Evicted> {
         caller.check_manage()?;
-        let found = match self.catalog.targets_of(url, false, caller).await {
+        let found = match self.planner.targets_of(url, false, caller).await {
             // The URL belongs to a source that is configured only on other servers, so this server has nothing to evict.
             Err(error) if error.kind == ErrorKind::Unavailable => None,
             found => Some(found?),
@@ -44,7 +44,7 @@ impl Engine {
     /// Records in the change log that `urls` are invalid, and removes the matching objects under those URLs from every cache.
     /// An error means that the objects may reappear from disk after a restart.
     pub(super) async fn drop_urls(&self, urls: &[&str], matches: &(dyn Fn(&str) -> bool + Sync)) -> Result<Evicted> {
-        let footers = self.catalog.drop_urls(urls, matches);
+        let footers = self.planner.drop_urls(urls, matches);
         let ((chunks, bytes), stored) = self.drop_versions(None, |object| matches(&object.url), matches).await;
         stored.map(|()| Evicted { chunks, bytes, footers })
     }
@@ -57,7 +57,7 @@ impl Engine {
         matches: impl Fn(&ObjectId) -> bool + Send + Sync,
         matches_url: impl Fn(&str) -> bool + Send + Sync,
     ) -> ((u64, u64), Result<()>) {
-        self.catalog.indexes.invalidate_if(&matches);
+        self.planner.indexes.invalidate_if(&matches);
         // Invalidate results first, in case this future is dropped while a disk is slow. Invalidate them again at the end,
         // because until then the old chunks could produce new results.
         self.results.invalidate_if(&matches, &matches_url);
@@ -126,7 +126,7 @@ impl Engine {
         if renewed.objects.len() > MAX_RENEWED {
             return Err(Error::invalid(format!("{} objects; at most {MAX_RENEWED} at a time", renewed.objects.len())));
         }
-        self.catalog.invalidate_overwritten(&renewed.objects);
+        self.planner.invalidate_overwritten(&renewed.objects);
         self.forget_overwritten(renewed).await;
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Engine {
     ///
     /// Each server revalidates on its own. The notice only lets it see the change sooner.
     pub async fn follow_renewals(self: Arc<Self>) {
-        let Some(mut renewed) = self.catalog.take_renewed() else { return };
+        let Some(mut renewed) = self.planner.take_renewed() else { return };
         // Hold only a weak reference, so that dropping the engine ends this loop.
         let engine: Weak<Self> = Arc::downgrade(&self);
         drop(self);

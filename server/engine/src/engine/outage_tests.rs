@@ -398,11 +398,11 @@ async fn a_store_that_hangs_delays_one_request_and_its_late_response_counts() {
     let began_at = Instant::now();
     lake.expect_all(&Ok((vec![1], true))).await;
     assert_eq!(began_at.elapsed().as_secs(), 2);
-    let (_, confirmed_at) = lake.engine.catalog.footers().resident_of(OBJECT).unwrap();
+    let (_, confirmed_at) = lake.engine.planner.footers().resident_of(OBJECT).unwrap();
     assert!(confirmed_at.elapsed() > TTL, "other servers are told its true age");
     lake.store.mode.send_replace(Mode::Up);
     sleep(Duration::from_secs(1)).await;
-    let (_, confirmed_at) = lake.engine.catalog.footers().resident_of(OBJECT).unwrap();
+    let (_, confirmed_at) = lake.engine.planner.footers().resident_of(OBJECT).unwrap();
     assert!(confirmed_at >= began_at, "the revalidation went on without a request");
     assert_eq!(lake.scan(OBJECT).await, Ok((vec![2], false)));
 }
@@ -479,7 +479,7 @@ async fn a_footer_on_disk_is_served_with_its_true_age() {
         lake.engine.store.disk().flush().await;
         memory.set_capacity(0);
         memory.set_capacity(64 << 20);
-        assert!(lake.engine.catalog.footers().resident_of(OBJECT).is_none());
+        assert!(lake.engine.planner.footers().resident_of(OBJECT).is_none());
     };
     empty_memory().await;
     lake.after_ttl(Mode::Refuses).await;

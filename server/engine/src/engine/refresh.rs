@@ -23,7 +23,7 @@ impl Engine {
     /// names any disconnected nodes that may not learn of the refresh when they return.
     #[doc(hidden)]
     pub async fn refresh(&self, candidates: &[String], caller: &Caller, meter: &ScanMeter) -> Result<()> {
-        let refresh = Refresh { id: Some(rand::random()), ..self.catalog.tables().find_refresh(candidates, caller).await? };
+        let refresh = Refresh { id: Some(rand::random()), ..self.planner.tables().find_refresh(candidates, caller).await? };
         self.record_refresh(&refresh).await;
         let table = refresh.catalog_table.as_deref().or(refresh.url.as_deref()).unwrap_or_default();
         let failed = self.tell_of_refresh(&refresh, table).await?;
@@ -73,8 +73,8 @@ impl Engine {
     }
 
     async fn record_refresh(&self, refresh: &Refresh) {
-        for url in self.catalog.tables().urls_of(refresh) {
-            self.catalog.tables().changes().record(&url, Demand::Check);
+        for url in self.planner.tables().urls_of(refresh) {
+            self.planner.tables().changes().record(&url, Demand::Check);
             self.share(&url, refresh.id);
         }
         self.store_refreshes(false).await;

@@ -90,17 +90,17 @@ async fn a_delta_log_in_flight_does_not_outlast_a_refresh() {
 #[tokio::test(start_paused = true)]
 async fn an_eviction_frees_only_the_plans_and_descriptions_of_its_own_table() {
     let lake = Lake::empty(Freshness::Immutable).await;
-    let catalog = lake.engine.catalog();
+    let planner = lake.engine.planner();
     let caller = Caller::everybody();
     let mut cached = Vec::new();
     for table in ["t", "t2"] {
         lake.put(&format!("{table}/a.parquet"), file(&[1])).await;
         let url = format!("s3://lake/{table}/");
         let meter = Arc::default();
-        let plan = catalog.plan(&Ticket::Scan(ScanRequest::new(&url)), &caller, &meter).await.unwrap();
-        let open = catalog.open_table(&url, &caller, &meter).await.unwrap();
-        let description = catalog.description(&open, crate::plan::Described::Objects(None), &meter).await.unwrap();
-        let columns = catalog.column_statistics(&description, &[0], &meter).await.unwrap();
+        let plan = planner.plan(&Ticket::Scan(ScanRequest::new(&url)), &caller, &meter).await.unwrap();
+        let open = planner.open_table(&url, &caller, &meter).await.unwrap();
+        let description = planner.description(&open, crate::plan::Described::Objects(None), &meter).await.unwrap();
+        let columns = planner.column_statistics(&description, &[0], &meter).await.unwrap();
         cached.push((Arc::downgrade(&plan), Arc::downgrade(&description), Arc::downgrade(&columns[0])));
     }
     lake.engine.evict(TABLE, &caller).await.unwrap();

@@ -19,7 +19,7 @@ impl Engine {
         let mut urls = Vec::new();
         while removed.recv_many(&mut urls, MAX_RENEWED).await > 0 {
             let gone = RenewedRequest { objects: urls.drain(..).map(|url| OverwrittenObject { url, version: None }).collect() };
-            self.catalog.footers().invalidate_overwritten(&gone.objects);
+            self.planner.footers().invalidate_overwritten(&gone.objects);
             self.forget_overwritten(&gone).await;
             if removed.len() < MAX_RENEWED {
                 tokio::time::sleep(PAUSE).await;

@@ -66,7 +66,7 @@ impl KnownTables {
 impl Engine {
     /// Returns the names of the tables that the caller may read, keyed by location.
     pub fn table_names_by_url(&self, caller: &Caller) -> HashMap<String, String> {
-        let registry = self.catalog.tables().names();
+        let registry = self.planner.tables().names();
         let located = |name: String| {
             let definition = TableDefinition::parse(&registry.get(&name, caller)?.text).ok()?;
             let is_discovered = registry.is_discovered(&name, caller);
@@ -104,7 +104,7 @@ impl Engine {
         let mut columns = HashMap::<_, (u64, u64)>::new();
         for (object, of_object) in uses.iter().filter(|(object, _)| caller.may_read(&object.url)) {
             let table = known.table_of(&object.url);
-            let footer = self.catalog.footers().resident_of(&object.url);
+            let footer = self.planner.footers().resident_of(&object.url);
             for (&column, (uses, bytes)) in of_object {
                 let name = footer.as_ref().and_then(|(footer, _)| Some(footer.schema.field(column as usize)?.name().clone()));
                 let sum = columns.entry((table, name.unwrap_or_else(|| format!("column {column}")))).or_default();

@@ -32,7 +32,7 @@ impl Engine {
     pub fn stats(&self) -> Stats {
         let (memory, chunks) = (self.store.memory(), self.store.stats());
         let (usage, disk) = (memory.usage(), self.store.disk().usage());
-        let (resident_footers, footer_bytes) = self.catalog.footers().usage();
+        let (resident_footers, footer_bytes) = self.planner.footers().usage();
         let forms = self.store.resident_forms();
         Stats {
             version: env!("CARGO_PKG_VERSION").to_owned(),

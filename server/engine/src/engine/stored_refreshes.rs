@@ -32,7 +32,7 @@ const CHECKS_AT_A_TIME: usize = 32;
 impl Engine {
     /// Returns whether footers on disk may be used without revalidation. Otherwise no refresh needs to be stored.
     fn has_immutable_source(&self) -> bool {
-        self.catalog.sources().iter().any(|source| source.freshness() == Freshness::Immutable)
+        self.planner.sources().iter().any(|source| source.freshness() == Freshness::Immutable)
     }
 
     /// Applies the refreshes that earlier processes have stored.
@@ -40,7 +40,7 @@ impl Engine {
         if !self.has_immutable_source() {
             return;
         }
-        let changes = self.catalog.tables().changes();
+        let changes = self.planner.tables().changes();
         for url in &stored.urls {
             changes.record_at(url, Demand::Check, before_start());
         }
@@ -62,15 +62,15 @@ impl Engine {
     /// Released servers read a warm disk without any request to the store, even if an object was deleted there. Checking before
     /// the server is ready, and only for overwrites, keeps that behavior.
     pub(super) async fn check_unknown_disk(&self) {
-        let changes = self.catalog.tables().changes();
+        let changes = self.planner.tables().changes();
         if self.cluster().gossip_addr().is_some() || !changes.has_unknown() {
             return;
         }
         let began_at = Instant::now();
         let is_deleted = |url: Arc<str>| async move {
-            let object = self.catalog.sources().object(&url, &Caller::everybody()).ok();
+            let object = self.planner.sources().object(&url, &Caller::everybody()).ok();
             let object = object.filter(|object| object.source().freshness() == Freshness::Immutable)?;
-            let checked = self.catalog.footers().confirmed_since(&object, None, began_at, &Arc::default()).await;
+            let checked = self.planner.footers().confirmed_since(&object, None, began_at, &Arc::default()).await;
             checked.is_err_and(|error| error.kind == ErrorKind::NotFound).then_some(url)
         };
         let mut deleted = HashSet::new();
@@ -92,7 +92,7 @@ impl Engine {
     /// Returns URLs that cover all footers on disk that must be checked before their next use. With `by_object`, the objects that
     /// were checked since their last refresh are left out, which takes a pass over the disk's index.
     fn urls_to_check(&self, by_object: bool) -> Vec<String> {
-        let tables = self.catalog.tables();
+        let tables = self.planner.tables();
         let mut urls: Vec<Arc<str>> = tables.changes().records(&[Demand::Check]).into_iter().map(|(url, _)| url.into()).collect();
         urls.extend(tables.changes().has_unknown().then(Arc::default));
         if by_object
@@ -100,7 +100,7 @@ impl Engine {
             && let Some(footers) = self.store.disk().footer_versions()
         {
             let unchecked = footers.into_iter().filter(|(url, version)| {
-                let confirmed_at = || self.catalog.footers().confirmed_at(url, version.as_ref()?);
+                let confirmed_at = || self.planner.footers().confirmed_at(url, version.as_ref()?);
                 tables.refreshed_at(url).is_some_and(|refreshed_at| confirmed_at() <= Some(refreshed_at))
             });
             urls = unchecked.map(|(url, _)| url).collect();
@@ -149,7 +149,7 @@ impl Engine {
             let peers = self.peer_processes(&self.cluster().all_zones_map());
             // Only peers need the log of writes, so a standalone server does not store it after each one.
             let latest_change = self.cluster().gossip_addr().and(self.shared_changes.latest_id());
-            let current = Some((self.catalog.tables().refreshed_at(""), peers, latest_change));
+            let current = Some((self.planner.tables().refreshed_at(""), peers, latest_change));
             if stored != current {
                 stored = current;
                 self.store_refreshes(false).await;

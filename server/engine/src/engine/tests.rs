@@ -74,8 +74,8 @@ impl TieredEngine {
         engine.store.disk().restored().await;
 
         let meter = Arc::default();
-        let plan = engine.catalog.plan(&Ticket::Scan(ScanRequest::new(URL)), &Caller::everybody(), &meter).await.unwrap();
-        let footer = engine.catalog.open(&plan.objects[0].footer, &meter).await.unwrap();
+        let plan = engine.planner.plan(&Ticket::Scan(ScanRequest::new(URL)), &Caller::everybody(), &meter).await.unwrap();
+        let footer = engine.planner.open(&plan.objects[0].footer, &meter).await.unwrap();
         let part = RecordPart::Chunk { row_group: 0, column: 0 };
         let record = RecordKey { object: footer.id.clone().unwrap(), part };
         let populate = Populate::Auto;
@@ -244,7 +244,7 @@ async fn a_reader_of_rows_keeps_no_plan_that_is_evicted() {
         picked.map(|picked| picked.rows.num_rows())
     };
     assert_eq!(read().await, Some(1));
-    let plan = Arc::downgrade(&engine.catalog.plan(&Ticket::Scan(ScanRequest::new(URL)), &caller, &meter).await.unwrap());
+    let plan = Arc::downgrade(&engine.planner.plan(&Ticket::Scan(ScanRequest::new(URL)), &caller, &meter).await.unwrap());
     assert!(plan.upgrade().is_some(), "it is kept");
     memory.set_capacity(0);
     assert!(plan.upgrade().is_none());
@@ -285,8 +285,8 @@ async fn a_plan_of_many_objects_holds_none_of_their_footers() {
     let engine = engine_over(store, &EngineConfig::default());
     let (memory, meter) = (engine.store.memory(), Arc::<ScanMeter>::default());
     let ticket = Ticket::Scan(ScanRequest::new("s3://lake/many/"));
-    let plan = engine.catalog.plan(&ticket, &Caller::everybody(), &meter).await.unwrap();
-    let footers: Vec<std::sync::Weak<PackedFooter>> = engine.catalog.footers().resident().iter().map(Arc::downgrade).collect();
+    let plan = engine.planner.plan(&ticket, &Caller::everybody(), &meter).await.unwrap();
+    let footers: Vec<std::sync::Weak<PackedFooter>> = engine.planner.footers().resident().iter().map(Arc::downgrade).collect();
     assert_eq!(footers.len(), 100);
     memory.set_capacity(0);
     assert!(footers.iter().all(|footer| footer.upgrade().is_none()));
@@ -307,7 +307,7 @@ async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reade
     let engine = engine_over(store, &config);
     let (memory, meter) = (engine.store.memory(), Arc::<ScanMeter>::default());
     let request = ScanRequest { rows: Some((0..(GROUPS * GROUP_ROWS) as u64).collect()), ..ScanRequest::new(URL) };
-    let plan = engine.catalog.plan(&Ticket::Scan(request), &Caller::everybody(), &meter).await.unwrap();
+    let plan = engine.planner.plan(&Ticket::Scan(request), &Caller::everybody(), &meter).await.unwrap();
     let mut batches = pin!(engine.scanner.execute(plan, Arc::clone(&meter), ReadAt::Here));
     let mut values: Vec<i64> = Vec::new();
     while let Some(Batch { rows, held }) = batches.try_next().await.unwrap() {

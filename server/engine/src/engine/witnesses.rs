@@ -52,7 +52,7 @@ impl Engine {
             // member list may still include dead peers. If none responds, wait until gossip has removed them.
             if !new.is_empty() && (known.is_empty() || self.is_any_running(&known, &map).await) {
                 if known.is_empty() && !witnesses.is_empty() {
-                    self.catalog.tables().changes().record("", Demand::Check);
+                    self.planner.tables().changes().record("", Demand::Check);
                 }
                 witnesses = known.into_iter().chain(new).map(process).collect();
             }

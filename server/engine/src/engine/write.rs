@@ -135,7 +135,7 @@ impl Engine {
     async fn invalidate_objects(&self, objects: Vec<OverwrittenObject>) {
         for object in &objects {
             self.share(&object.url, None);
-            self.catalog.footers().invalidate(&object.url);
+            self.planner.footers().invalidate(&object.url);
         }
         self.forget_overwritten(&RenewedRequest { objects }).await;
     }

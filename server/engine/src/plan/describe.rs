@@ -27,7 +27,7 @@ use parquet::file::metadata::{RowGroupMetaData, SortingColumn};
 use super::footer::Footer;
 use super::plan_cache::PlanKind;
 use super::scan_plan::{ObjectPlan, OpenTable, ScanPlan, fingerprint};
-use super::{Catalog, statistics};
+use super::{ScanPlanner, statistics};
 
 /// Maximum estimated size in bytes of the object list in one message of a table description. The same limit applies separately
 /// to the message's statistics. A message thus stays well below 4 MiB, the most that clients accept by default.
@@ -68,7 +68,7 @@ impl Described {
 
 pub(crate) type TableParts = BoxStream<'static, Result<TableInfoPart>>;
 
-impl Catalog {
+impl ScanPlanner {
     /// Returns the sources that the caller may read, and the versions of predicates and aggregations that the server accepts.
     pub fn sources_info(&self, caller: &Caller) -> SourcesInfo {
         SourcesInfo {

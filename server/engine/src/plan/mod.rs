@@ -1,4 +1,4 @@
-//! The catalog of objects, footers and schemas. It turns a ticket into a plan, which lists the row groups that a scan reads.
+//! The planner of scans. It turns a ticket into a plan, which lists the row groups that a scan reads.
 //!
 //! ```text
 //!  URL --table/--> Snapshot --footers.rs--> Footer --statistics.rs, prune.rs, bloom.rs--> row groups
@@ -66,7 +66,7 @@ pub(crate) use self::layout::{ColumnUse, KeyFormula, StateLayout};
 pub use self::packed::{FooterSummary, PackedFooter};
 pub(crate) use self::page_index::{MIN_PAGED_BYTES, PageIndex};
 use self::plan_cache::PlanCache;
-use self::predicate::Planner;
+use self::predicate::FilterPlanner;
 pub use self::predicate::only_compares;
 pub(crate) use self::predicate::{Conjunct, ConjunctShape, Predicate, of_expression, on_deep_stack};
 use self::scan_plan::DescriptionCache;
@@ -80,7 +80,7 @@ pub use self::schema::{FileSchema, announced_schema, sql_schema};
 pub(crate) use self::statistics::clustering;
 pub use flightcache_pipeline::StepBound;
 
-pub struct CatalogConfig {
+pub struct ScanPlannerConfig {
     pub sources: SourceRegistry,
     /// Other servers that may have footers.
     pub peers: Arc<dyn PeerFooterSource>,
@@ -119,27 +119,27 @@ pub trait PeerFooterSource: Send + Sync {
     }
 }
 
-/// Objects, footers and plans, cached in the server's memory.
-pub struct Catalog {
+/// Plans scans, and caches their footers and plans in the server's memory.
+pub struct ScanPlanner {
     tables: Tables,
     limits: FetchLimits,
     footers: Arc<FooterCache>,
-    /// The receiver of notifications about overwritten objects. It is `None` once [`Catalog::take_renewed`] has taken it.
+    /// The receiver of notifications about overwritten objects. It is `None` once [`ScanPlanner::take_renewed`] has taken it.
     renewed: Mutex<Option<mpsc::Receiver<OverwrittenObject>>>,
     pub(crate) indexes: IndexCache,
-    /// See [`Catalog::decode_columns_by`].
+    /// See [`ScanPlanner::decode_columns_by`].
     decoder: OnceLock<ColumnDecoder>,
     plans: PlanCache,
     pub(crate) aggregates: aggregate::AggregateCache,
     descriptions: DescriptionCache,
-    planner: Arc<Planner>,
+    filters: Arc<FilterPlanner>,
     peers: Arc<dyn PeerFooterSource>,
     metrics: Arc<Metrics>,
 }
 
-impl Catalog {
-    pub fn new(config: CatalogConfig, memory: &Arc<Memory>, limits: &FetchLimits, metrics: Arc<Metrics>) -> Arc<Self> {
-        let CatalogConfig { sources, peers, disk } = config;
+impl ScanPlanner {
+    pub fn new(config: ScanPlannerConfig, memory: &Arc<Memory>, limits: &FetchLimits, metrics: Arc<Metrics>) -> Arc<Self> {
+        let ScanPlannerConfig { sources, peers, disk } = config;
         for source in sources.iter() {
             source.revalidation().count_in(&metrics.stale_responses);
         }
@@ -156,7 +156,7 @@ impl Catalog {
             plans: PlanCache::new(memory),
             aggregates: aggregate::AggregateCache::new(),
             descriptions: DescriptionCache::new(memory),
-            planner: Arc::default(),
+            filters: Arc::default(),
             peers,
             metrics,
         })

@@ -21,7 +21,7 @@ use parquet::file::page_index::offset_index::OffsetIndexMetaData;
 use parquet::file::statistics::{Statistics, ValueStatistics};
 use parquet::schema::types::{SchemaDescriptor, Type};
 
-use super::Catalog;
+use super::ScanPlanner;
 use super::candidates::FileCandidates;
 use super::footer::{Footer, row_group_starts};
 use super::nan_counts::NanFreeChunks;
@@ -65,7 +65,7 @@ impl Footer {
     }
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Returns whether an object's whole page index is cached, so that using it costs no request.
     pub(crate) fn has_page_index(&self, footer: &Footer) -> bool {
         footer.whole_page_index().is_some_and(|whole| self.indexes.has(footer, whole))

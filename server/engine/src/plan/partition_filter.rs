@@ -14,10 +14,10 @@ use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_proto::{Result, ScanRequest};
 use flightcache_table::{FileMatches, PartitionFilter};
 
-use super::predicate::{Planner, Predicate};
+use super::predicate::{FilterPlanner, Predicate};
 
 pub(super) struct RequestFilter<'a> {
-    pub(super) planner: &'a Arc<Planner>,
+    pub(super) planner: &'a Arc<FilterPlanner>,
     pub(super) request: &'a ScanRequest,
     pub(super) asked_at_us: i64,
 }

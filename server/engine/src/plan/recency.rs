@@ -9,9 +9,9 @@ use arrow::datatypes::{DataType, Int64Type};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::Result;
 
-use super::{Catalog, ObjectPlan, OpenTable, ScanPlan, statistics};
+use super::{ObjectPlan, OpenTable, ScanPlan, ScanPlanner, statistics};
 
-impl Catalog {
+impl ScanPlanner {
     /// Returns the objects of a plan, newest first. Objects without a planned row group come last.
     ///
     /// Objects are compared by these criteria, in order:

@@ -6,9 +6,9 @@
 use flightcache_datafusion::aggregate;
 use flightcache_proto::{predicate, relay};
 
-use super::Catalog;
+use super::ScanPlanner;
 
-impl Catalog {
+impl ScanPlanner {
     /// Returns the newest version of predicates that every node supports.
     pub(super) fn predicate_version(&self) -> u32 {
         if self.peers.has_other_versions() { 1 } else { predicate::VERSION }

@@ -127,7 +127,7 @@ impl Execution {
 
     async fn replan(&mut self, failed: usize) -> Result<()> {
         let first = self.sent_of.map(|_| failed);
-        let plan = self.scanner.catalog.replan(&self.plan, first, self.left, &self.meter).await?;
+        let plan = self.scanner.planner.replan(&self.plan, first, self.left, &self.meter).await?;
         self.finished.extend_from_slice(&self.plan.objects[..first.unwrap_or(0)]);
         self.meter.versions.store(versions(self.finished.iter().chain(&plan.objects)), Ordering::Relaxed);
         self.parts = Ok(self.scanner.parts(&plan, &self.meter, self.delivery, self.read_at));

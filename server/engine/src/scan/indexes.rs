@@ -180,7 +180,7 @@ impl UnitReader {
             }
         }
         if let count @ 1.. = ruled_out.len() as u64 {
-            scanner.catalog.count_pruned(count, meter);
+            scanner.planner.count_pruned(count, meter);
             scanner.count_indexes(count, ruled_out.iter().map(|(_, kept)| kept.index.weight_bytes()).sum(), meter);
             scanner.store.count_unopened(meter, ruled_out.iter().map(|(unit, kept)| (self.line(*unit), &kept.demand)));
         }

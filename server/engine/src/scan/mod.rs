@@ -55,7 +55,7 @@ use self::indexes::IndexBuilds;
 pub use self::relay::ResponsePart;
 pub(crate) use self::reuse_keys::PlannedUnit;
 pub use self::rows::{PickedRows, RowReader};
-use crate::plan::{Catalog, ScanPlan, Unit};
+use crate::plan::{ScanPlan, ScanPlanner, Unit};
 use crate::reuse::ResultCache;
 use crate::store::{ChunkSet, Store};
 
@@ -117,7 +117,7 @@ pub enum ReadAt {
 
 /// Executes scan plans against a chunk store.
 pub struct Scanner {
-    catalog: Arc<Catalog>,
+    planner: Arc<ScanPlanner>,
     store: Arc<Store>,
     results: Arc<ResultCache>,
     layouts: Layouts,
@@ -135,7 +135,7 @@ pub struct Scanner {
 impl Scanner {
     /// Creates a scanner that reads up to `read_ahead_bytes` of compressed row groups ahead of each reader.
     pub fn new(
-        catalog: &Arc<Catalog>,
+        planner: &Arc<ScanPlanner>,
         store: &Arc<Store>,
         results: &Arc<ResultCache>,
         metrics: Arc<Metrics>,
@@ -143,7 +143,7 @@ impl Scanner {
         recorder: Option<Arc<Recorder>>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            catalog: Arc::clone(catalog),
+            planner: Arc::clone(planner),
             store: Arc::clone(store),
             results: Arc::clone(results),
             layouts: Layouts::new(),

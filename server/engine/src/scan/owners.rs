@@ -309,7 +309,7 @@ impl OwnerRead {
         if !may_resume || !matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Denied) {
             if error.kind == ErrorKind::Changed {
                 let failed = self.units[self.requested.clone()].iter().map(|unit| &self.part.objects[unit.object]);
-                self.scanner.catalog.invalidate_objects(failed.map(|object| object.footer.object.url()));
+                self.scanner.planner.invalidate_objects(failed.map(|object| object.footer.object.url()));
             }
             return Err(error);
         }

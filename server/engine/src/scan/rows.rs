@@ -68,7 +68,7 @@ struct DistinctRows {
     charge: Charge,
 }
 
-/// Reads rows of the same columns of the same object repeatedly. Reuses the last plan for as long as the catalog caches it.
+/// Reads rows of the same columns of the same object repeatedly. Reuses the last plan for as long as the planner caches it.
 pub struct RowReader {
     request: ScanRequest,
     last: Mutex<Option<LastPlan>>,
@@ -300,16 +300,16 @@ impl Scanner {
         if let Some(planned) = reads.planned().filter(|planned| planned.footer.object.url() == reads.request.url) {
             // Check the caller's permission again, because it may have changed since the plan was made.
             caller.check_read(&reads.request.url)?;
-            let footer = self.catalog.footer(&planned.footer.object, meter).await?;
+            let footer = self.planner.footer(&planned.footer.object, meter).await?;
             if Arc::ptr_eq(&footer, &planned.footer) {
                 return Ok(Some(planned));
             }
-        } else if !matches!(self.catalog.tables().locate(&reads.request.url, caller).await?.1, UrlTarget::Object(_)) {
+        } else if !matches!(self.planner.tables().locate(&reads.request.url, caller).await?.1, UrlTarget::Object(_)) {
             return Ok(None);
         }
-        let plan = self.catalog.plan(&Ticket::Scan(reads.request.clone()), caller, meter).await?;
+        let plan = self.planner.plan(&Ticket::Scan(reads.request.clone()), caller, meter).await?;
         let Some(object) = plan.objects.first().filter(|_| plan.snapshot.is_one_object) else { return Ok(None) };
-        let footer = self.catalog.open(&object.footer, meter).await?;
+        let footer = self.planner.open(&object.footer, meter).await?;
         let planned = RowReadPlan { footer, plan };
         *reads.last() = Some(LastPlan::new(&planned));
         Ok(Some(planned))
@@ -394,7 +394,7 @@ impl Scanner {
             let populate = plan.request.populate;
             let group = RowGroupRef { populate, record, ..RowGroupRef::new(footer, row_group, request, Arc::clone(meter)) };
             let pick = self.pick(&object.columns, &read, &schema, group, offsets, &answer_bytes);
-            picks.push(pick.map_err(move |error| self.catalog.invalidate_after(error, &object.footer)));
+            picks.push(pick.map_err(move |error| self.planner.invalidate_after(error, &object.footer)));
         }
         let picks = futures::stream::iter(picks).buffered(ROW_GROUPS_AT_A_TIME);
         let others = futures::stream::iter(others).buffered(OWNER_READS_AT_A_TIME);
@@ -428,8 +428,8 @@ impl Scanner {
             if own.is_empty() {
                 continue;
             }
-            let footer = self.catalog.open(&object.footer, meter).await;
-            let footer = footer.map_err(|error| self.catalog.invalidate_after(error, &object.footer))?;
+            let footer = self.planner.open(&object.footer, meter).await;
+            let footer = footer.map_err(|error| self.planner.invalidate_after(error, &object.footer))?;
             let live: Vec<u64> = own.iter().map(|row| row - first_row).collect();
             let positions = object.deleted.as_ref().map(|deleted| deleted.positions(&live));
             for (row_group, offsets) in footer.locate(positions.as_ref().unwrap_or(&live)) {

@@ -86,7 +86,7 @@ impl Scanner {
             selected.rows = mask.map_or_else(|| Selection::all(group.rows()), Selection::matching);
         }
         if selected.rows.is_empty() {
-            self.catalog.count_pruned(1, &group.meter);
+            self.planner.count_pruned(1, &group.meter);
         }
         group.keep_only(&unit.object.file_columns(&unit.plan.output));
         Ok(selected)
@@ -109,7 +109,7 @@ impl Scanner {
         let mask = self.results.get::<KeptMask>(&key, request).filter(|mask| mask.0.is_empty())?;
         self.count_mask(unit, &mask, meter);
         meter.row_groups.fetch_add(1, Ordering::Relaxed);
-        self.catalog.count_pruned(1, meter);
+        self.planner.count_pruned(1, meter);
         Some(mask)
     }
 

@@ -215,7 +215,7 @@ impl Scanner {
                             // Invalidate cached metadata only after a local failure. A remote node has already invalidated
                             // whatever it found to be outdated.
                             let footer = &plan.objects[unit.object].footer;
-                            yield (unit.object, Err(if is_here { scanner.catalog.invalidate_after(error, footer) } else { error }));
+                            yield (unit.object, Err(if is_here { scanner.planner.invalidate_after(error, footer) } else { error }));
                             return;
                         }
                     };

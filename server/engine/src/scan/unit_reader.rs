@@ -116,7 +116,7 @@ impl UnitReader {
 
     /// Opens the footer of a row group. Loads no chunk.
     pub(super) async fn open(&self, unit: Unit, BegunUnit { record, run }: BegunUnit) -> Result<RowGroupRef> {
-        let footer = self.scanner.catalog.open(&self.plan.objects[unit.object].footer, &self.meter).await?;
+        let footer = self.scanner.planner.open(&self.plan.objects[unit.object].footer, &self.meter).await?;
         let group = RowGroupRef::new(footer, unit.row_group, self.request, Arc::clone(&self.meter));
         Ok(RowGroupRef { populate: self.plan.request.populate, record, run, ..group.keeping(self.scanner.store.memory()) })
     }
@@ -124,7 +124,7 @@ impl UnitReader {
     /// Handles a failure to read a row group: invalidates any cached metadata that the error shows to be outdated, and returns
     /// the error.
     pub(super) fn failed(&self, unit: Unit, error: CausedError) -> CausedError {
-        self.scanner.catalog.invalidate_after(error, &self.plan.objects[unit.object].footer)
+        self.scanner.planner.invalidate_after(error, &self.plan.objects[unit.object].footer)
     }
 
     /// Returns whether the plan's partial aggregates are eligible for caching.

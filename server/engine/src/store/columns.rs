@@ -1,4 +1,4 @@
-//! Decodes whole columns of a row group to Arrow for the catalog. Table formats read their delete files this way.
+//! Decodes whole columns of a row group to Arrow for the planner. Table formats read their delete files this way.
 
 use std::sync::{Arc, Weak};
 
@@ -13,7 +13,7 @@ use crate::plan::ColumnDecoder;
 /// Maximum number of rows that are decoded between two yields to the runtime.
 const BATCH_ROWS: usize = 8_192;
 
-/// Creates the catalog's column decoder. The store holds the catalog, which holds the decoder, so the decoder must not keep the
+/// Creates the planner's column decoder. The store holds the planner, which holds the decoder, so the decoder must not keep the
 /// store alive.
 pub(super) fn decoder(store: Weak<Store>) -> ColumnDecoder {
     Box::new(move |footer, row_group, columns, meter| {

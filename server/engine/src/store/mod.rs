@@ -65,7 +65,7 @@ use self::sizing::EncodedSizes;
 use self::tier_times::TierTimes;
 use self::whole_objects::WholeObjects;
 pub(crate) use self::written::Tier;
-use crate::plan::{Catalog, Footer, ReadAlong, Reading};
+use crate::plan::{Footer, ReadAlong, Reading, ScanPlanner};
 
 /// Approximate bytes that a resident chunk takes in addition to its data: keys, list links and headers.
 pub(crate) const CHUNK_OVERHEAD_BYTES: u64 = 512;
@@ -164,7 +164,7 @@ pub struct Store {
     chunks: Arc<ChunkCache>,
     whole_objects: WholeObjects,
     memory: Arc<Memory>,
-    catalog: Arc<Catalog>,
+    planner: Arc<ScanPlanner>,
     limits: FetchLimits,
     cores: usize,
     /// A hard limit on the number of threads that do CPU-bound work, which applies in addition to the scheduler's own limit.
@@ -292,7 +292,7 @@ impl Store {
     pub fn new(
         memory: &Arc<Memory>,
         partitions: usize,
-        catalog: &Arc<Catalog>,
+        planner: &Arc<ScanPlanner>,
         disk: Arc<DiskCache>,
         limits: FetchLimits,
         peers: Arc<PeerPool>,
@@ -301,11 +301,11 @@ impl Store {
         let cores = flightcache_base::cores::count();
         flightcache_guard::set_cores(cores);
         let chunks = Cache::new(memory, memory.partitions(1, partitions));
-        disk.keep_in_use(on_disk::is_resident(&chunks, catalog.footers()));
+        disk.keep_in_use(on_disk::is_resident(&chunks, planner.footers()));
         let whole_objects = WholeObjects::new(memory, peers.cluster());
-        let (objects, indexes) = (whole_objects.clone(), catalog.indexes.clone());
+        let (objects, indexes) = (whole_objects.clone(), planner.indexes.clone());
         let owners = Arc::clone(&peers);
-        catalog.footers().connect(
+        planner.footers().connect(
             Box::new(move |request, meter| Box::pin(Arc::clone(&owners).load_footer(request, meter))),
             Box::new(move |object, footer, along, request| match along {
                 ReadAlong::Object(bytes) => objects.put(object, footer, bytes, request),
@@ -316,7 +316,7 @@ impl Store {
             chunks,
             whole_objects,
             memory: Arc::clone(memory),
-            catalog: Arc::clone(catalog),
+            planner: Arc::clone(planner),
             limits,
             cores,
             cpu: Arc::new(Semaphore::new(4 * cores)),
@@ -335,7 +335,7 @@ impl Store {
             reused_bytes: AtomicU64::new(0),
             owed_slots: std::sync::Mutex::default(),
         });
-        catalog.decode_columns_by(columns::decoder(Arc::downgrade(&store)));
+        planner.decode_columns_by(columns::decoder(Arc::downgrade(&store)));
         store
     }
 

@@ -255,7 +255,7 @@ impl Store {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
                 let Some(entry) = self.chunks.peek(&key) else { continue };
-                self.catalog.footers().write_reused(&key.object.url);
+                self.planner.footers().write_reused(&key.object.url);
                 self.write_to_disk(&key, &entry, WriteReason::Reused, None);
             }
         };

@@ -14,7 +14,7 @@
 //! Chunks are sent in their cached encoding. No read depends on a peer's response: after any failure, the store is read instead.
 //!
 //! ```text
-//!  catalog, nothing known of an object --footers.rs, DoAction--> the footer's owner --> its footers, or the store
+//!  planner, nothing known of an object --footers.rs, DoAction--> the footer's owner --> its footers, or the store
 //!  table/, a listing that is not fresh --listings.rs, DoAction--> table/ of its owner --> its listings, or the store
 //!  load.rs --a row group's columns--> pull.rs --rate.rs, DoGet--> answer.rs of another server --> its memory, or its load
 //!  scan/, the row groups of another owner --owners.rs, DoGet--> its scan there --> rows, or an aggregate's states

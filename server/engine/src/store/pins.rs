@@ -40,7 +40,7 @@ impl Drop for Pin {
         match (place.1, chunk_key(&place.0)) {
             (Tier::Disk, _) => store.disk.set_pinned(&place.0, false),
             (Tier::Memory, Some(chunk)) => store.chunks.unpin(&chunk),
-            (Tier::Memory, None) => store.catalog.footers().unpin(&place.0.object),
+            (Tier::Memory, None) => store.planner.footers().unpin(&place.0.object),
         }
     }
 }
@@ -76,14 +76,14 @@ impl Store {
         match (chunk_key(key), is_pinned) {
             (Some(chunk), true) => self.chunks.pin(&chunk),
             (Some(chunk), false) => self.chunks.refresh(&chunk, request),
-            (None, true) => self.catalog.footers().pin(&key.object),
-            (None, false) => self.catalog.footers().touch(&key.object, request),
+            (None, true) => self.planner.footers().pin(&key.object),
+            (None, false) => self.planner.footers().touch(&key.object, request),
         }
     }
 
     /// Returns the size in bytes of a resident chunk or footer, and whether it is pinned.
     pub(crate) fn residency(&self, key: &RecordKey) -> Option<(u64, bool)> {
-        chunk_key(key).map_or_else(|| self.catalog.footers().residency(&key.object), |chunk| self.chunks.residency(&chunk))
+        chunk_key(key).map_or_else(|| self.planner.footers().residency(&key.object), |chunk| self.chunks.residency(&chunk))
     }
 
     /// Removes a chunk from memory, unless it is pinned.
@@ -126,7 +126,7 @@ impl Store {
         let begin = |key: RecordKey| {
             let chunk = chunk_key(&key)?;
             let entry = self.chunks.peek(&chunk)?;
-            let (footer, _) = self.catalog.footers().resident_of(&key.object.url)?;
+            let (footer, _) = self.planner.footers().resident_of(&key.object.url)?;
             (footer.id.as_ref() == Some(&key.object)).then(|| self.settle(&chunk, &entry, &footer.schema))?
         };
         futures::future::join_all(keys.into_iter().filter_map(begin).collect::<Vec<_>>()).await;

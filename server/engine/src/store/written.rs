@@ -53,7 +53,7 @@ impl Store {
             let forget_count = self.disk.forget_count();
             // Mark the footer as recently used, so that inserting the object's chunks does not evict it. Stop if the footer is
             // no longer cached.
-            if !self.catalog.footers().touch(object, request) {
+            if !self.planner.footers().touch(object, request) {
                 break;
             }
             let key = ChunkKey::new(object, row_group, column, footer.reading(column));

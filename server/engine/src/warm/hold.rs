@@ -174,7 +174,7 @@ impl Holder {
         if self.placed != id && turn.leader != self.warmer.cluster().node_id() {
             // Expire this node's cached listing of the table. Otherwise queries would keep reading old files that are no longer
             // kept warm. Errors are ignored, because the rule's leader already reports a missing table.
-            let _unknown = self.warmer.catalog.tables().expire(&turn.rule.table, &caller()).await;
+            let _unknown = self.warmer.planner.tables().expire(&turn.rule.table, &caller()).await;
         }
         let (items, quota_bytes) = self.place(turn).await;
         let Some(listing) = &turn.listing else { return Ok(Some(())) };
@@ -240,7 +240,7 @@ impl Holder {
         let mut items = Vec::new();
         if let Some(listing) = &turn.listing {
             items =
-                placement::items(listing, &cluster.slot_map(), cluster.node_id(), &store, self.warmer.catalog.footers()).await;
+                placement::items(listing, &cluster.slot_map(), cluster.node_id(), &store, self.warmer.planner.footers()).await;
         }
         let need_bytes = total_bytes(&items);
         let has_other_need = std::mem::replace(&mut self.holding.state().need_bytes, need_bytes) != need_bytes;

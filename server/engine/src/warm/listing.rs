@@ -93,12 +93,12 @@ impl Warmer {
     ) -> Result<(OpenTable, Arc<ScanPlan>, String)> {
         let named = self.names().find(TableDefinition::parse(&rule.table)?.url(), caller)?;
         let is_unknown_name =
-            named.is_none() && !rule.table.contains("://") && self.catalog.tables().catalogs().parse(&rule.table).is_none();
+            named.is_none() && !rule.table.contains("://") && self.planner.tables().catalogs().parse(&rule.table).is_none();
         if let Some(view) = named.filter(|named| NameKind::of(&named.text) == NameKind::View) {
             return Err(Error::invalid(format!("{:?} is a view: write a warm rule for each table that it reads", view.name)));
         }
         let since = Instant::now();
-        let location = self.catalog.tables().expire(&rule.table, caller).await.map_err(|error| {
+        let location = self.planner.tables().expire(&rule.table, caller).await.map_err(|error| {
             if is_unknown_name && error.kind == ErrorKind::InvalidRequest {
                 let message = format!("no table {:?}: write its bare name or its URL", rule.table);
                 self.names().explain_missing(Error { message, ..error }, caller)
@@ -108,16 +108,16 @@ impl Warmer {
         })?;
         meter.reads(&location);
         let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(&rule.table) };
-        let mut planning = (&self.catalog, &Ticket::Scan(scan), caller, meter);
+        let mut planning = (&self.planner, &Ticket::Scan(scan), caller, meter);
         let planned = restart_on_change(
             &mut planning,
-            |(catalog, ticket, caller, meter)| {
+            |(planner, ticket, caller, meter)| {
                 async move {
-                    let open = catalog.open_table(&ticket.request().url, caller, meter).await?;
-                    let plan = catalog.plan_table(&open, ticket, Purpose::Describe).await?;
+                    let open = planner.open_table(&ticket.request().url, caller, meter).await?;
+                    let plan = planner.plan_table(&open, ticket, Purpose::Describe).await?;
                     // A single object has no listing that reports its version, so confirm the version with the store.
-                    if plan.snapshot.is_one_object && catalog.is_unconfirmed(&plan, since) {
-                        catalog.confirm(&plan, since, meter).await?;
+                    if plan.snapshot.is_one_object && planner.is_unconfirmed(&plan, since) {
+                        planner.confirm(&plan, since, meter).await?;
                     }
                     Ok((open, plan))
                 }
@@ -152,7 +152,7 @@ impl Warmer {
         let mut message_bytes = share.as_ref().map_or(0, |share| 4 * share.len());
         let mut chunks = 0;
         let mut listing = Listing { id, location, share, files: Vec::new(), unopened: Vec::new(), left_out_bytes: 0 };
-        for object in self.catalog.newest_first(&open, &plan, &meter).await? {
+        for object in self.planner.newest_first(&open, &plan, &meter).await? {
             let file = self.listed(object, &columns)?;
             message_bytes += file.message_bytes();
             chunks += file.columns.len() * file.row_groups.len();
@@ -183,8 +183,8 @@ impl Warmer {
             url: Arc::clone(&id.url),
             version: id.version.to_string(),
             footer: id.footer,
-            footer_bytes: self.catalog.footers().residency(id).map_or(0, |(bytes, _)| bytes),
-            table: self.catalog.footers().table_of(id),
+            footer_bytes: self.planner.footers().residency(id).map_or(0, |(bytes, _)| bytes),
+            table: self.planner.footers().table_of(id),
             row_groups: row_groups.map(|group| (group.number, group.compressed_bytes)).collect(),
             columns,
         })

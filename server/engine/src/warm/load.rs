@@ -33,7 +33,7 @@ impl Loader<'_> {
     pub(super) fn keep(&self, item: &Item) -> bool {
         let store = &self.warmer.store;
         if item.row_group.is_none() {
-            self.warmer.catalog.footers().adopt_table(&item.object, item.table);
+            self.warmer.planner.footers().adopt_table(&item.object, item.table);
         }
         // The cache protects an entry from eviction by large scans once two different requests have used it. Simulate a second
         // request by inverting the id of the request that loaded the entry.
@@ -46,7 +46,7 @@ impl Loader<'_> {
 
     /// Loads a footer or row group into its assigned cache tiers. Returns whether all of it is there afterwards.
     pub(super) async fn load(&self, item: &Item) -> Result<bool> {
-        let Warmer { catalog, store, .. } = self.warmer;
+        let Warmer { planner, store, .. } = self.warmer;
         let _permit = self.throttle.loads.acquire().await.map_err(|e| Error::internal(e.to_string()))?;
         while store.memory().is_awaited() {
             tokio::time::sleep(MEMORY_PAUSE).await;
@@ -58,7 +58,7 @@ impl Loader<'_> {
         let packed = self.footer(&item.object).await?;
         let Some(row_group) = item.row_group else {
             if is_for_disk {
-                catalog.footers().write_reused(&item.object.url);
+                planner.footers().write_reused(&item.object.url);
             }
             return Ok(self.keep(item));
         };
@@ -79,7 +79,7 @@ impl Loader<'_> {
         let resident: Option<Vec<_>> = store.resident(&group, &columns).into_iter().collect();
         let chunks = match resident {
             Some(chunks) => chunks,
-            None => store.own_chunks(&group, &columns).await.map_err(|error| catalog.invalidate_after(error, &packed))?,
+            None => store.own_chunks(&group, &columns).await.map_err(|error| planner.invalidate_after(error, &packed))?,
         };
         if !self.keep(item) && is_for_disk && !store.keep_on_disk(&group, &columns, &chunks, forget_count).await {
             self.is_disk_refusing.store(true, Ordering::Relaxed);
@@ -91,13 +91,13 @@ impl Loader<'_> {
 
     /// Returns an object's footer from memory, the disk, another node or the store.
     async fn footer(&self, id: &Arc<ObjectId>) -> Result<Arc<PackedFooter>> {
-        let Warmer { catalog, store, .. } = self.warmer;
-        let resident = || catalog.footers().resident_of(&id.url).map(|(footer, _)| footer);
+        let Warmer { planner, store, .. } = self.warmer;
+        let resident = || planner.footers().resident_of(&id.url).map(|(footer, _)| footer);
         let is_listed = |footer: &Arc<PackedFooter>| footer.id.as_ref() == Some(id);
         if let Some(footer) = resident().filter(is_listed) {
             return Ok(footer);
         }
-        let footer = match catalog.sources().object(&id.url, &caller()) {
+        let footer = match planner.sources().object(&id.url, &caller()) {
             Ok(object) => {
                 let of_peers = |query| {
                     if self.turn.leader == self.warmer.cluster().node_id() {
@@ -108,7 +108,7 @@ impl Loader<'_> {
                         store.peers().footer_of_node(&self.turn.leader, &id.url, query)
                     }
                 };
-                Some(catalog.footers().of_version(&object, &id.version.to_string(), of_peers, self.meter).await?)
+                Some(planner.footers().of_version(&object, &id.version.to_string(), of_peers, self.meter).await?)
             }
             // A table from a catalog may be stored outside the configured sources, so load the footer by opening the table's
             // snapshot.
@@ -139,7 +139,7 @@ impl Loader<'_> {
             return Err(Error::invalid("a warm rule's listing has no share"));
         };
         let share = Share { objects, ..empty };
-        self.warmer.catalog.plan_for_peer(&Ticket::Share(share.clone()), &share, &caller(), self.meter).await.map(drop)
+        self.warmer.planner.plan_for_peer(&Ticket::Share(share.clone()), &share, &caller(), self.meter).await.map(drop)
     }
 }
 

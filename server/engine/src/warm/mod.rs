@@ -37,7 +37,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::hold::{Holder, Holding};
 use self::listing::Turn;
-use crate::plan::Catalog;
+use crate::plan::ScanPlanner;
 use crate::store::Store;
 use crate::store::peers::Rate;
 
@@ -90,7 +90,7 @@ enum PeerMessage {
 
 /// Runs the warm rules of a node, and keeps the node's part of their tables cached.
 pub struct Warmer {
-    catalog: Arc<Catalog>,
+    planner: Arc<ScanPlanner>,
     store: Arc<Store>,
     ledger: Arc<Ledger>,
     /// The rules of the configuration file, by name. They take precedence over rules of the same name that users created.
@@ -107,9 +107,9 @@ fn caller() -> Caller {
 }
 
 impl Warmer {
-    pub(crate) fn new(catalog: &Arc<Catalog>, store: &Arc<Store>, ledger: &Arc<Ledger>) -> Arc<Self> {
+    pub(crate) fn new(planner: &Arc<ScanPlanner>, store: &Arc<Store>, ledger: &Arc<Ledger>) -> Arc<Self> {
         Arc::new(Self {
-            catalog: Arc::clone(catalog),
+            planner: Arc::clone(planner),
             store: Arc::clone(store),
             ledger: Arc::clone(ledger),
             configured: watch::Sender::default(),
@@ -242,7 +242,7 @@ impl Warmer {
     }
 
     fn names(&self) -> &Arc<TableRegistry> {
-        self.catalog.tables().names()
+        self.planner.tables().names()
     }
 
     fn cluster(&self) -> &Arc<Cluster> {

@@ -142,7 +142,7 @@ impl Warmer {
         let turn = self.holding(&rule.name).map(|holding| holding.turn()).filter(|turn| turn.rule.table == rule.table);
         match turn.and_then(|turn| turn.listing) {
             Some(listing) => TableDefinition::may_read(&listing.location, caller),
-            None => caller.may_manage() && self.catalog.sources().iter().all(|source| caller.may_read(source.root())),
+            None => caller.may_manage() && self.planner.sources().iter().all(|source| caller.may_read(source.root())),
         }
     }
 

@@ -37,7 +37,7 @@ impl Writer {
             Destination::Scratch(_) => self.existing_table(&as_directory(url), &as_directory(url)).await?,
             Destination::Store(url) => {
                 let directory = as_directory(&url);
-                let root = self.catalog.sources().source_of_directory(&directory)?.root().to_owned();
+                let root = self.planner.sources().source_of_directory(&directory)?.root().to_owned();
                 match self.current_table(&directory).await? {
                     None => self.other_partitions(&directory, &root, caller).await?,
                     table => table,
@@ -56,7 +56,7 @@ impl Writer {
         let table = TableDefinition::new(url, Vec::new(), Vec::new())?.with_folder_time(Some(false)).to_string();
         let mut restarts = 0;
         loop {
-            let read = async { self.catalog.open_table(&table, &reader, &Arc::default()).await?.schema().await };
+            let read = async { self.planner.open_table(&table, &reader, &Arc::default()).await?.schema().await };
             match Box::pin(read).await {
                 Ok((header, schema)) => return Ok(Some(ExistingTable { schema, partitions: header.partitions })),
                 Err(error) if error.kind == ErrorKind::NotFound => return Ok(None),

@@ -12,7 +12,7 @@ use super::{Change, Writer, as_directory};
 
 impl Writer {
     pub(super) async fn delete_in_store(&self, url: &str, is_recursive: bool, change: &mut Option<Change>) -> Result<Deleted> {
-        let sources = self.catalog.sources();
+        let sources = self.planner.sources();
         let directory = as_directory(url);
         let around = sources.source_of_directory(url)?;
         let within = sources.iter().filter(|source| is_recursive && source.root().starts_with(&directory));

@@ -253,7 +253,7 @@ impl Writer {
         let object = self.object(&offer.url)?;
         let meter = Arc::new(ScanMeter::default());
         let tail = self.fetch_footer(offer, whole).await?;
-        let adopted = self.catalog.footers().adopt(&object, offer.version.parse()?, offer.size, tail, &meter).await?;
+        let adopted = self.planner.footers().adopt(&object, offer.version.parse()?, offer.size, tail, &meter).await?;
         let Some(footer) = adopted else { return Ok(()) };
         let footer = footer.open().await?;
         let cluster = self.peers.cluster();

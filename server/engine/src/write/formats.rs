@@ -19,7 +19,7 @@ impl Writer {
         let mut listings = Vec::new();
         for (slash, _) in directory.match_indices('/') {
             let above = &directory[..=slash];
-            if self.catalog.sources().iter().any(|source| above.starts_with(source.root())) {
+            if self.planner.sources().iter().any(|source| above.starts_with(source.root())) {
                 listings.extend(METADATA_DIRECTORIES.map(|(name, limit)| (format!("{above}{name}"), limit)));
             }
         }
@@ -31,7 +31,7 @@ impl Writer {
     }
 
     async fn check_no_metadata(&self, url: &str, directory: &str, limit: usize) -> Result<()> {
-        match self.catalog.sources().objects_below(directory, limit).await {
+        match self.planner.sources().objects_below(directory, limit).await {
             Ok(objects) => {
                 // This may be an ordinary directory that happens to be called `metadata`, and that contains whole tables.
                 // Ignore the files of those nested tables, which say nothing about the parent directory.

@@ -55,7 +55,7 @@ use self::fill::Offers;
 pub(crate) use self::fill::{Change, MissedChanges, Notice, OBJECTS_VERSION};
 use self::layout::WriteLayout;
 pub use self::to_store::OTHER_EXTENSIONS;
-use crate::plan::{Catalog, task_panicked};
+use crate::plan::{ScanPlanner, task_panicked};
 use crate::store::Store;
 use crate::store::peers::PeerPool;
 
@@ -75,7 +75,7 @@ pub struct WriteConfig {
 }
 
 pub struct Writer {
-    catalog: Arc<Catalog>,
+    planner: Arc<ScanPlanner>,
     store: Arc<Store>,
     peers: Arc<PeerPool>,
     /// The configuration and the runtime for writes. The writable prefixes are canonical, and end in `/`.
@@ -104,9 +104,9 @@ enum Destination<'a> {
 }
 
 impl Writer {
-    pub fn new(catalog: &Arc<Catalog>, store: &Arc<Store>, peers: &Arc<PeerPool>, metrics: &Arc<Metrics>) -> Arc<Self> {
+    pub fn new(planner: &Arc<ScanPlanner>, store: &Arc<Store>, peers: &Arc<PeerPool>, metrics: &Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
-            catalog: Arc::clone(catalog),
+            planner: Arc::clone(planner),
             store: Arc::clone(store),
             peers: Arc::clone(peers),
             config: OnceLock::new(),
@@ -129,13 +129,13 @@ impl Writer {
             if is_glob(prefix) {
                 return Err(refused("it has to be a plain prefix, without wildcards"));
             }
-            self.catalog.sources().source_of_directory(prefix).map_err(|error| refused(&error.message))?;
+            self.planner.sources().source_of_directory(prefix).map_err(|error| refused(&error.message))?;
         }
         self.config.set((config, runtime)).map_err(|_| Error::internal("the writer is configured twice"))
     }
 
     pub fn is_enabled(&self) -> bool {
-        !self.writable().is_empty() || self.catalog.sources().scratch().is_some()
+        !self.writable().is_empty() || self.planner.sources().scratch().is_some()
     }
 
     /// Cancels all puts, and waits for their aborts and for the commits that have begun.
@@ -202,7 +202,7 @@ impl Writer {
         // Reject a scratch dataset that has the name of a discovered table. It would shadow that table in every statement,
         // including in views that were granted to other users.
         if let Some(name) = url.strip_prefix(SCRATCH_ROOT).filter(|name| flightcache_table::is_table_name(name, &call.caller))
-            && self.catalog.tables().names().is_discovered(&name.to_lowercase(), &call.caller)
+            && self.planner.tables().names().is_discovered(&name.to_lowercase(), &call.caller)
         {
             return Err(Error::invalid(format!("{url} would hide a table that was discovered in a source: choose another name")));
         }
@@ -229,7 +229,7 @@ impl Writer {
             return Err(Error::new(ErrorKind::Unsupported, format!("this server is read only; {flag} turns writing on")));
         }
         let denied = |message: &str| caller.denied(url, message);
-        let sources = self.catalog.sources();
+        let sources = self.planner.sources();
         if is_scratch {
             let off = || denied("scratch datasets are off on this server; --scratch-capacity turns them on");
             let scratch = sources.scratch().ok_or_else(off)?;

@@ -230,17 +230,17 @@ impl Writer {
 
     /// Returns the table in a directory from a new listing, regardless of its source's freshness.
     pub(super) async fn current_table(&self, directory: &str) -> Result<Option<ExistingTable>> {
-        self.catalog.tables().invalidate(directory);
+        self.planner.tables().invalidate(directory);
         self.existing_table(directory, directory).await
     }
 
     pub(super) async fn has_data(&self, directory: &str) -> Result<bool> {
-        Ok(self.catalog.sources().objects_below(directory, PROBED_KEYS).await?.iter().any(|(_, size)| *size > 0))
+        Ok(self.planner.sources().objects_below(directory, PROBED_KEYS).await?.iter().any(|(_, size)| *size > 0))
     }
 
     /// Returns the object at a URL without checking rights. The caller must have checked them.
     pub(super) fn object(&self, url: &str) -> Result<ObjectRef> {
-        self.catalog.sources().object(url, &Caller::everybody())
+        self.planner.sources().object(url, &Caller::everybody())
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) struct Definitions {
 
 impl Definitions {
     pub(crate) fn new(engine: Arc<Engine>, planner: Arc<Planner>, io: IoHandle) -> Self {
-        let tables = Arc::clone(engine.catalog().tables().names());
+        let tables = Arc::clone(engine.planner().tables().names());
         let replication = Replication { engine: Arc::clone(&engine), tables: Arc::clone(&tables) };
         Self { engine, tables, planner, replication, io }
     }
@@ -89,7 +89,7 @@ impl Definitions {
         }
         self.check_undeclared(change, caller)?;
         if let NameChange::Create { definition: Definition::Table(url, _), .. } = change {
-            self.engine.catalog().tables().resolve(url, caller)?;
+            self.engine.planner().tables().resolve(url, caller)?;
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ impl Definitions {
             return Err(caller.denied("", message));
         }
         caller.check_manage_all(
-            self.engine.catalog().sources().iter().map(|source| source.root()).filter(|root| *root != SCRATCH_ROOT),
+            self.engine.planner().sources().iter().map(|source| source.root()).filter(|root| *root != SCRATCH_ROOT),
         )
     }
 
@@ -211,7 +211,7 @@ impl Definitions {
     /// is either an automatically discovered table, or one that an administrator defined with the same name in another letter
     /// case.
     async fn would_hide(&self, name: &str, caller: &Caller) -> bool {
-        let sources = self.engine.catalog().sources();
+        let sources = self.engine.planner().sources();
         let everybody = caller.unrestricted();
         if caller.may_manage() && sources.iter().all(|source| source.root() == SCRATCH_ROOT || caller.may_read(source.root())) {
             return false;

@@ -35,7 +35,7 @@ impl ExternalCatalogs {
 
     /// Returns the names of the configured catalogs. Does no I/O.
     pub fn names(&self) -> Vec<String> {
-        self.engine.catalog().tables().catalogs().names()
+        self.engine.planner().tables().catalogs().names()
     }
 
     /// Returns a table's name in its catalog and the table's location, or `None` if the catalog has no such table.
@@ -46,7 +46,7 @@ impl ExternalCatalogs {
             let name = CatalogTableName { catalog: catalog.to_owned(), namespace, table: table.to_owned() };
             let Self { engine, caller, .. } = self.clone();
             let asked = name.clone();
-            let loading = self.io.spawn(async move { engine.catalog().tables().catalogs().load(&asked, &caller).await });
+            let loading = self.io.spawn(async move { engine.planner().tables().catalogs().load(&asked, &caller).await });
             let loaded =
                 AbortOnDropHandle::new(loading).await.map_err(|_| Error::internal("loading a catalog's table panicked"))?;
             match loaded {
@@ -69,7 +69,7 @@ impl ExternalCatalogs {
             return Vec::new();
         }
         let Self { engine, caller, .. } = self.clone();
-        let listing = async move { engine.catalog().tables().catalogs().list(&caller, wait.min(MAX_LISTING_WAIT)).await };
+        let listing = async move { engine.planner().tables().catalogs().list(&caller, wait.min(MAX_LISTING_WAIT)).await };
         AbortOnDropHandle::new(self.io.spawn(listing)).await.unwrap_or_default()
     }
 

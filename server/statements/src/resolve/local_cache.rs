@@ -84,7 +84,7 @@ impl LocalCache {
     }
 
     pub(crate) fn tables(&self) -> &flightcache_table::Tables {
-        self.engine.catalog().tables()
+        self.engine.planner().tables()
     }
 
     pub(super) fn external_catalogs(&self) -> ExternalCatalogs {
@@ -116,7 +116,7 @@ impl LocalCache {
     /// statement revalidates them with the store.
     pub(crate) fn invalidate(&self) {
         let lookups = std::mem::take(&mut *self.lookups());
-        flightcache_guard::exempt(|| self.engine.catalog().invalidate_objects(lookups.object_urls().map(|url| &**url)));
+        flightcache_guard::exempt(|| self.engine.planner().invalidate_objects(lookups.object_urls().map(|url| &**url)));
     }
 
     /// Checks before a scan that its files have not been overwritten, and fails with `Changed` if they have. Without this check,
@@ -135,7 +135,7 @@ impl LocalCache {
                 return Ok(());
             }
             let Some(table) = self.lookups().with_objects(&scan.url, objects) else { return Ok(()) };
-            let plan = match self.engine.catalog().plan_to_confirm(&open, &table, scan, objects, since).await {
+            let plan = match self.engine.planner().plan_to_confirm(&open, &table, scan, objects, since).await {
                 Err(error) if error.kind == ErrorKind::Changed => return Err(error),
                 // Any other error is left for the scan itself to report.
                 Err(_) => return Ok(()),
@@ -160,7 +160,7 @@ impl LocalCache {
     /// Corrects the partition column types of a large directory, which were inferred from a sample, if a file in `read` has
     /// values that do not fit. Returns whether the types changed.
     pub(crate) async fn fit_key_types(&self, open: &OpenTable, read: &NeededFiles) -> Result<bool> {
-        self.at_io(self.engine.catalog().fit_key_types(open, read)).await
+        self.at_io(self.engine.planner().fit_key_types(open, read)).await
     }
 
     pub(crate) async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
@@ -170,10 +170,10 @@ impl LocalCache {
         let text = self.pinned.as_deref().unwrap_or(url);
         // Always require the latest state of a scratch dataset, because checking it needs no I/O.
         let arrived_at = if text.contains(SCRATCH_ROOT) { Instant::now() } else { self.arrived_at };
-        let catalog = self.engine.catalog();
+        let planner = self.engine.planner();
         let open = match Snapshots::of(&self.caller) {
-            Some(snapshots) => self.at_io(snapshots.open(catalog, text, arrived_at, &self.caller, &self.meter).boxed()).await?,
-            None => self.at_io(catalog.open_table_since(text, arrived_at, &self.caller, &self.meter)).await?,
+            Some(snapshots) => self.at_io(snapshots.open(planner, text, arrived_at, &self.caller, &self.meter).boxed()).await?,
+            None => self.at_io(planner.open_table_since(text, arrived_at, &self.caller, &self.meter)).await?,
         };
         Ok(self.lookups().add_open(url, open))
     }
@@ -183,7 +183,7 @@ impl LocalCache {
             return Ok(self.snapshot_of(table));
         }
         let open = self.open(url).await?;
-        let catalog = self.engine.catalog();
+        let planner = self.engine.planner();
         let unreadable = |error: DataFusionError| Error::internal(error.strip_backtrace());
         let need = self.files.need(url, &open);
         let definition = open.table().definition();
@@ -192,7 +192,7 @@ impl LocalCache {
         // load the metadata of all files now.
         let is_like_url =
             part == TablePart::Schema && definition.full_schema && !definition.is_declared() && !open.table().is_versioned();
-        let whole = if is_like_url { catalog.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
+        let whole = if is_like_url { planner.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
         let (table, is_whole) = match (&need, part) {
             _ if let Some(whole) = whole => (whole, true),
             (Need::Files(NeededFiles::All), part) => match Described::of_part(Some(part), &open).await? {
@@ -203,17 +203,17 @@ impl LocalCache {
                     let partitions = open.table().listed_partitions().filter(|_| definition.is_declared());
                     return Ok(if let Some(partitions) = partitions { table.partitioned_by(partitions) } else { table });
                 }
-                what => (catalog.description(&open, what.clone(), &self.meter).await?, matches!(what, Described::Objects(_))),
+                what => (planner.description(&open, what.clone(), &self.meter).await?, matches!(what, Described::Objects(_))),
             },
-            (Need::Files(needed), _) => (catalog.describe_needed(&open, needed, &self.meter).await?, true),
+            (Need::Files(needed), _) => (planner.describe_needed(&open, needed, &self.meter).await?, true),
             (Need::PerScan, TablePart::Scan { predicate, .. }) => {
-                let table = catalog.describe_needed(&open, &matching(predicate), &self.meter).await?;
+                let table = planner.describe_needed(&open, &matching(predicate), &self.meter).await?;
                 if self.lookups().has_other_columns(url, table.table_schema()) {
                     self.files.ask_for_all();
                 }
                 (table, false)
             }
-            (Need::PerScan, _) => (catalog.describe_needed(&open, &NeededFiles::NONE, &self.meter).await?, false),
+            (Need::PerScan, _) => (planner.describe_needed(&open, &NeededFiles::NONE, &self.meter).await?, false),
         };
         if let Some(table) = self.files.with_stand_ins(url, table.table_schema()).filter(|_| need != Need::ALL) {
             return table.map_err(unreadable);
@@ -225,7 +225,7 @@ impl LocalCache {
         let open = self.open(url).await?;
         self.add_description(
             url,
-            self.engine.catalog().description(&open, Described::Objects(Some(rows)), &self.meter).await?,
+            self.engine.planner().description(&open, Described::Objects(Some(rows)), &self.meter).await?,
             false,
         )
     }
@@ -245,7 +245,7 @@ impl LocalCache {
     }
 
     async fn info(&self, open: &OpenTable, what: Described) -> Result<TableInfo> {
-        let (mut table, mut more) = self.engine.catalog().describe(open, what, &self.meter).await?;
+        let (mut table, mut more) = self.engine.planner().describe(open, what, &self.meter).await?;
         while let Some(more) = more.try_next().await? {
             table.extend(more);
         }
@@ -255,13 +255,13 @@ impl LocalCache {
     /// Plans the scan of the row groups in `share`, using the table metadata that the statement has already loaded. If the
     /// statement was planned on another node, there is no such metadata, and the scan is planned like a client's Flight ticket.
     async fn plan(&self, share: Share, typed: Option<TypedPredicate>, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
-        let catalog = self.engine.catalog();
+        let planner = self.engine.planner();
         let Some(table) = self.lookups().covering(&share) else {
             let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);
-            return catalog.plan(&Ticket::Share(Share { scan, ..share }), &self.caller, meter).await;
+            return planner.plan(&Ticket::Share(Share { scan, ..share }), &self.caller, meter).await;
         };
         let bound = self.bound(&table, &share.scan, typed)?;
-        catalog.plan_described(&table, &bound, share, meter).await
+        planner.plan_described(&table, &bound, share, meter).await
     }
 
     fn bound(
@@ -273,7 +273,7 @@ impl LocalCache {
         if let Some(bound) = self.lookups().bound(table, request, typed.as_ref()) {
             return Ok(bound);
         }
-        let bound = Arc::new(self.engine.catalog().bind_typed(table, request.clone(), typed.map(Arc::new))?);
+        let bound = Arc::new(self.engine.planner().bind_typed(table, request.clone(), typed.map(Arc::new))?);
         // Several partitions may build this scan plan concurrently. All of them use the plan that was cached first, so that the
         // statement's filter is recorded only once.
         let mut lookups = self.lookups();
@@ -316,7 +316,7 @@ impl std::fmt::Debug for LocalStatistics {
 impl StatisticsSource for LocalStatistics {
     fn columns<'a>(&'a self, columns: &'a [usize]) -> BoxFuture<'a, Result<Vec<Arc<ColumnArrays>>>> {
         let Self { cache, table } = self;
-        cache.at_io(cache.engine.catalog().column_statistics(table, columns, &cache.meter)).boxed()
+        cache.at_io(cache.engine.planner().column_statistics(table, columns, &cache.meter)).boxed()
     }
 }
 
@@ -350,7 +350,7 @@ impl Cache for LocalCache {
         let url = url.to_owned();
         async move {
             let open = cache.open(&url).await?;
-            cache.at_io(cache.engine.catalog().rows_by_partition(&open, &columns, predicate)).await
+            cache.at_io(cache.engine.planner().rows_by_partition(&open, &columns, predicate)).await
         }
         .boxed()
     }
@@ -371,7 +371,7 @@ impl Cache for LocalCache {
         let cache = self.clone();
         let url = url.to_owned();
         let column = column.to_owned();
-        async move { cache.at_io(cache.engine.catalog().bounds(&url, &column, &cache.caller)).await }.boxed()
+        async move { cache.at_io(cache.engine.planner().bounds(&url, &column, &cache.caller)).await }.boxed()
     }
 
     fn read(&self, share: Share, figures: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {

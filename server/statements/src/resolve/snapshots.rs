@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, Weak};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::{Catalog, OpenTable};
+use flightcache_engine::plan::{OpenTable, ScanPlanner};
 use flightcache_guard::exempt;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{KeptTable, NamedDefinition, ViewDefinition};
@@ -111,7 +111,7 @@ impl Snapshots {
     /// Opens a table at the snapshot that the transaction has retained. Must run exempt from the statement's resource limits.
     pub(crate) async fn open(
         &self,
-        catalog: &Arc<Catalog>,
+        planner: &Arc<ScanPlanner>,
         text: &str,
         arrived_at: Instant,
         caller: &Caller,
@@ -119,12 +119,12 @@ impl Snapshots {
     ) -> Result<OpenTable> {
         let known = lock(&self.kept).table(text, meter.number());
         if let Some(table) = known {
-            return catalog.reopen_table(table, arrived_at, caller, meter).await;
+            return planner.reopen_table(table, arrived_at, caller, meter).await;
         }
-        let open = catalog.open_table_since(text, arrived_at, caller, meter).await?;
+        let open = planner.open_table_since(text, arrived_at, caller, meter).await?;
         let key = open.table().definition().to_string();
         let Some(table) = self.keep(text, &key, open.keep().await?, meter.number())? else { return Ok(open) };
-        catalog.reopen_table(table, arrived_at, caller, meter).await
+        planner.reopen_table(table, arrived_at, caller, meter).await
     }
 
     /// Retains a table snapshot for the transaction, and returns the snapshot to use. If the same table was already retained

@@ -76,7 +76,7 @@ impl Runner {
     pub(crate) async fn run(self: &Arc<Self>, request: StatementRequest, has_all_files: bool) -> Result<Started> {
         let StatementRequest { handle, caller, meter, .. } = &request;
         let arrival = self.arrivals.take(handle);
-        self.engine.catalog().tables().names().catch_up().await;
+        self.engine.planner().tables().names().catch_up().await;
         let (schema_sender, mut schema) = oneshot::channel();
         let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
         meter.charge_to(self.engine.ledger(), caller, None);

@@ -102,7 +102,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(engine: Arc<Engine>, runner: Arc<Runner>) -> Self {
-        let tables = Arc::clone(engine.catalog().tables().names());
+        let tables = Arc::clone(engine.planner().tables().names());
         Self { engine, tables, runner, completed: Mutex::new(LruCache::new(MAX_TICKETS)) }
     }
 

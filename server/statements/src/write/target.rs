@@ -117,7 +117,7 @@ impl Writer {
 
     /// Returns the columns of a table that the caller may write. The caller needs no right to read the table.
     async fn columns_to_write(&self, table: &str, meter: &Arc<ScanMeter>) -> Result<SchemaRef> {
-        let open = self.engine.catalog().open_table(table, &Caller::everybody(), meter).await?;
+        let open = self.engine.planner().open_table(table, &Caller::everybody(), meter).await?;
         let url = open.table().definition().url();
         let refused = |reason: &str| Error::new(ErrorKind::Unsupported, format!("{url}: rows cannot be added to {reason}"));
         if open.table().is_versioned() {

@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{FooterCache, ObjectSize, PackedFooter, PeerFooter, PeerFooterQuery, PeerFooterRead, ReadAlong, ResidentFooter};
-use crate::plan::Catalog;
+use crate::plan::ScanPlanner;
 
 /// The version of the messages.
 const FORMAT: u32 = 1;
@@ -135,7 +135,7 @@ fn parse(response: &Bytes, sent_at: Instant, meter: &ScanMeter) -> Option<Result
     Some(Ok((PeerFooter { version: head.version.parse().ok()?, size: head.size, tail, confirmed_at }, head.table, along)))
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Builds the response to another node's request for a footer. That node has already checked the user's permissions.
     /// `whole` returns the object's bytes if they should be sent with the footer.
     pub(crate) async fn footer_for_peer(

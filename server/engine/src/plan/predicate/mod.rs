@@ -45,7 +45,7 @@ use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 
 pub(crate) use self::conjunct::Conjunct;
 use self::conjunct::referenced_columns;
-pub(crate) use self::planner::{Planner, on_deep_stack};
+pub(crate) use self::planner::{FilterPlanner, on_deep_stack};
 use self::planner::{check_size, read_parts};
 pub(super) use self::pruning::{NanMatches, Pruning};
 pub(crate) use self::shape::ConjunctShape;
@@ -87,7 +87,7 @@ pub(crate) struct Predicate {
 /// Binds expressions to a table.
 #[derive(Clone, Copy)]
 struct Binder<'a> {
-    planner: &'a Planner,
+    planner: &'a FilterPlanner,
     table: &'a SchemaRef,
     /// The value of `now()` for the whole scan, in microseconds since 1970.
     asked_at_us: i64,
@@ -167,7 +167,7 @@ impl Predicate {
     }
 
     /// Parses a SQL boolean expression over `columns`, and adds the nested fields that it tests to `columns`.
-    pub(crate) fn parse(planner: &Planner, sql: &str, columns: &mut FieldColumns, asked_at_us: i64) -> Result<Self> {
+    pub(crate) fn parse(planner: &FilterPlanner, sql: &str, columns: &mut FieldColumns, asked_at_us: i64) -> Result<Self> {
         let table = &columns.table();
         let operators = check_size(sql)?;
         let is_deep = operators > SHALLOW_OPERATORS;
@@ -183,7 +183,7 @@ impl Predicate {
 
     /// Like `parse`, for a `flightcache.v1.Predicate`. Uses `typed` if it is given, and otherwise decodes `bytes`.
     pub(crate) fn read(
-        planner: &Planner,
+        planner: &FilterPlanner,
         bytes: &[u8],
         typed: Option<&TypedPredicate>,
         columns: &mut FieldColumns,
@@ -217,7 +217,12 @@ impl Predicate {
     }
 
     /// Returns the conjuncts of a request's filter and predicate that can be bound to these columns alone.
-    pub(super) fn conjuncts_over(planner: &Planner, request: &ScanRequest, columns: &SchemaRef, asked_at_us: i64) -> Vec<Self> {
+    pub(super) fn conjuncts_over(
+        planner: &FilterPlanner,
+        request: &ScanRequest,
+        columns: &SchemaRef,
+        asked_at_us: i64,
+    ) -> Vec<Self> {
         let (exact, hints) = request.predicate.as_deref().and_then(|bytes| read_parts(bytes, None).ok()).unwrap_or_default();
         let text = request.filter.as_deref().and_then(|sql| Some((sql, check_size(sql).ok()?)));
         let needs_guard = text.is_some_and(|(sql, operators)| may_be_open_ended(sql, operators))

@@ -38,14 +38,14 @@ const MAX_ITEM_OPERATORS: usize = 16;
 const STACK_BYTES: usize = 16 << 20;
 
 /// Parses and simplifies filter expressions, using `DataFusion`'s functions and rewrite rules.
-pub(crate) struct Planner {
+pub(crate) struct FilterPlanner {
     state: Opaque<SessionState>,
     /// A session with the default behavior of `DataFusion`, without this server's overrides in `state`. It is used for
     /// serialized predicates, so that they mean the same here as in the client.
     plain: Opaque<SessionState>,
 }
 
-impl Default for Planner {
+impl Default for FilterPlanner {
     fn default() -> Self {
         let state = flightcache_pipeline::session(Profile::Filter, SessionConfig::new(), Arc::default());
         Self {
@@ -55,7 +55,7 @@ impl Default for Planner {
     }
 }
 
-impl Planner {
+impl FilterPlanner {
     /// Resolves the column names in a SQL expression. An unquoted name is matched case-insensitively, provided that the match
     /// is unique.
     pub(super) fn logical(&self, mut expr: SqlExpr, schema: &DFSchema) -> Result<Expr, DataFusionError> {

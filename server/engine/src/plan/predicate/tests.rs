@@ -15,7 +15,7 @@ fn table() -> SchemaRef {
 }
 
 fn parse(sql: &str) -> Result<Predicate> {
-    Predicate::parse(&Planner::default(), sql, &mut FieldColumns::new(&table()), 1_800_000_000_000_000)
+    Predicate::parse(&FilterPlanner::default(), sql, &mut FieldColumns::new(&table()), 1_800_000_000_000_000)
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn literals_of_any_text_type_are_compared_with_the_column_as_it_is() {
         ] {
             let written = flightcache_datafusion::predicate::write([&filter], [], &table).flatten().unwrap();
             let read = Predicate::read(
-                &Planner::default(),
+                &FilterPlanner::default(),
                 &prost::Message::encode_to_vec(&written),
                 None,
                 &mut FieldColumns::new(&table),

@@ -1,10 +1,10 @@
 //! Handles objects that are overwritten or deleted after a scan was planned.
 //!
-//! 1. The read that detects the change fails. [`Catalog::invalidate_after`] drops the object's cached data, and turns the error
-//!    into `Changed`.
+//! 1. The read that detects the change fails. [`ScanPlanner::invalidate_after`] drops the object's cached data, and turns the
+//!    error into `Changed`.
 //! 2. [`restart_on_change`] restarts the work, unless that would repeat or contradict rows that were already sent.
-//! 3. [`Catalog::confirm`] makes such failures rare: if a scan will need the store, it confirms the versions before the first row
-//!    is sent.
+//! 3. [`ScanPlanner::confirm`] makes such failures rare: if a scan will need the store, it confirms the versions before the
+//!    first row is sent.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::packed::FooterSummary;
 use super::{ObjectPlan, ScanPlan};
 
@@ -31,7 +31,7 @@ pub async fn restart_on_change<S: Send, T>(
     crate::restart::on_change(state, attempt, may_restart).await
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Handles a failed read of an object's data by invalidating any cached metadata that the failure shows to be outdated.
     /// Returns the error to report.
     ///

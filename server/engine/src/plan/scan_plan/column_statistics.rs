@@ -13,7 +13,7 @@ use flightcache_proto::{Error, Result};
 use flightcache_table::{FEW_FILES, FOOTERS_AT_A_TIME};
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::describe::ObjectDescription;
 use super::TableDescription;
 use super::held_footers::DescribedId;
@@ -29,7 +29,7 @@ pub(super) struct CachedColumn {
     arrays: Arc<ColumnArrays>,
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Returns the statistics of `columns` of a described table, in the same order.
     #[doc(hidden)]
     pub async fn column_statistics(
@@ -163,14 +163,14 @@ mod tests {
         /// the number of footers that were parsed.
         async fn statement(&self, column: usize) -> (Vec<i64>, usize) {
             PARSED.set(0);
-            let catalog = self.engine.catalog();
+            let planner = self.engine.planner();
             let meter = &Arc::default();
-            let open = catalog.open_table(URL, &Caller::everybody(), meter).await.unwrap();
-            let table = catalog.description(&open, Described::Objects(None), meter).await.unwrap();
-            let arrays = catalog.column_statistics(&table, &[column], meter).await.unwrap().remove(0);
+            let open = planner.open_table(URL, &Caller::everybody(), meter).await.unwrap();
+            let table = planner.description(&open, Described::Objects(None), meter).await.unwrap();
+            let arrays = planner.column_statistics(&table, &[column], meter).await.unwrap().remove(0);
             let last = Arc::clone(table.snapshot().objects().last().unwrap().0);
             let scan = ScanRequest { filter: Some(format!("c{column} > -{}", meter.number())), ..ScanRequest::new(URL) };
-            catalog.plan_to_confirm(&open, &table, scan, &[last], Instant::now()).await.unwrap();
+            planner.plan_to_confirm(&open, &table, scan, &[last], Instant::now()).await.unwrap();
             let greatest = |at| match arrays.get(at).max_value {
                 Precision::Exact(value) => i64::try_from(value).unwrap(),
                 other => panic!("{other}"),

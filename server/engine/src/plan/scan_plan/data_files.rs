@@ -10,7 +10,7 @@ use flightcache_table::{ColumnMapper, ColumnSource, DataFile, DataFileReader, Fi
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::footer::Footer;
 use super::footer_reads::FooterReads;
 
@@ -19,17 +19,17 @@ pub(crate) type ColumnDecoder =
     Box<dyn Fn(Arc<Footer>, u32, Vec<usize>, Arc<ScanMeter>) -> BoxStream<'static, Result<(usize, Vec<ArrayRef>)>> + Send + Sync>;
 
 pub(super) struct CachedDataFiles {
-    pub(super) catalog: Arc<Catalog>,
+    pub(super) planner: Arc<ScanPlanner>,
     pub(super) meter: Arc<ScanMeter>,
 }
 
 impl DataFileReader for CachedDataFiles {
     fn rows(&self, file: DataFile, mapper: ColumnMapper, role: FileRole) -> BoxStream<'static, Result<RecordBatch>> {
-        let catalog = Arc::clone(&self.catalog);
+        let planner = Arc::clone(&self.planner);
         let meter = Arc::clone(&self.meter);
         let batches = async_stream::try_stream! {
             let of_file = |error: Error| Error::new(error.kind, format!("{}: {}", file.object.url(), error.message));
-            let footers = FooterReads::new(&catalog, &meter);
+            let footers = FooterReads::new(&planner, &meter);
             let planned = footers.footer(&file, false).await?;
             if let Some(name) = mapper.first_missing(&planned.head).filter(|_| role != FileRole::Data) {
                 Err(of_file(Error::new(ErrorKind::Corrupt, format!("it lacks the column {name:?}"))))?;
@@ -38,11 +38,11 @@ impl DataFileReader for CachedDataFiles {
             let mut columns: Vec<usize> = sources.iter().filter_map(ColumnSource::file_column).collect();
             columns.sort_unstable();
             columns.dedup();
-            let footer = catalog.open(&planned, &meter).await?;
-            let decode = catalog.decoder.get().ok_or_else(|| Error::internal("no column decoder is registered"))?;
+            let footer = planner.open(&planned, &meter).await?;
+            let decode = planner.decoder.get().ok_or_else(|| Error::internal("no column decoder is registered"))?;
             for row_group in (0..footer.metadata.num_row_groups() as u32).filter(|&group| footer.row_group_rows(group) > 0) {
                 let mut parts = decode(Arc::clone(&footer), row_group, columns.clone(), Arc::clone(&meter));
-                while let Some((rows, arrays)) = parts.try_next().await.map_err(|error| catalog.invalidate_after(error, &planned))? {
+                while let Some((rows, arrays)) = parts.try_next().await.map_err(|error| planner.invalidate_after(error, &planned))? {
                     let read = |column: usize| Ok(Arc::clone(&arrays[columns.partition_point(|&other| other < column)]));
                     let values = sources.iter().map(|source| source.values(rows, read)).collect::<Result<_>>().map_err(of_file)?;
                     let options = RecordBatchOptions::new().with_row_count(Some(rows));
@@ -55,11 +55,11 @@ impl DataFileReader for CachedDataFiles {
     }
 
     fn invalidate_table(&self, location: &str) {
-        self.catalog.tables.invalidate(location);
+        self.planner.tables.invalidate(location);
     }
 
     fn invalidate_files(&self, location: &str) {
-        self.catalog.tables.changes().record(location, flightcache_object::Demand::Drop);
-        self.catalog.footers.remove_if(|url| url.starts_with(location));
+        self.planner.tables.changes().record(location, flightcache_object::Demand::Drop);
+        self.planner.footers.remove_if(|url| url.starts_with(location));
     }
 }

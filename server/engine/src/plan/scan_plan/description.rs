@@ -21,7 +21,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::candidates::FileCandidates;
 use super::super::plan_cache::{PlanKind, plan_bytes};
 use super::held_footers::DescribedId;
@@ -201,7 +201,7 @@ pub(in super::super) fn fingerprint(plan: &ScanPlan) -> Option<u128> {
     Some(hasher.digest128())
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Binds a request's columns, predicate and aggregation to a table. The returned plan has no objects, and serves as a
     /// template for all parts of the scan.
     pub fn bind_to(&self, table: &TableDescription, request: ScanRequest) -> Result<ScanPlan> {
@@ -222,7 +222,7 @@ impl Catalog {
     }
 
     /// Plans one part of a scan from a table description, which must [cover](TableDescription::covers) that part. `bound` is
-    /// the result of [`Catalog::bind_to`]. The plan keeps its footers in memory, so the part should have few objects.
+    /// the result of [`ScanPlanner::bind_to`]. The plan keeps its footers in memory, so the part should have few objects.
     pub async fn plan_described(
         self: &Arc<Self>,
         table: &TableDescription,

@@ -26,7 +26,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::describe::{Described, ObjectDescription};
 use super::column_statistics::CachedColumn;
 use super::description::{Lineage, TableDescription, fingerprint, object_bytes};
@@ -218,7 +218,7 @@ impl DescriptionCache {
     }
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Describes the objects of an open table.
     pub async fn description(
         self: &Arc<Self>,

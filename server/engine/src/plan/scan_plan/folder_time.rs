@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flightcache_proto::{Error, ErrorKind, Result, Ticket};
 use flightcache_table::{FOLDER_TIME, Table, Wanted, is_folder_time};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::planning::Planning;
 use super::{OpenTable, ScanPlan};
 
@@ -23,7 +23,7 @@ impl OpenTable {
     }
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Plans a scan that reads the table's hidden `folder_time`, and returns `None` for any other scan.
     ///
     /// A scan without a list of columns returns only the visible columns.

@@ -14,7 +14,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::packed::PackedFooter;
 use super::data_files::CachedDataFiles;
 use super::footer_ref::FooterRef;
@@ -22,7 +22,7 @@ use super::footer_ref::FooterRef;
 const PARQUET_MAGIC: &[u8] = b"PAR1";
 
 pub(super) struct FooterReads {
-    pub(super) catalog: Arc<Catalog>,
+    pub(super) planner: Arc<ScanPlanner>,
     meter: Arc<ScanMeter>,
     /// The objects that the ticket of a partial scan names, keyed by URL.
     shares: HashMap<String, ObjectShare>,
@@ -44,13 +44,13 @@ pub(super) struct FooterReads {
 }
 
 impl FooterReads {
-    pub(super) fn new(catalog: &Arc<Catalog>, meter: &Arc<ScanMeter>) -> Self {
+    pub(super) fn new(planner: &Arc<ScanPlanner>, meter: &Arc<ScanMeter>) -> Self {
         Self {
-            catalog: Arc::clone(catalog),
+            planner: Arc::clone(planner),
             meter: Arc::clone(meter),
             shares: HashMap::new(),
             is_for_peer: false,
-            has_older_nodes: catalog.peers.has_older_nodes(),
+            has_older_nodes: planner.peers.has_older_nodes(),
             arrived_at: Instant::now(),
             kept: None,
             asked: None,
@@ -66,12 +66,12 @@ impl FooterReads {
 
     /// Returns a reader for another table of the same request and transaction.
     pub(super) fn for_same_request(&self) -> Self {
-        Self { kept: self.kept.clone(), ..Self::new(&self.catalog, &self.meter).since(self.arrived_at) }
+        Self { kept: self.kept.clone(), ..Self::new(&self.planner, &self.meter).since(self.arrived_at) }
     }
 
-    pub(super) fn of_share(catalog: &Arc<Catalog>, share: &Share, is_for_peer: bool, meter: &Arc<ScanMeter>) -> Self {
+    pub(super) fn of_share(planner: &Arc<ScanPlanner>, share: &Share, is_for_peer: bool, meter: &Arc<ScanMeter>) -> Self {
         let shares = share.objects.iter().map(|object| (object.url.clone(), object.clone())).collect();
-        Self { shares, is_for_peer, ..Self::new(catalog, meter) }
+        Self { shares, is_for_peer, ..Self::new(planner, meter) }
     }
 
     /// Returns a reference to a file's footer. The reference keeps the footer in memory unless `is_of_many` is set, which
@@ -93,25 +93,25 @@ impl FooterReads {
     }
 
     async fn read(&self, file: &DataFile, is_of_many: bool) -> Result<FooterRef> {
-        let Self { catalog, meter, .. } = self;
+        let Self { planner, meter, .. } = self;
         let object = &file.object;
         let share = self.shares.get(object.url());
-        let of_peers = catalog.footer_of_peers(object, share, meter);
+        let of_peers = planner.footer_of_peers(object, share, meter);
         let asked_at = Instant::now();
         let named = share.and_then(|share| share.version.as_deref());
         let footer = match (named, file.origin) {
-            (Some(version), _) if self.is_for_peer => catalog.footers.of_version(object, version, of_peers, meter).await,
+            (Some(version), _) if self.is_for_peer => planner.footers.of_version(object, version, of_peers, meter).await,
             (None, _) if self.is_for_peer => Err(Error::invalid("a request from a peer must name the object's version")),
             (_, FileOrigin::Metadata { table, .. }) => {
-                catalog.footers.of_table_file(object, file.size, table, named, of_peers, meter).await
+                planner.footers.of_table_file(object, file.size, table, named, of_peers, meter).await
             }
             _ => {
                 let listed = file.listed.as_ref().map(|(version, at)| (version, *at));
-                match catalog.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await {
+                match planner.footers.get_at(object, listed, file.size, self.arrived_at, of_peers, meter).await {
                     // Neither a listing nor the request specifies the object's version, so check whether a user has refreshed
                     // the object since its footer was cached. A specified version is used without this check.
                     Ok(footer) if listed.is_none() && named.is_none() => {
-                        catalog.since_refresh(object, footer, self.arrived_at, meter).await
+                        planner.since_refresh(object, footer, self.arrived_at, meter).await
                     }
                     footer => footer,
                 }
@@ -123,14 +123,14 @@ impl FooterReads {
             (Ok(known), Some(named))
                 if !self.is_for_peer && known.version().is_some_and(|version| version.to_string() != named) =>
             {
-                catalog.footers.confirmed_since(object, None, asked_at, meter).await
+                planner.footers.confirmed_since(object, None, asked_at, meter).await
             }
             (footer, _) => footer,
         };
         let footer = self.found(file, footer, is_of_many)?;
         if let Some(kept) = &self.kept {
             // On a mismatch, invalidate the cached listing, so that a restarted statement does not use it again.
-            kept.check(file, footer.version()).inspect_err(|_| catalog.tables.invalidate(object.url()))?;
+            kept.check(file, footer.version()).inspect_err(|_| planner.tables.invalidate(object.url()))?;
         }
         Ok(footer)
     }
@@ -151,7 +151,7 @@ impl FooterReads {
                 if error.kind == ErrorKind::NotFound
                     && (file.size.is_some() || self.kept.is_some() || self.shares.contains_key(object.url())) =>
             {
-                Err(self.catalog.deleted(object))
+                Err(self.planner.deleted(object))
             }
             footer => Ok(FooterRef::new(&footer?, !is_of_many)),
         }
@@ -181,7 +181,7 @@ impl FooterReader for FooterReads {
             if file.size.is_some_and(|size| size < magic.end) {
                 return Ok(false);
             }
-            let bytes = file.object.ranges(None, std::slice::from_ref(&magic), &self.catalog.limits, &self.meter).await?;
+            let bytes = file.object.ranges(None, std::slice::from_ref(&magic), &self.planner.limits, &self.meter).await?;
             Ok(bytes.get(magic).is_some_and(|bytes| bytes == PARQUET_MAGIC))
         }
         .boxed()
@@ -204,10 +204,10 @@ impl FooterReader for FooterReads {
     }
 
     fn detached(&self) -> Box<dyn FooterReader + Send> {
-        Box::new(Self::new(&self.catalog, &self.meter))
+        Box::new(Self::new(&self.planner, &self.meter))
     }
 
     fn data_files(&self) -> Arc<dyn DataFileReader> {
-        Arc::new(CachedDataFiles { catalog: Arc::clone(&self.catalog), meter: Arc::clone(&self.meter) })
+        Arc::new(CachedDataFiles { planner: Arc::clone(&self.planner), meter: Arc::clone(&self.meter) })
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::footer::Footer;
 use super::super::packed::{FooterSummary, PackedFooter};
 
@@ -78,7 +78,7 @@ impl FooterRef {
     }
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Returns the parsed footer of the version that the plan was made for.
     pub async fn open(self: &Arc<Self>, footer: &FooterRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
         match &footer.held {

@@ -8,7 +8,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, Result};
 use flightcache_tiers::memory::{Cache, CacheKey, Memory, Pinned};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::candidates::FileFacts;
 use super::super::footer::Footer;
 use super::ObjectPlan;
@@ -83,7 +83,7 @@ impl HeldFooters {
     }
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Returns the parsed footer of an object in a table description. The parsed footer is cached only if `is_reused` is set,
     /// which means that it will be needed again soon, for example to scan the file.
     pub(super) async fn held_footer(

@@ -12,7 +12,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use flightcache_proto::{Result, ScanRequest, Ticket};
 use flightcache_table::{FileMatches, PartitionFilter, Wanted};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::partition_filter::RequestFilter;
 use super::super::plan_cache::PlanKind;
 use super::planning::Planning;
@@ -72,7 +72,7 @@ impl NeededFiles {
 
 /// A file filter that keeps a file if any of a statement's scan filters may match it.
 struct AnyFilter<'a> {
-    catalog: &'a Catalog,
+    planner: &'a ScanPlanner,
     filters: &'a BTreeSet<FileFilter>,
     hash: u64,
     asked_at_us: i64,
@@ -86,7 +86,7 @@ impl PartitionFilter for AnyFilter<'_> {
                 FileFilter::Sql(sql) => ScanRequest { filter: Some(sql), ..ScanRequest::new("") },
                 FileFilter::Predicate(bytes) => ScanRequest { predicate: Some(bytes), ..ScanRequest::new("") },
             };
-            let filter = RequestFilter { planner: &self.catalog.planner, request: &request, asked_at_us: self.asked_at_us };
+            let filter = RequestFilter { planner: &self.planner.filters, request: &request, asked_at_us: self.asked_at_us };
             let FileMatches { files, depends_on_time } = filter.may_match(values, unknown);
             any = FileMatches { files: &any.files | &files, depends_on_time: any.depends_on_time || depends_on_time };
         }
@@ -124,10 +124,10 @@ impl OpenTable {
     }
 }
 
-impl Catalog {
+impl ScanPlanner {
     fn filter_of<'a>(&'a self, needed: &'a NeededFiles, asked_at_us: i64) -> Option<AnyFilter<'a>> {
         let NeededFiles::Matching(filters) = needed else { return None };
-        Some(AnyFilter { catalog: self, filters, hash: needed.keyed_hash(), asked_at_us })
+        Some(AnyFilter { planner: self, filters, hash: needed.keyed_hash(), asked_at_us })
     }
 
     /// See [`PartialDirectory::fit_key_types`](flightcache_table::PartialDirectory::fit_key_types).
@@ -161,7 +161,7 @@ impl Catalog {
         let ticket = &Ticket::Scan(request);
         let Some(directory) = table.partial_directory() else { return self.plan_table_as(open, ticket, PlanKind::Objects).await };
         let asked_at_us = chrono::Utc::now().timestamp_micros();
-        let filter = RequestFilter { planner: &self.planner, request: ticket.request(), asked_at_us };
+        let filter = RequestFilter { planner: &self.filters, request: ticket.request(), asked_at_us };
         let definition = Some(table.definition());
         let planning = Planning { ticket, kind: PlanKind::Objects, definition, footers, asked_at_us, is_cached: true };
         let snapshot = directory.sampled_snapshot(&filter, footers).await.inspect_err(|error| footers.note_failure(error))?;

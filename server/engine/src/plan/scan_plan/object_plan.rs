@@ -7,7 +7,7 @@ use flightcache_proto::{Error, ErrorKind, ObjectShare, Result};
 use flightcache_table::{ColumnMapper, ColumnSource, DataFile, DeletedRows};
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::bloom::prune_by_bloom_filters;
 use super::super::candidates::FileCandidates;
 use super::super::footer::Footer;
@@ -17,7 +17,7 @@ use super::super::prune::prune_by_statistics;
 use super::objects::{Purpose, ScannedObject};
 use super::{ObjectPlan, RowGroupPlan, ScanPlan};
 
-impl Catalog {
+impl ScanPlanner {
     pub(super) async fn plan_object(
         self: &Arc<Self>,
         plan: &ScanPlan,

@@ -12,7 +12,7 @@ use flightcache_table::{DataFile, FEW_FILES, FOOTERS_AT_A_TIME, KeptTable, LeftO
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::footer_reads::FooterReads;
 use super::footer_ref::FooterRef;
 use super::problems::OPENING;
@@ -52,7 +52,7 @@ impl OpenTable {
         self.table.schema(&self.footers).await.inspect_err(|error| self.footers.note_failure(error))
     }
 
-    /// Returns the table's current state, for [`Catalog::reopen_table`].
+    /// Returns the table's current state, for [`ScanPlanner::reopen_table`].
     #[doc(hidden)]
     pub async fn keep(&self) -> Result<KeptTable> {
         self.table.keep(&self.footers).await
@@ -99,7 +99,7 @@ pub(super) async fn with_footers(
     Ok(objects)
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Opens a table, within its source's freshness bound.
     pub async fn open_table(self: &Arc<Self>, table: &str, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<OpenTable> {
         self.open_table_since(table, Instant::now(), caller, meter).await

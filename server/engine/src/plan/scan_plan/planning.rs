@@ -25,7 +25,7 @@ use flightcache_table::{
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::calls::BoundCalls;
 use super::super::footer::Footer;
 use super::super::partition_filter::RequestFilter;
@@ -57,7 +57,7 @@ pub(super) struct Planning<'a> {
     pub(super) is_cached: bool,
 }
 
-impl Catalog {
+impl ScanPlanner {
     /// Plans the scan that `ticket` describes, which may be one part of a larger scan.
     ///
     /// A cached plan for the same ticket is reused while the snapshot and the footers are unchanged. Tickets confer no rights:
@@ -79,7 +79,7 @@ impl Catalog {
         // object: those numbers refer to the old versions, so the retry would fail too.
         let plan = restart_on_change(
             &mut planning,
-            |(catalog, ticket, caller, meter)| catalog.plan_once(ticket, purpose, caller, meter).boxed(),
+            |(planner, ticket, caller, meter)| planner.plan_once(ticket, purpose, caller, meter).boxed(),
             |(_, ticket, ..)| !matches!(ticket, Ticket::Share(share) if share.objects.iter().all(|object| object.row_groups.is_some())),
         );
         let plan = plan.await?;
@@ -140,7 +140,7 @@ impl Catalog {
     ) -> Result<Arc<ScanPlan>> {
         let footers = &FooterReads::of_share(self, share, is_for_peer, meter);
         let asked_at_us = if share.asked_at_us == 0 { chrono::Utc::now().timestamp_micros() } else { share.asked_at_us };
-        let filter = RequestFilter { planner: &self.planner, request: &share.scan, asked_at_us };
+        let filter = RequestFilter { planner: &self.filters, request: &share.scan, asked_at_us };
         let filter = share.scan.rows.is_none().then_some(&filter as _);
         let snapshot = self.tables.of_filtered_share(share, filter, caller, footers).await?;
         let planning = Planning {
@@ -197,7 +197,7 @@ impl Catalog {
         let OpenTable { table, footers } = open;
         let request = ticket.request();
         let asked_at_us = chrono::Utc::now().timestamp_micros();
-        let filter = RequestFilter { planner: &self.planner, request, asked_at_us };
+        let filter = RequestFilter { planner: &self.filters, request, asked_at_us };
         // Do not prune files if the request selects rows by number, because rows are numbered across all objects, regardless of
         // the filter.
         let is_filtered = (request.filter.is_some() || request.predicate.is_some()) && request.rows.is_none();
@@ -329,7 +329,7 @@ impl Catalog {
         {
             return Err(Error::new(conflict.kind, format!("{}: {}", request.url, conflict.message)));
         }
-        let filter = RequestFilter { planner: &self.planner, request: &request, asked_at_us };
+        let filter = RequestFilter { planner: &self.filters, request: &request, asked_at_us };
         let predicate = filter.predicate(typed.as_deref(), &mut columns)?.map(Arc::new);
         let aggregate = request.aggregation.as_ref().map(|bytes| self.aggregates.read(bytes, &schema)).transpose()?;
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
@@ -343,7 +343,7 @@ impl Catalog {
             return Err(Error::invalid(format!("{}: row numbers cannot be combined with computed columns", request.url)));
         }
         let with_calls =
-            |path: &FieldPath| Ok((path.clone(), BoundCalls::of(path, snapshot.schema.fields(), self.planner.functions())?));
+            |path: &FieldPath| Ok((path.clone(), BoundCalls::of(path, snapshot.schema.fields(), self.filters.functions())?));
         let fields = columns.paths().map(with_calls).collect::<Result<_>>()?;
         Ok(ScanPlan {
             request,

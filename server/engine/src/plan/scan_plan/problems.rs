@@ -28,7 +28,7 @@ impl FooterReads {
 
     pub(super) fn note_failure_of(&self, step: &str, error: &Error) {
         if let Some(((table, caller), problems)) = self.asked.as_ref().zip(self.meter().table_problems())
-            && let Some(url) = self.catalog.tables.unreadable_url(table, caller, error)
+            && let Some(url) = self.planner.tables.unreadable_url(table, caller, error)
         {
             problems.add(&url, UNREADABLE, step, &error.message);
         }
@@ -38,7 +38,7 @@ impl FooterReads {
     /// occurred during this request are kept.
     pub(super) fn note_success(&self, table: &TableDefinition, is_disproved: impl Fn(&TableProblem) -> bool) {
         if let Some(((text, caller), problems)) = self.asked.as_ref().zip(self.meter().table_problems())
-            && let Some(asked) = self.catalog.tables.url_of_latest(text, caller)
+            && let Some(asked) = self.planner.tables.url_of_latest(text, caller)
         {
             // Clear the problems under both the requested URL and the resolved URL. They differ if the table resolves to the
             // folder of its latest run, or to a location from a catalog.

@@ -3,11 +3,11 @@
 use arrow::array::RecordBatch;
 use flightcache_proto::{Result, ScanRequest};
 
-use super::super::Catalog;
+use super::super::ScanPlanner;
 use super::super::partition_filter::RequestFilter;
 use super::OpenTable;
 
-impl Catalog {
+impl ScanPlanner {
     /// See [`flightcache_table::Table::rows_by_partition`]. The filter is a `flightcache.v1.Predicate`.
     #[doc(hidden)]
     pub async fn rows_by_partition(
@@ -18,7 +18,7 @@ impl Catalog {
     ) -> Result<Option<(RecordBatch, Vec<u64>)>> {
         let request = ScanRequest { predicate, ..ScanRequest::new(open.table.definition().url()) };
         let filter =
-            RequestFilter { planner: &self.planner, request: &request, asked_at_us: chrono::Utc::now().timestamp_micros() };
+            RequestFilter { planner: &self.filters, request: &request, asked_at_us: chrono::Utc::now().timestamp_micros() };
         open.table.rows_by_partition(columns, request.predicate.is_some().then_some(&filter as _), &open.footers).await
     }
 }

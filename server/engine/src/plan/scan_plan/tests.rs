@@ -55,15 +55,15 @@ async fn engine() -> (Arc<Engine>, RecordBatch) {
 }
 
 fn file(engine: &Engine, url: &str) -> DataFile {
-    DataFile::new(engine.catalog().sources().object(url, &Caller::everybody()).unwrap())
+    DataFile::new(engine.planner().sources().object(url, &Caller::everybody()).unwrap())
 }
 
 async fn plan(engine: &Engine, snapshot: Snapshot, request: ScanRequest) -> Arc<ScanPlan> {
-    let footers = &FooterReads::new(engine.catalog(), &Arc::default());
+    let footers = &FooterReads::new(engine.planner(), &Arc::default());
     let ticket = &Ticket::Scan(request);
     let planning =
         Planning { ticket, kind: PlanKind::Scan(Purpose::Read), definition: None, footers, asked_at_us: 0, is_cached: true };
-    engine.catalog().plan_snapshot(snapshot, planning).await.unwrap()
+    engine.planner().plan_snapshot(snapshot, planning).await.unwrap()
 }
 
 /// Returns the ids of a plan's rows, read as a client that accepts chunks.

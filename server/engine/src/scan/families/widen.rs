@@ -141,7 +141,7 @@ impl Family {
         let is_wanted = (!may_recur_by_chance || sightings.note(hash)) && !sightings.contains(failure(hash));
         let names = added.iter().map(|&column| plan.table.field(column).name());
         let planned =
-            || plan.aggregate.as_ref()?.with_keys(names, &plan.table.project(&columns).ok()?, &scanner.catalog.aggregates);
+            || plan.aggregate.as_ref()?.with_keys(names, &plan.table.project(&columns).ok()?, &scanner.planner.aggregates);
         let aggregate = is_wanted.then(planned).flatten();
         wider.push((hash, aggregate.clone()));
         Some((aggregate?, columns))

@@ -53,7 +53,7 @@ impl Scanner {
             |column: usize| conjuncts.iter().filter(|conjunct| conjunct.columns() == [column]).cloned().collect::<Vec<_>>();
         let is_worth_a_request = |&column: &usize| keeps_few(&of_column(column), &sources[column], group).unwrap_or(false);
         let is_asked = of_filter.iter().any(|own| pageable.contains(own))
-            && (self.catalog.has_page_index(footer)
+            && (self.planner.has_page_index(footer)
                 || self.store.has_pages(group, &of_filter)
                 || columns.iter().any(is_worth_a_request));
         if !is_asked {
@@ -63,7 +63,7 @@ impl Scanner {
         // same request.
         let bounded: Vec<usize> = columns.iter().copied().filter_map(leaf_of).collect();
         let leaves: Vec<usize> = bounded.iter().copied().chain(pageable.iter().flat_map(|&own| footer.leaves_of(own))).collect();
-        let indexes = self.catalog.page_indexes(footer, group.row_group, &leaves, &bounded, &group.meter).await?;
+        let indexes = self.planner.page_indexes(footer, group.row_group, &leaves, &bounded, &group.meter).await?;
         let rows = columns.iter().zip(indexes).filter_map(|(&column, index)| {
             index?.may_match(footer, &sources[column], &Predicate::new(of_column(column), Arc::clone(&unit.plan.table), false))
         });

@@ -18,7 +18,7 @@ impl TopScan {
         let mut files = Vec::new();
         for units in units.chunk_by(|a, b| a.object == b.object) {
             let object = &plan.objects[units[0].object];
-            let footer = self.reader.scanner.catalog.open(&object.footer, &self.reader.meter).await?;
+            let footer = self.reader.scanner.planner.open(&object.footer, &self.reader.meter).await?;
             files.push((footer, &object.columns[..], units.iter().map(|unit| unit.row_group).collect::<Vec<u32>>()));
         }
         let mut bounds = vec![Vec::new(); units.len()];

@@ -243,7 +243,7 @@ impl TopScan {
             // that the outcome does not depend on how far prefetching got.
             if !contest.admits(&candidates[0]) {
                 let unvisited = visits[visited + running.len()..].iter().flat_map(|visit| &visit.0);
-                scanner.catalog.count_pruned(unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
+                scanner.planner.count_pruned(unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
                 break;
             }
             // Start only a few row groups at first, because they may already contain all top rows. A row group without a known

@@ -165,7 +165,7 @@ impl Copies<'_> {
     ) -> impl Future<Output = Result<Vec<(usize, Unit, Arc<OwnerRows>)>>> + Send + use<> {
         let UnitReader { scanner, plan, meter, .. } = &self.scan.reader;
         let (admitted, others): (Vec<_>, Vec<_>) = visit.0.iter().partition(|candidate| contest.admits(candidate));
-        scanner.catalog.count_pruned(others.iter().filter(|other| !self.has(other.bound.1)).count() as u64, meter);
+        scanner.planner.count_pruned(others.iter().filter(|other| !self.has(other.bound.1)).count() as u64, meter);
         let mut units: Vec<(usize, Unit)> = admitted.iter().map(|candidate| (candidate.bound.1, candidate.unit)).collect();
         units.sort_unstable_by_key(|(at, _)| *at);
         let mut wanted = HashMap::new();

@@ -87,7 +87,7 @@ impl Store {
         }
         let mut columns = self.pageable(group, columns);
         let chunks = footer.metadata.row_group(group.row_group as usize).columns();
-        if !columns.is_empty() && !self.catalog.has_page_index(footer) {
+        if !columns.is_empty() && !self.planner.has_page_index(footer) {
             let may_need_few =
                 |column: usize| footer.leaves_of(column).any(|leaf| may_need_few(&chunks[leaf], rows, group.rows()));
             columns.retain(|&column| may_need_few(column) || self.has_pages(group, &[column]));
@@ -96,7 +96,7 @@ impl Store {
             return Ok(Vec::new());
         }
         let leaves: Vec<usize> = columns.iter().flat_map(|&column| footer.leaves_of(column)).collect();
-        let mut indexes = self.catalog.page_indexes(footer, group.row_group, &leaves, &[], &group.meter).await?.into_iter();
+        let mut indexes = self.planner.page_indexes(footer, group.row_group, &leaves, &[], &group.meter).await?.into_iter();
         let (mut resident, mut to_read, mut missing) = (Vec::new(), Vec::new(), Vec::new());
         let on_disk = self.disk_ranges(group);
         for column in columns {

@@ -77,7 +77,7 @@ impl Store {
             let mut new = numbers.clone();
             new.retain(|number| leaves.get(number).is_none_or(|leaf| leaf.first_row > first_row));
             let chunks = group.footer.metadata.row_group(group.row_group as usize).columns();
-            let indexes = self.catalog.page_indexes(&group.footer, group.row_group, &new, &[], &group.meter).await?;
+            let indexes = self.planner.page_indexes(&group.footer, group.row_group, &new, &[], &group.meter).await?;
             leaves.extend(
                 new.iter().zip(indexes).map(|(&number, index)| (number, LeafPages::new(&chunks[number], index.as_ref()))),
             );

@@ -66,14 +66,14 @@ impl Store {
             return Err(Error::invalid("a request from a peer must be for one row group"));
         };
         self.check_request(share, kind)?;
-        let plan = self.catalog.plan_for_peer(ticket, share, caller, meter).await?;
+        let plan = self.planner.plan_for_peer(ticket, share, caller, meter).await?;
         let nothing = || Error::new(ErrorKind::NotFound, format!("{}: nothing of it is resident", share.scan.url));
         let object = plan.objects.first().ok_or_else(nothing)?;
         let row_group = object.row_groups.first().ok_or_else(nothing)?.number;
         let columns = plan.output.iter().map(|&column| object.columns[column].file_column());
         let columns: Option<Vec<usize>> = columns.collect();
         let columns = columns.ok_or_else(|| Error::invalid("a request from a peer must name columns of the file"))?;
-        let footer = self.catalog.open(&object.footer, meter).await?;
+        let footer = self.planner.open(&object.footer, meter).await?;
         let group = RowGroupRef {
             populate: plan.request.populate,
             is_for_peer: true,
@@ -87,7 +87,7 @@ impl Store {
         match kind {
             PeerRequestKind::Warm => {
                 self.expect(&group, &columns);
-                self.chunks(&group, &columns).await.map_err(|error| self.catalog.invalidate_after(error, &object.footer))?;
+                self.chunks(&group, &columns).await.map_err(|error| self.planner.invalidate_after(error, &object.footer))?;
                 Ok(PeerAnswer { plan, group, columns, chunks: AnswerChunks::Nothing })
             }
             PeerRequestKind::Load => Ok(PeerAnswer { plan, group, columns, chunks: AnswerChunks::Loaded }),
@@ -114,7 +114,7 @@ impl PeerAnswer {
             AnswerChunks::Resident(chunks) => chunks,
             AnswerChunks::Loaded => {
                 let chunks = store.chunks(&self.group, &self.columns).await;
-                chunks.map_err(|error| store.catalog.invalidate_after(error, &self.plan.objects[0].footer))?
+                chunks.map_err(|error| store.planner.invalidate_after(error, &self.plan.objects[0].footer))?
             }
         };
         let sets = self.group.chunk_sets(&Arc::new(chunks), MAX_SET_BYTES);

@@ -177,7 +177,7 @@ impl Store {
         if map.owner(slot).id != self.cluster.node_id() {
             return Err(moved(slot, &map));
         }
-        self.catalog.footer_for_peer(&request, |footer| self.whole_objects.pass_on(footer, &request.node), meter).await
+        self.planner.footer_for_peer(&request, |footer| self.whole_objects.pass_on(footer, &request.node), meter).await
     }
 }
 

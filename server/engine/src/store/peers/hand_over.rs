@@ -257,7 +257,7 @@ impl Store {
                 None => false,
             }
         };
-        let footers = self.catalog.footers().resident().into_iter().filter_map(|footer| footer.id.clone());
+        let footers = self.planner.footers().resident().into_iter().filter_map(|footer| footer.id.clone());
         let footers = footers.map(|object| RecordKey { object, part: RecordPart::Footer });
         let hot = self.hottest_first().into_iter().map(|key| key.to_record()).chain(footers).filter(|key| has_to_move(key, true));
         let hot = hot.filter_map(|key| self.residency(&key).map(|(bytes, _)| (key, bytes, true)));
@@ -363,11 +363,11 @@ impl Store {
         }
         // Do not transfer this version if a user's refresh has shown it to be outdated. The new owner may have started after
         // that refresh and not know of it, and would then keep serving the old version.
-        if self.catalog.is_outdated_by_refresh(&one.object).await? {
+        if self.planner.is_outdated_by_refresh(&one.object).await? {
             return Ok(0);
         }
         if !self.cluster.takes_moves(&owner.id) {
-            let footer = self.catalog.footers().resident_of(url).filter(|(footer, _)| footer.id.as_ref() == Some(&one.object));
+            let footer = self.planner.footers().resident_of(url).filter(|(footer, _)| footer.id.as_ref() == Some(&one.object));
             let unsupported = || Error::new(ErrorKind::Unsupported, "its owner is of an earlier release");
             let ((footer, _), row_group) = footer.zip(row_group).filter(|_| one.is_hot).ok_or_else(unsupported)?;
             let group = RowGroupRef::new(footer.open().await?, row_group, 0, Arc::default());

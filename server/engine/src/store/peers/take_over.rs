@@ -64,9 +64,9 @@ impl Store {
         if self.disk.version_of(&offer.url).is_some_and(|known| known != id) {
             return Err(changed());
         }
-        let footers = self.catalog.footers();
+        let footers = self.planner.footers();
         let of_holder = |query| self.peers.footer_of_node(&offer.holder, &offer.url, query);
-        let object = self.catalog.sources().object(&offer.url, caller)?;
+        let object = self.planner.sources().object(&offer.url, caller)?;
         let footer = footers.of_version(&object, &offer.version, of_holder, meter).await?;
         if footer.id.as_ref() != Some(&id) {
             return Err(changed());
@@ -106,7 +106,7 @@ impl Store {
         let is_complete = pulled.len() == columns.len();
         // An eviction removes the footer first, and increments the invalidation counter last. Check both, so that an eviction
         // in progress is detected too.
-        let is_invalidated = || self.disk.forget_count() != forget_count || self.catalog.footers().residency(id).is_none();
+        let is_invalidated = || self.disk.forget_count() != forget_count || self.planner.footers().residency(id).is_none();
         let mut bytes = 0;
         for (column, PulledChunk { chunk, held }) in pulled {
             let key = group.key(id, column);

@@ -26,7 +26,7 @@ const TABLES_AT_A_TIME: usize = 8;
 /// of them.
 pub(super) async fn table_names(sql: &Sql, catalog: Option<&str>, caller: &Caller) -> TableNames {
     sql.catch_up().await;
-    sql.engine().catalog().tables().names().discover(caller).await;
+    sql.engine().planner().tables().names().discover(caller).await;
     let catalogs = sql.external_catalogs(caller);
     let is_external = catalog.is_none_or(|catalog| catalogs.names().iter().any(|name| name == catalog));
     let mut names = if is_external { catalogs.table_names().await } else { TableNames::new() };
