@@ -21,8 +21,6 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::ScalarFunctionExpr;
 use flightcache_frontend::literals::{item_type, with_items};
 
-use super::calendar;
-
 /// Computes a call with the help of `DataFusion`'s function.
 pub type Invoke = fn(&ScalarUDF, ScalarFunctionArgs) -> Result<ColumnarValue>;
 
@@ -117,9 +115,9 @@ pub fn null_of_null(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<Co
     Ok(nullif(&part.to_array(whole.len())?, &is_null(&whole)?)?.into())
 }
 
-/// Returns the `DataFusion` function inside a wrapper from this module or `calendar.rs`. Returns any other function unchanged.
+/// Returns the `DataFusion` function inside a wrapper from this module. Returns any other function unchanged.
 pub fn built_in(function: &ScalarUDF) -> &ScalarUDF {
-    function.inner().downcast_ref::<Amended>().map_or_else(|| calendar::built_in(function), |amended| &amended.built_in)
+    function.inner().downcast_ref::<Amended>().map_or(function, |amended| &amended.built_in)
 }
 
 /// Returns whether a scan would compute other values for `call` than the plan would. That is so if the plan calls `DataFusion`'s
@@ -159,7 +157,7 @@ fn without_overflow(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<Co
 }
 
 #[derive(Debug)]
-struct Amended {
+pub(super) struct Amended {
     built_in: Arc<ScalarUDF>,
     invoke: Invoke,
     may_simplify: fn(&[Expr]) -> bool,
@@ -175,9 +173,10 @@ impl PartialEq for Amended {
 
 impl Eq for Amended {}
 
+/// Hashes only the name. The planner hashes a call for each ordering that it derives, and some functions have long signatures.
 impl Hash for Amended {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.built_in.hash(state);
+        self.built_in.name().hash(state);
     }
 }
 

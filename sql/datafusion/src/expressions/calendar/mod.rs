@@ -8,24 +8,21 @@ mod abbreviations;
 mod intervals;
 mod near;
 
-use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array as _, AsArray as _, Int64Array};
 use arrow::compute::{cast, min};
-use arrow::datatypes::{DataType, FieldRef, Int64Type, TimestampNanosecondType};
+use arrow::datatypes::{DataType, Int64Type, TimestampNanosecondType};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err};
 use datafusion::functions::datetime;
-use datafusion::logical_expr::sort_properties::{ExprProperties, SortProperties};
-use datafusion::logical_expr::{
-    ColumnarValue, Documentation, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
-};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF};
 use flightcache_frontend::error::{Because as _, Cause};
 use flightcache_frontend::literals::{is_utc, nanos_of_unit};
 
 pub(crate) use self::near::may_reach_distant_times;
 #[doc(hidden)]
 pub use self::{abbreviations::offset_of_abbreviation, intervals::scale_interval};
+use super::amended::amended;
 
 const DAY_NS: i128 = 86_400_000_000_000;
 /// After 400 years, dates and their days of the week repeat.
@@ -37,113 +34,67 @@ const TIME: usize = 1;
 /// Returns a `date_trunc` function that supports all years. It has the same name as `DataFusion`'s function, and the same results
 /// wherever that function succeeds.
 pub fn date_trunc() -> Arc<ScalarUDF> {
-    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(AllYears(datetime::date_trunc()).into()));
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| amended(datetime::date_trunc(), in_all_years, |_| false));
     Arc::clone(&FUNCTION)
 }
 
 /// Returns a `date_bin` function that supports all years, like [`date_trunc`].
 pub fn date_bin() -> Arc<ScalarUDF> {
-    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(AllYears(datetime::date_bin()).into()));
+    static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| amended(datetime::date_bin(), in_all_years, |_| false));
     Arc::clone(&FUNCTION)
 }
 
-/// Returns the `DataFusion` function inside a wrapper from this module. Returns any other function unchanged.
-pub(crate) fn built_in(function: &ScalarUDF) -> &ScalarUDF {
-    function.inner().downcast_ref::<AllYears>().map_or(function, |extended| &extended.0)
-}
-
-#[derive(Debug, PartialEq, Eq)]
-struct AllYears(Arc<ScalarUDF>);
-
-/// Hashes only the name. The planner hashes a call for each ordering that it derives, and these functions have long signatures.
-impl Hash for AllYears {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.0.name().hash(state);
+/// Computes a call of `date_trunc` or `date_bin` for times of any year.
+fn in_all_years(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    // `DataFusion` rounds a constant before 1970 up to milliseconds, and an array down.
+    if let ("date_trunc", [ColumnarValue::Scalar(_), ColumnarValue::Scalar(time)]) = (function.name(), &call.args[..])
+        && matches!(time.data_type(), DataType::Timestamp(..))
+    {
+        call.args[TIME] = time.to_array()?.into();
+        call.number_rows = 1;
+        return Ok(ScalarValue::try_from_array(&in_all_years(function, call)?.to_array(1)?, 0)?.into());
+    }
+    let direct = if function.name() == "date_trunc" && call.args.get(TIME).is_some_and(has_first_day) {
+        exec_err!("a time is out of range for date_trunc").because(Cause::OutOfRange)
+    } else {
+        function.invoke_with_args(call.clone())
+    };
+    let Some(times) = call.args.get(TIME).filter(|times| matches!(times.data_type(), DataType::Timestamp(..))) else {
+        return direct;
+    };
+    let has_null_constant = call.args.iter().any(|arg| matches!(arg, ColumnarValue::Scalar(value) if value.is_null()));
+    if has_null_constant || direct.as_ref().is_ok_and(|results| null_count(results) == null_count(times)) {
+        return direct;
+    }
+    match period_ns(&call.args[0], &times.data_type()) {
+        Some(period_ns) => by_periods(function, call, period_ns),
+        None => direct.and_then(|_| {
+            exec_err!("{} of this interval takes only the years 1678 to 2261", function.name()).because(Cause::OutOfRange)
+        }),
     }
 }
 
-impl ScalarUDFImpl for AllYears {
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
-    fn aliases(&self) -> &[String] {
-        self.0.aliases()
-    }
-
-    fn signature(&self) -> &Signature {
-        self.0.signature()
-    }
-
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        self.0.return_type(types)
-    }
-
-    fn return_field_from_args(&self, call: ReturnFieldArgs) -> Result<FieldRef> {
-        self.0.return_field_from_args(call)
-    }
-
-    fn output_ordering(&self, inputs: &[ExprProperties]) -> Result<SortProperties> {
-        self.0.output_ordering(inputs)
-    }
-
-    fn documentation(&self) -> Option<&Documentation> {
-        self.0.documentation()
-    }
-
-    fn invoke_with_args(&self, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        // `DataFusion` rounds a constant before 1970 up to milliseconds, and an array down.
-        if let ("date_trunc", [ColumnarValue::Scalar(_), ColumnarValue::Scalar(time)]) = (self.name(), &call.args[..])
-            && matches!(time.data_type(), DataType::Timestamp(..))
-        {
-            call.args[TIME] = time.to_array()?.into();
-            call.number_rows = 1;
-            return Ok(ScalarValue::try_from_array(&self.invoke_with_args(call)?.to_array(1)?, 0)?.into());
-        }
-        let direct = if self.name() == "date_trunc" && call.args.get(TIME).is_some_and(has_first_day) {
-            exec_err!("a time is out of range for date_trunc").because(Cause::OutOfRange)
-        } else {
-            self.0.invoke_with_args(call.clone())
-        };
-        let Some(times) = call.args.get(TIME).filter(|times| matches!(times.data_type(), DataType::Timestamp(..))) else {
-            return direct;
-        };
-        let has_null_constant = call.args.iter().any(|arg| matches!(arg, ColumnarValue::Scalar(value) if value.is_null()));
-        if has_null_constant || direct.as_ref().is_ok_and(|results| null_count(results) == null_count(times)) {
-            return direct;
-        }
-        match period_ns(&call.args[0], &times.data_type()) {
-            Some(period_ns) => self.by_periods(call, period_ns),
-            None => direct.and_then(|_| {
-                exec_err!("{} of this interval takes only the years 1678 to 2261", self.name()).because(Cause::OutOfRange)
-            }),
-        }
-    }
-}
-
-impl AllYears {
-    fn by_periods(&self, mut call: ScalarFunctionArgs, period_ns: i128) -> Result<ColumnarValue> {
-        let out_of_range = || exec_datafusion_err!("a time is out of range for {}", self.name()).because(Cause::OutOfRange);
-        let data_type = call.args[TIME].data_type();
-        let is_constant = matches!(call.args[TIME], ColumnarValue::Scalar(_));
-        let ticks = |times: &ColumnarValue| -> Result<Int64Array> {
-            Ok(cast(&times.to_array(1)?, &DataType::Int64)?.as_primitive::<Int64Type>().clone())
-        };
-        let period = period_ns / nanos_of_unit(&data_type);
-        let shift = |time: i64| (i128::from(time) + period / 2).div_euclid(period) * period;
-        let times = ticks(&call.args[TIME])?;
-        // The shift only moves a timestamp towards 1970, so the result fits in an `i64`.
-        let near: Int64Array = times.unary(|time| (i128::from(time) - shift(time)) as i64);
-        call.args[TIME] = ColumnarValue::Array(cast(&near, &data_type)?);
-        call.number_rows = near.len();
-        let results = ticks(&self.0.invoke_with_args(call)?)?;
-        let moved_back = times.iter().zip(&results).map(|(time, result)| {
-            let Some(time) = time else { return Ok(None) };
-            result.and_then(|result| i64::try_from(i128::from(result) + shift(time)).ok()).map(Some).ok_or_else(out_of_range)
-        });
-        let results = cast(&moved_back.collect::<Result<Int64Array>>()?, &data_type)?;
-        Ok(if is_constant { ScalarValue::try_from_array(&results, 0)?.into() } else { results.into() })
-    }
+fn by_periods(function: &ScalarUDF, mut call: ScalarFunctionArgs, period_ns: i128) -> Result<ColumnarValue> {
+    let out_of_range = || exec_datafusion_err!("a time is out of range for {}", function.name()).because(Cause::OutOfRange);
+    let data_type = call.args[TIME].data_type();
+    let is_constant = matches!(call.args[TIME], ColumnarValue::Scalar(_));
+    let ticks = |times: &ColumnarValue| -> Result<Int64Array> {
+        Ok(cast(&times.to_array(1)?, &DataType::Int64)?.as_primitive::<Int64Type>().clone())
+    };
+    let period = period_ns / nanos_of_unit(&data_type);
+    let shift = |time: i64| (i128::from(time) + period / 2).div_euclid(period) * period;
+    let times = ticks(&call.args[TIME])?;
+    // The shift only moves a timestamp towards 1970, so the result fits in an `i64`.
+    let near: Int64Array = times.unary(|time| (i128::from(time) - shift(time)) as i64);
+    call.args[TIME] = ColumnarValue::Array(cast(&near, &data_type)?);
+    call.number_rows = near.len();
+    let results = ticks(&function.invoke_with_args(call)?)?;
+    let moved_back = times.iter().zip(&results).map(|(time, result)| {
+        let Some(time) = time else { return Ok(None) };
+        result.and_then(|result| i64::try_from(i128::from(result) + shift(time)).ok()).map(Some).ok_or_else(out_of_range)
+    });
+    let results = cast(&moved_back.collect::<Result<Int64Array>>()?, &data_type)?;
+    Ok(if is_constant { ScalarValue::try_from_array(&results, 0)?.into() } else { results.into() })
 }
 
 /// Returns the period, in nanoseconds, after which the buckets of a unit or an interval repeat.

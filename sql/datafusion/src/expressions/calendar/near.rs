@@ -1,4 +1,4 @@
-//! Decides whether a scan may compute `DataFusion`'s own `date_bin` or `date_trunc`. Scans compute the versions of `calendar.rs`,
+//! Decides whether a scan may compute `DataFusion`'s own `date_bin` or `date_trunc`. Scans compute our amended versions,
 //! which have the same results only for times near 1970.
 //!
 //! Tests: `python/tests/test_push_down_functions.py`.
@@ -11,7 +11,8 @@ use datafusion::common::{ColumnStatistics, ScalarValue};
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 
-use super::{AllYears, TIME};
+use super::TIME;
+use crate::expressions::amended::Amended;
 
 /// Maximum distance of a near time from 1970, in seconds. The difference of two near times fits in 64 bits of nanoseconds.
 const MAX_NEAR_SECONDS: u64 = 4_500_000_000;
@@ -28,7 +29,7 @@ pub(crate) fn may_reach_distant_times(expr: &Arc<dyn PhysicalExpr>, statistics: 
     let reaches = |call: &ScalarFunctionExpr| {
         let mut are_near = call.args().iter().skip(TIME).map(|time| is_near(time, statistics));
         match call.name() {
-            _ if call.fun().inner().is::<AllYears>() => false,
+            _ if call.fun().inner().is::<Amended>() => false,
             "date_bin" => are_near.any(|is_near| is_near != Some(true)),
             "date_trunc" => are_near.any(|is_near| is_near == Some(false)),
             _ => false,
