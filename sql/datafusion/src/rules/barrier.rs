@@ -136,11 +136,5 @@ impl PhysicalOptimizerRule for RemoveBarriers {
         plan.transform_up(remove).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_remove_barriers"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_remove_barriers");
 }

@@ -59,13 +59,7 @@ impl PhysicalOptimizerRule for SkipRowGroups {
         .data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_skip_row_groups"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_skip_row_groups");
 }
 
 /// Rewrites a limit to read only the row groups that it needs.

@@ -103,13 +103,7 @@ impl PhysicalOptimizerRule for Reroute {
         plan.transform_up(reroute).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_reroute"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_reroute");
 }
 
 impl fmt::Debug for Reroute {

@@ -36,13 +36,7 @@ impl PhysicalOptimizerRule for ScanTopRows {
         plan.transform_down(|plan| Ok(with_top_scan(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_scan_top_rows"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_scan_top_rows");
 }
 
 /// A sort key, identified by its column index in the output of an operator.

@@ -73,13 +73,7 @@ impl PhysicalOptimizerRule for GuardArithmetic {
         plan.transform_up(|plan| Ok(with_guard(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_guard_arithmetic"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_guard_arithmetic");
 }
 
 fn with_guard(plan: &Plan) -> Result<Option<Plan>> {

@@ -66,13 +66,7 @@ impl PhysicalOptimizerRule for EagerAggregation {
         plan.transform_up(rewrite).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_eager_aggregation"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_eager_aggregation");
 }
 
 struct Eager {

@@ -35,13 +35,7 @@ impl PhysicalOptimizerRule for UnorderPercentiles {
         plan.transform_up(unorder).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_unorder_percentiles"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_unorder_percentiles");
 }
 
 /// For an approximate percentile with an order, returns arguments that give the same result without the order.

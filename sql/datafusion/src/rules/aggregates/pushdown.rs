@@ -68,13 +68,7 @@ impl PhysicalOptimizerRule for AggregatePushdown {
         plan.transform_up(push).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_aggregate_pushdown"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_aggregate_pushdown");
 }
 
 /// Returns a replacement for `aggregate` in which the cache does the partial aggregation, or `None` if the cache cannot.

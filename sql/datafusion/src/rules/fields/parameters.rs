@@ -31,13 +31,7 @@ impl PhysicalOptimizerRule for NumberParameters {
         plan.transform_up(|node| Ok(renumbered(&node)?.map_or(Transformed::no(node), Transformed::yes))).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_number_parameters"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_number_parameters");
 }
 
 fn renumbered(node: &Plan) -> Result<Option<Plan>> {

@@ -74,13 +74,7 @@ impl PhysicalOptimizerRule for MergeFields {
         plan.transform_up(|node| Ok(merged(&*node)?.map_or(Transformed::no(node), Transformed::yes))).data()
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_merge_fields"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_merge_fields");
 }
 
 fn merged(node: &dyn ExecutionPlan) -> Result<Option<Arc<dyn ExecutionPlan>>> {

@@ -38,13 +38,7 @@ impl PhysicalOptimizerRule for JoinFilters {
         if config.optimizer.enable_dynamic_filter_pushdown { route(plan, &[], config) } else { Ok(plan) }
     }
 
-    fn name(&self) -> &'static str {
-        "flightcache_join_filters"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
+    schema_preserving_rule!("flightcache_join_filters");
 }
 
 /// A join filter that is being pushed down the plan.
