@@ -114,3 +114,19 @@ def test_the_files_of_directory_are_in_order(tmp_path: pathlib.Path, file: str, 
     files = {"mod.rs": "//! | `keys.rs`, `scan.rs` | jobs |\npub use self::scan::Ends;", "keys.rs": "", "scan.rs": "", file: text}
     found = findings(tmp_path, {f"server/table/src/directory/{name}": code for name, code in files.items()})
     assert message in found and bool(found) == bool(message)
+
+
+@pytest.mark.parametrize(
+    "text, message",
+    [
+        ("use crate::scan::cache::Cache;", ""),
+        ("use crate::rules::Rule;", "of the step rules, which comes after scan"),
+        ("use super::source::Source;", "names source, which comes later"),
+        ("use crate::Source;", "names source, which comes later"),
+    ],
+)
+def test_an_ordered_folder_may_lie_in_another(tmp_path: pathlib.Path, text: str, message: str) -> None:
+    files = {"lib.rs": "//! | `scan/`, `rules/` | jobs |\npub use scan::source::Source;", "scan/mod.rs": "//! | `cache.rs`, `source/` | jobs |"}
+    files |= {"rules/mod.rs": "", "scan/source/mod.rs": "", "scan/cache.rs": text}
+    found = findings(tmp_path, {f"sql/datafusion/src/{name}": code for name, code in files.items()})
+    assert message in found and bool(found) == bool(message)

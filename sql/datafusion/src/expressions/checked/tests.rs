@@ -7,8 +7,7 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache_proto::predicate::CHECKED_FUNCTIONS;
 
-use super::Operation;
-use crate::rules::with_rules;
+use super::{GuardArithmetic, Operation};
 
 const MAX: i64 = i64::MAX;
 const MIN: i64 = i64::MIN;
@@ -21,7 +20,8 @@ fn session(partitions: usize) -> SessionContext {
         .with_batch_size(4)
         .set_u64("datafusion.execution.skip_partial_aggregation_probe_rows_threshold", 1)
         .set_str("datafusion.execution.skip_partial_aggregation_probe_ratio_threshold", "0.1");
-    let mut state = with_rules(SessionStateBuilder::new().with_default_features().with_config(config), None).build();
+    let builder = SessionStateBuilder::new().with_default_features().with_config(config);
+    let mut state = builder.with_physical_optimizer_rule(std::sync::Arc::new(GuardArithmetic)).build();
     super::register(&mut state).unwrap();
     state.into()
 }
