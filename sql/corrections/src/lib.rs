@@ -15,7 +15,7 @@ mod subqueries;
 use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 
-pub use self::expressions::{ChooseTypes, GuardedSimplifier, NumberDraws, OrientFilters, WidenDividends, simplify_filter};
+pub use self::expressions::{ChooseTypes, NumberDraws, OrientFilters, WidenDividends, simplify_filter, simplify_guarded};
 pub use self::operators::{
     AvoidFaultyStreams, CheckWindows, ComputeSortKeys, CorrectCalls, HideDependencies, HideFalseProperties, NameGroupingKeys,
     NameJoinKeys, ShiftDefaults, logical, physical,

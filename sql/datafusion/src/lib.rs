@@ -22,19 +22,6 @@
 //!
 //! The tests in `sql/pipeline/src/faults` say when a workaround for a library can be deleted.
 
-/// Gives a `PhysicalOptimizerRule` its name, and has `DataFusion` check that the rule keeps the plan's schema.
-macro_rules! schema_preserving_rule {
-    ($name:literal) => {
-        fn name(&self) -> &'static str {
-            $name
-        }
-
-        fn schema_check(&self) -> bool {
-            true
-        }
-    };
-}
-
 mod expressions;
 mod metadata;
 pub mod rules;

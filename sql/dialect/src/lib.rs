@@ -21,6 +21,7 @@ mod syntax;
 mod tests;
 mod text;
 mod tokens;
+mod trait_methods;
 pub mod walk;
 
 use std::fmt::Display;

@@ -11,9 +11,9 @@ use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::compute::BatchCoalescer;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
+use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Result, internal_err};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
@@ -24,7 +24,7 @@ use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowAggExec;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan};
 use flightcache_size::{compact, held_bytes};
 use futures::{StreamExt as _, TryStreamExt as _};
 
@@ -55,17 +55,7 @@ impl DisplayAs for CompactBatchesExec {
 }
 
 impl ExecutionPlan for CompactBatchesExec {
-    fn name(&self) -> &'static str {
-        "CompactBatchesExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
+    flightcache_dialect::single_input_operator!("CompactBatchesExec", |old, input| Arc::new(Self::new(input, old.reserves)));
 
     fn maintains_input_order(&self) -> Vec<bool> {
         vec![true]
@@ -73,13 +63,6 @@ impl ExecutionPlan for CompactBatchesExec {
 
     fn benefits_from_input_partitioning(&self) -> Vec<bool> {
         vec![false]
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
     }
 
     /// Passes filters, such as those of joins, down to the input.
@@ -90,13 +73,6 @@ impl ExecutionPlan for CompactBatchesExec {
         _: &ConfigOptions,
     ) -> Result<FilterDescription> {
         FilterDescription::from_children(filters, &self.children())
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[_; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(Self { input, reserves: self.reserves })),
-            Err(children) => internal_err!("{} inputs for one", children.len()),
-        }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
@@ -162,6 +138,8 @@ pub fn own(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
 pub struct InsertCompactBatches;
 
 impl PhysicalOptimizerRule for InsertCompactBatches {
+    flightcache_dialect::schema_preserving_rule!("account_for_kept");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|plan| {
             // Only a sort without a limit needs compacted input. With a limit, it buffers just a few batches.
@@ -184,14 +162,6 @@ impl PhysicalOptimizerRule for InsertCompactBatches {
             plan.replace_children(children, options).map(Transformed::yes)
         })
         .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "account_for_kept"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
     }
 }
 

@@ -112,7 +112,7 @@ pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<Lo
     steps![
         df::optimize_unions::OptimizeUnions::new(),
         df::unions_to_filter::UnionsToFilter::new(),
-        corrections::GuardedSimplifier(Arc::new(df::simplify_expressions::SimplifyExpressions::new())),
+        Around(df::simplify_expressions::SimplifyExpressions::new(), corrections::simplify_guarded),
         Around(df::replace_distinct_aggregate::ReplaceDistinctWithAggregate::new(), logical::replace_distinct),
         Around(df::eliminate_join::EliminateJoin::new(), logical::eliminate_joins),
         df::scalar_subquery_to_join::ScalarSubqueryToJoin::new(),

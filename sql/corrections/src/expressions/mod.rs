@@ -29,7 +29,7 @@ pub use self::division::WidenDividends;
 pub use self::draws::NumberDraws;
 pub(crate) use self::draws::renumbered;
 pub(crate) use self::floats::is_interval;
-pub use self::simplifier::{GuardedSimplifier, OrientFilters, simplify_filter};
+pub use self::simplifier::{OrientFilters, simplify_filter, simplify_guarded};
 pub use self::types::ChooseTypes;
 
 /// Returns the replacements for a session's faulty functions, and the internal functions that the corrections add to plans.

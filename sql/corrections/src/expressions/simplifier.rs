@@ -47,47 +47,38 @@ fn guarded(expr: Expr, schema: &DFSchema, canonicalizes_floats: bool) -> Result<
     shields::put(corrected?.data, schema)
 }
 
-/// Wraps the rule `simplify_expressions`, and corrects or hides the expressions that the rule would get wrong.
-#[derive(Debug)]
-pub struct GuardedSimplifier(pub Rule);
-
-impl OptimizerRule for GuardedSimplifier {
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
-    fn apply_order(&self) -> Option<ApplyOrder> {
-        self.0.apply_order()
-    }
-
-    fn rewrite(&self, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let schema = input_schema(&plan)?;
-        let names = NamePreserver::new(&plan);
-        floats::canonicalize_keys(&mut plan, &schema);
-        let mut keys_left = if let LogicalPlan::Aggregate(aggregate) = &plan { aggregate.group_expr.len() } else { 0 };
-        let plan = plan.map_expressions_dyn(|expr| {
-            // An aggregate node's grouping keys are visited before its aggregate calls, so the first expressions are the keys.
-            let is_key = keys_left > 0;
-            keys_left -= usize::from(is_key);
-            if !is_key && matches!(expr, Expr::Column(_) | Expr::Literal(..)) {
-                return Ok(Transformed::no(expr));
-            }
-            keeping_names(expr, &names, &|mut expr| {
-                if is_key {
-                    floats::canonicalize(&mut expr, &schema);
-                }
-                guarded(expr, &schema, true)
-            })
-        })?;
-        let is_aggregate = matches!(plan.data, LogicalPlan::Aggregate(_));
-        let mut plan = self.0.rewrite(plan.data, config)?.data;
-        // The simplifier may have put a projection above the aggregate. The temporary markers must then be removed from the
-        // aggregate below it too.
-        if is_aggregate && matches!(plan, LogicalPlan::Projection(_)) {
-            plan = plan.map_children_dyn(without_shields)?.data;
+/// Runs the rule `simplify_expressions`, and corrects or hides the expressions that the rule would get wrong.
+pub fn simplify_guarded(
+    rule: &dyn OptimizerRule,
+    mut plan: LogicalPlan,
+    config: &dyn OptimizerConfig,
+) -> Result<Transformed<LogicalPlan>> {
+    let schema = input_schema(&plan)?;
+    let names = NamePreserver::new(&plan);
+    floats::canonicalize_keys(&mut plan, &schema);
+    let mut keys_left = if let LogicalPlan::Aggregate(aggregate) = &plan { aggregate.group_expr.len() } else { 0 };
+    let plan = plan.map_expressions_dyn(|expr| {
+        // An aggregate node's grouping keys are visited before its aggregate calls, so the first expressions are the keys.
+        let is_key = keys_left > 0;
+        keys_left -= usize::from(is_key);
+        if !is_key && matches!(expr, Expr::Column(_) | Expr::Literal(..)) {
+            return Ok(Transformed::no(expr));
         }
-        Ok(Transformed::yes(without_shields(plan)?.data))
+        keeping_names(expr, &names, &|mut expr| {
+            if is_key {
+                floats::canonicalize(&mut expr, &schema);
+            }
+            guarded(expr, &schema, true)
+        })
+    })?;
+    let is_aggregate = matches!(plan.data, LogicalPlan::Aggregate(_));
+    let mut plan = rule.rewrite(plan.data, config)?.data;
+    // The simplifier may have put a projection above the aggregate. The temporary markers must then be removed from the
+    // aggregate below it too.
+    if is_aggregate && matches!(plan, LogicalPlan::Projection(_)) {
+        plan = plan.map_children_dyn(without_shields)?.data;
     }
+    Ok(Transformed::yes(without_shields(plan)?.data))
 }
 
 fn without_shields(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

@@ -8,7 +8,7 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{AggregateUDF, Expr, ExprSchemable as _, LogicalPlan, SortExpr, WindowFunctionDefinition, when};
-use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::aggregate::extremes;
 use flightcache_datafusion::checked::avg_udaf;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
@@ -22,13 +22,7 @@ use crate::expressions::is_interval;
 pub struct CorrectCalls(pub(super) PlainAggregates);
 
 impl OptimizerRule for CorrectCalls {
-    fn name(&self) -> &'static str {
-        "correct_calls"
-    }
-
-    fn apply_order(&self) -> Option<ApplyOrder> {
-        Some(ApplyOrder::BottomUp)
-    }
+    flightcache_dialect::bottom_up_rule!("correct_calls");
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
         if !matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) {

@@ -45,6 +45,8 @@ type Plan = Arc<dyn ExecutionPlan>;
 pub struct HideFalseProperties;
 
 impl PhysicalOptimizerRule for HideFalseProperties {
+    flightcache_dialect::schema_preserving_rule!("hide_false_properties");
+
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
         let hide_below_sorts = |plan: Plan| {
             let needs_order = !plan.is::<OutputRequirementExec>() && plan.required_input_ordering().iter().any(Option::is_some);
@@ -60,14 +62,6 @@ impl PhysicalOptimizerRule for HideFalseProperties {
                 })
         });
         Ok(plan?.data)
-    }
-
-    fn name(&self) -> &'static str {
-        "hide_false_properties"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
     }
 }
 

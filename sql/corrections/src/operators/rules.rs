@@ -172,13 +172,7 @@ pub fn drop_dependent_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: 
 pub struct NameJoinKeys;
 
 impl OptimizerRule for NameJoinKeys {
-    fn name(&self) -> &'static str {
-        "name_join_keys"
-    }
-
-    fn apply_order(&self) -> Option<ApplyOrder> {
-        Some(ApplyOrder::BottomUp)
-    }
+    flightcache_dialect::bottom_up_rule!("name_join_keys");
 
     fn rewrite(&self, mut plan: LogicalPlan, _: &dyn OptimizerConfig) -> Rewritten {
         let LogicalPlan::Join(join) = &mut plan else { return Ok(Transformed::no(plan)) };

@@ -13,7 +13,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable as _, LogicalPlan, Projection, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     Volatility,
 };
-use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::aggregate::extremes::{has_ordered_bytes, ordered_bytes};
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_frontend::markers::Marker;
@@ -28,13 +28,7 @@ pub(crate) const SORT_KEY: &str = "__sort_key";
 pub struct ComputeSortKeys;
 
 impl OptimizerRule for ComputeSortKeys {
-    fn name(&self) -> &'static str {
-        "compute_sort_keys"
-    }
-
-    fn apply_order(&self) -> Option<ApplyOrder> {
-        Some(ApplyOrder::BottomUp)
-    }
+    flightcache_dialect::bottom_up_rule!("compute_sort_keys");
 
     fn rewrite(&self, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
         if !matches!(plan, LogicalPlan::Sort(_) | LogicalPlan::Window(_) | LogicalPlan::Aggregate(_)) {
@@ -114,17 +108,7 @@ pub(super) fn sort_key_udf() -> Arc<ScalarUDF> {
 struct SortKey(Signature);
 
 impl ScalarUDFImpl for SortKey {
-    fn name(&self) -> &'static str {
-        "_sort_key"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.0
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Binary)
-    }
+    flightcache_dialect::fixed_type_function!("_sort_key", self.0, DataType::Binary);
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         ordered_bytes(&args.args[0].to_array(args.number_rows)?).map(ColumnarValue::Array)

@@ -19,6 +19,8 @@ use datafusion::physical_plan::{ExecutionPlan, InputOrderMode};
 pub struct AvoidFaultyStreams;
 
 impl PhysicalOptimizerRule for AvoidFaultyStreams {
+    flightcache_dialect::schema_preserving_rule!("avoid_faulty_streams");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|plan| {
             // If the input of a `DISTINCT` with a limit turns out to be sorted, `DataFusion` would mistake it for a top-k
@@ -52,14 +54,6 @@ impl PhysicalOptimizerRule for AvoidFaultyStreams {
             Ok(Transformed::no(plan))
         })
         .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "avoid_faulty_streams"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
     }
 }
 

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{Result, Statistics, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr};
@@ -48,6 +48,8 @@ impl DisplayAs for BarrierExec {
 }
 
 impl ExecutionPlan for BarrierExec {
+    flightcache_dialect::single_input_operator!(|_, input| Self::over(input));
+
     fn name(&self) -> &'static str {
         "BarrierExec"
     }
@@ -56,23 +58,8 @@ impl ExecutionPlan for BarrierExec {
         &self.properties
     }
 
-    fn children(&self) -> Vec<&Plan> {
-        vec![&self.input]
-    }
-
     fn benefits_from_input_partitioning(&self) -> Vec<bool> {
         vec![false]
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, mut children: Vec<Plan>) -> Result<Plan> {
-        Ok(Self::over(children.swap_remove(0)))
     }
 
     fn child_stats_requests(&self, partition: Option<usize>) -> Vec<ChildStats> {
@@ -128,6 +115,8 @@ impl ExecutionPlan for BarrierExec {
 pub struct RemoveBarriers;
 
 impl PhysicalOptimizerRule for RemoveBarriers {
+    flightcache_dialect::schema_preserving_rule!("flightcache_remove_barriers");
+
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         let remove = |node: Plan| match node.downcast_ref::<BarrierExec>() {
             Some(barrier) => Ok(Transformed::yes(Arc::clone(&barrier.input))),
@@ -135,6 +124,4 @@ impl PhysicalOptimizerRule for RemoveBarriers {
         };
         plan.transform_up(remove).data()
     }
-
-    schema_preserving_rule!("flightcache_remove_barriers");
 }

@@ -49,6 +49,8 @@ const MAX_FIRST_PAGE_FILES: usize = 8;
 pub struct SkipRowGroups;
 
 impl PhysicalOptimizerRule for SkipRowGroups {
+    flightcache_dialect::schema_preserving_rule!("flightcache_skip_row_groups");
+
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         plan.transform_down(|plan| {
             Ok(match narrowed(&plan)?.or_else(|| sorted::narrowed(&plan, &mut |_, _, _| None)) {
@@ -58,8 +60,6 @@ impl PhysicalOptimizerRule for SkipRowGroups {
         })
         .data()
     }
-
-    schema_preserving_rule!("flightcache_skip_row_groups");
 }
 
 /// Rewrites a limit to read only the row groups that it needs.

@@ -90,6 +90,8 @@ fn asks_for_files(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
 }
 
 impl PhysicalOptimizerRule for Reroute {
+    flightcache_dialect::schema_preserving_rule!("flightcache_reroute");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         if asks_for_files(&plan)? {
             return Ok(plan);
@@ -102,8 +104,6 @@ impl PhysicalOptimizerRule for Reroute {
         };
         plan.transform_up(reroute).data()
     }
-
-    schema_preserving_rule!("flightcache_reroute");
 }
 
 impl fmt::Debug for Reroute {

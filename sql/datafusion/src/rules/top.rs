@@ -32,11 +32,11 @@ type Plan = Arc<dyn ExecutionPlan>;
 pub struct ScanTopRows;
 
 impl PhysicalOptimizerRule for ScanTopRows {
+    flightcache_dialect::schema_preserving_rule!("flightcache_scan_top_rows");
+
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         plan.transform_down(|plan| Ok(with_top_scan(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
     }
-
-    schema_preserving_rule!("flightcache_scan_top_rows");
 }
 
 /// A sort key, identified by its column index in the output of an operator.

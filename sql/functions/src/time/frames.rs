@@ -22,7 +22,7 @@ use datafusion::logical_expr::{
     Expr, ExprSchemable as _, LogicalPlan, PartitionEvaluator, Signature, Volatility, WindowFrame, WindowFrameBound,
     WindowFrameUnits, WindowFunctionDefinition, WindowUDF, WindowUDFImpl, cast, lit,
 };
-use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use datafusion::physical_expr::expressions::{Column, Literal};
@@ -42,13 +42,7 @@ const MAX_NANOSECOND_DAYS: i64 = 36_500;
 pub struct CalendarFrames;
 
 impl OptimizerRule for CalendarFrames {
-    fn name(&self) -> &'static str {
-        "calendar_frames"
-    }
-
-    fn apply_order(&self) -> Option<ApplyOrder> {
-        Some(ApplyOrder::BottomUp)
-    }
+    flightcache_dialect::bottom_up_rule!("calendar_frames");
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let LogicalPlan::Window(window) = &plan else { return Ok(Transformed::no(plan)) };

@@ -6,8 +6,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use arrow::array::{ArrayRef, AsArray as _, RecordBatch, UInt32Array, new_null_array};
 use arrow::datatypes::{DataType, Field, Schema, UInt32Type};
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Result, internal_err, resources_err};
+use datafusion::common::{Result, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::EquivalenceProperties;
@@ -18,7 +17,7 @@ use futures::StreamExt as _;
 
 use super::values::NumberedRows;
 use crate::task::batch_of;
-use crate::{Expr, MAX_ROWS, Plan};
+use crate::{MAX_ROWS, Plan};
 
 /// The distinct values of the group keys that the build side of one join supplies.
 ///
@@ -149,27 +148,18 @@ impl DisplayAs for CodesExec {
 }
 
 impl ExecutionPlan for CodesExec {
+    flightcache_dialect::single_input_operator!(|old, input| Self::plan(
+        input,
+        old.direction.clone(),
+        Arc::clone(&old.properties)
+    ));
+
     fn name(&self) -> &'static str {
         if matches!(self.direction, Direction::Encode(..)) { "EncodeKeysExec" } else { "DecodeKeysExec" }
     }
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
-    }
-
-    fn children(&self) -> Vec<&Plan> {
-        vec![&self.input]
-    }
-
-    fn apply_expressions(&self, _: &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
-        match <[_; 1]>::try_from(children) {
-            Ok([input]) => Ok(Self::plan(input, self.direction.clone(), Arc::clone(&self.properties))),
-            Err(children) => internal_err!("{} has one input, but got {}", self.name(), children.len()),
-        }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

@@ -8,19 +8,18 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Result, internal_err};
+use datafusion::common::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, PlanProperties};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::watch;
 
 use super::bounds::{BucketedRows, GroupTotals, MergedBounds, Ranking, rows_in};
 use crate::compact_batches::{coalesced, own};
 use crate::task::{Budget, KeptRows, Task, cancellable};
-use crate::{Batches, Expr, Plan};
+use crate::{Batches, Plan};
 
 /// Minimum total number of input rows for trying to drop groups that cannot be in the top k.
 ///
@@ -179,26 +178,7 @@ impl DisplayAs for TopGroupsExec {
 }
 
 impl ExecutionPlan for TopGroupsExec {
-    fn name(&self) -> &'static str {
-        "TopGroupsExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn children(&self) -> Vec<&Plan> {
-        vec![&self.input]
-    }
-
-    fn apply_expressions(&self, _: &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
-        let [input] = &children[..] else { return internal_err!("{} has one input, but got {}", self.name(), children.len()) };
-        Ok(Self::plan(input, self.ranking.clone()))
-    }
+    flightcache_dialect::single_input_operator!("TopGroupsExec", |old, input| Self::plan(&input, old.ranking.clone()));
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let output_rows = MetricBuilder::new(&self.metrics).output_rows(partition);

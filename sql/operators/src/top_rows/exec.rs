@@ -5,19 +5,18 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::filter_record_batch;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan};
 use flightcache_size::copied_bytes;
 use futures::{Stream, TryStreamExt as _};
 
 use super::TopRows;
 use super::leaders::Leaders;
 use crate::task::Task;
-use crate::{Batches, Expr, Plan};
+use crate::{Batches, Plan};
 
 /// An operator that drops rows that cannot rank among the first of their window partition. The output preserves the input order,
 /// and contains all wanted rows and possibly others.
@@ -56,31 +55,10 @@ impl DisplayAs for TopRowsExec {
 }
 
 impl ExecutionPlan for TopRowsExec {
-    fn name(&self) -> &'static str {
-        "TopRowsExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn children(&self) -> Vec<&Plan> {
-        vec![&self.input]
-    }
+    flightcache_dialect::single_input_operator!("TopRowsExec", |old, input| Arc::new(Self::try_new(input, old.rows.clone())?));
 
     fn maintains_input_order(&self) -> Vec<bool> {
         vec![true]
-    }
-
-    fn apply_expressions(&self, _: &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
-        match <[_; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(Self::try_new(input, self.rows.clone())?)),
-            Err(children) => internal_err!("{} inputs for one", children.len()),
-        }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

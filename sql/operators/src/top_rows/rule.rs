@@ -26,6 +26,8 @@ use crate::{Expr, Plan};
 pub struct KeepTopRows;
 
 impl PhysicalOptimizerRule for KeepTopRows {
+    flightcache_dialect::schema_preserving_rule!("keep_top_rows");
+
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         plan.transform_up(|plan| {
             let Some(filter) = plan.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(plan)) };
@@ -36,14 +38,6 @@ impl PhysicalOptimizerRule for KeepTopRows {
             }
         })
         .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "keep_top_rows"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
     }
 }
 

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
-use datafusion::common::{DFSchemaRef, JoinType, Result, internal_err};
+use datafusion::common::{JoinType, Result};
 use datafusion::execution::context::QueryPlanner;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
-use datafusion::logical_expr::{Expr, Extension, Join, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
+use datafusion::logical_expr::{Extension, Join, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
@@ -173,34 +173,13 @@ impl JoinChoice {
 }
 
 impl UserDefinedLogicalNodeCore for JoinChoice {
-    fn name(&self) -> &'static str {
-        "JoinChoice"
-    }
-
-    fn inputs(&self) -> Vec<&LogicalPlan> {
-        vec![&self.join]
-    }
-
-    fn schema(&self) -> &DFSchemaRef {
-        self.join.schema()
-    }
-
-    fn expressions(&self) -> Vec<Expr> {
-        Vec::new()
-    }
+    flightcache_dialect::single_input_node!("JoinChoice", self.join, |old, join| Self { join, ..*old });
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { input_rows: [left, right], rows, .. } = self;
         let build = if self.is_swapped { "right" } else { "left" };
         let partitioned = if self.is_partitioned { ", partitioned" } else { "" };
         write!(f, "JoinChoice: build={build}{partitioned}, estimated rows: left={left}, right={right}, output={rows}")
-    }
-
-    fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
-        match <[_; 1]>::try_from(inputs) {
-            Ok([join]) => Ok(Self { join, ..*self }),
-            Err(inputs) => internal_err!("{} inputs for the choice of one join", inputs.len()),
-        }
     }
 }
 

@@ -15,7 +15,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, LogicalPlanBuilder, Projection, ident, lit, when};
-use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use flightcache_datafusion::aggregate::extremes::max_udaf;
 
 const COPY: &str = "__distinct_copy";
@@ -24,13 +24,7 @@ const COPY: &str = "__distinct_copy";
 pub(crate) struct GroupDistinctValues;
 
 impl OptimizerRule for GroupDistinctValues {
-    fn name(&self) -> &'static str {
-        "group_distinct_values"
-    }
-
-    fn apply_order(&self) -> Option<ApplyOrder> {
-        Some(ApplyOrder::BottomUp)
-    }
+    flightcache_dialect::bottom_up_rule!("group_distinct_values");
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         if let LogicalPlan::Aggregate(aggregate) = &plan

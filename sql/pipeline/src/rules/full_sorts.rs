@@ -15,6 +15,8 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 pub(crate) struct FullSorts;
 
 impl PhysicalOptimizerRule for FullSorts {
+    flightcache_dialect::schema_preserving_rule!("full_sorts");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|plan| {
             let Some((sort, first)) = plan.downcast_ref::<SortExec>().and_then(|sort| Some((sort, sort.fetch()?))) else {
@@ -25,13 +27,5 @@ impl PhysicalOptimizerRule for FullSorts {
             Ok(Transformed::yes(Arc::new(LocalLimitExec::new(Arc::new(all), first)) as Arc<dyn ExecutionPlan>))
         })
         .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "full_sorts"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
     }
 }

@@ -24,6 +24,8 @@ use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, Execution
 pub(crate) struct YieldInJoins;
 
 impl PhysicalOptimizerRule for YieldInJoins {
+    flightcache_dialect::schema_preserving_rule!("yield_in_joins");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         make_cooperative(plan, |plan| {
             plan.is::<HashJoinExec>()
@@ -31,14 +33,6 @@ impl PhysicalOptimizerRule for YieldInJoins {
                 || plan.is::<CrossJoinExec>()
                 || plan.is::<SortMergeJoinExec>()
         })
-    }
-
-    fn name(&self) -> &'static str {
-        "yield_in_joins"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
     }
 }
 
@@ -48,16 +42,10 @@ impl PhysicalOptimizerRule for YieldInJoins {
 pub(crate) struct HideLimitsFromStages;
 
 impl PhysicalOptimizerRule for HideLimitsFromStages {
+    flightcache_dialect::schema_preserving_rule!("hide_limits_from_stages");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         make_cooperative(plan, |plan| plan.is::<CoalescePartitionsExec>() && plan.fetch().is_some())
-    }
-
-    fn name(&self) -> &'static str {
-        "hide_limits_from_stages"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
     }
 }
 
@@ -74,6 +62,8 @@ fn make_cooperative(plan: Arc<dyn ExecutionPlan>, is_chosen: fn(&dyn ExecutionPl
 pub(crate) struct CoalesceNestedLoopInput;
 
 impl PhysicalOptimizerRule for CoalesceNestedLoopInput {
+    flightcache_dialect::schema_preserving_rule!("coalesce_nested_loop_input");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|plan| match plan.downcast_ref::<NestedLoopJoinExec>() {
             Some(join) if tells_left_rows(*join.join_type()) && join.right().output_partitioning().partition_count() > 1 => {
@@ -85,14 +75,6 @@ impl PhysicalOptimizerRule for CoalesceNestedLoopInput {
             _ => Ok(Transformed::no(plan)),
         })
         .data()
-    }
-
-    fn name(&self) -> &'static str {
-        "coalesce_nested_loop_input"
-    }
-
-    fn schema_check(&self) -> bool {
-        true
     }
 }
 

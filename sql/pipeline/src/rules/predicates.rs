@@ -44,17 +44,7 @@ struct Hidden {
 }
 
 impl ScalarUDFImpl for Hidden {
-    fn name(&self) -> &'static str {
-        "_predicate"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Boolean)
-    }
+    flightcache_dialect::fixed_type_function!("_predicate", self.signature, DataType::Boolean);
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
         internal_err!("a predicate was not read")

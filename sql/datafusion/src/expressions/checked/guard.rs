@@ -69,11 +69,11 @@ pub fn guarded(condition: &Expr) -> Result<Option<Expr>> {
 pub struct GuardArithmetic;
 
 impl PhysicalOptimizerRule for GuardArithmetic {
+    flightcache_dialect::schema_preserving_rule!("flightcache_guard_arithmetic");
+
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         plan.transform_up(|plan| Ok(with_guard(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
     }
-
-    schema_preserving_rule!("flightcache_guard_arithmetic");
 }
 
 fn with_guard(plan: &Plan) -> Result<Option<Plan>> {

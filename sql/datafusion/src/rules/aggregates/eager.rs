@@ -54,6 +54,8 @@ const MIN_ROWS: f64 = 1_000.0;
 pub struct EagerAggregation;
 
 impl PhysicalOptimizerRule for EagerAggregation {
+    flightcache_dialect::schema_preserving_rule!("flightcache_eager_aggregation");
+
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
         let ways = [false, true].map(|between_joins| Eager { partitions: config.execution.target_partitions, between_joins });
         let rewrite = |node: Plan| match ways.iter().find_map(|eager| eager.input_of_final(&node)) {
@@ -65,8 +67,6 @@ impl PhysicalOptimizerRule for EagerAggregation {
         };
         plan.transform_up(rewrite).data()
     }
-
-    schema_preserving_rule!("flightcache_eager_aggregation");
 }
 
 struct Eager {

@@ -24,6 +24,8 @@ use super::{Expr, Plan};
 pub struct UnorderPercentiles;
 
 impl PhysicalOptimizerRule for UnorderPercentiles {
+    flightcache_dialect::schema_preserving_rule!("flightcache_unorder_percentiles");
+
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         let unorder = |node: Plan| {
             let partial = node.downcast_ref::<AggregateExec>().filter(|aggregate| *aggregate.mode() == AggregateMode::Partial);
@@ -34,8 +36,6 @@ impl PhysicalOptimizerRule for UnorderPercentiles {
         };
         plan.transform_up(unorder).data()
     }
-
-    schema_preserving_rule!("flightcache_unorder_percentiles");
 }
 
 /// For an approximate percentile with an order, returns arguments that give the same result without the order.

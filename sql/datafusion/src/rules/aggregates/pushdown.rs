@@ -51,6 +51,8 @@ const MIN_SORTED_REDUCTION: f64 = 32.0;
 pub struct AggregatePushdown;
 
 impl PhysicalOptimizerRule for AggregatePushdown {
+    flightcache_dialect::schema_preserving_rule!("flightcache_aggregate_pushdown");
+
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         let mut dropped_filters = Vec::new();
         plan.apply(|node| {
@@ -67,8 +69,6 @@ impl PhysicalOptimizerRule for AggregatePushdown {
         };
         plan.transform_up(push).data()
     }
-
-    schema_preserving_rule!("flightcache_aggregate_pushdown");
 }
 
 /// Returns a replacement for `aggregate` in which the cache does the partial aggregation, or `None` if the cache cannot.

@@ -27,11 +27,11 @@ const FIRST_PARAMETER: usize = 1 << 30;
 pub struct NumberParameters;
 
 impl PhysicalOptimizerRule for NumberParameters {
+    flightcache_dialect::schema_preserving_rule!("flightcache_number_parameters");
+
     fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
         plan.transform_up(|node| Ok(renumbered(&node)?.map_or(Transformed::no(node), Transformed::yes))).data()
     }
-
-    schema_preserving_rule!("flightcache_number_parameters");
 }
 
 fn renumbered(node: &Plan) -> Result<Option<Plan>> {

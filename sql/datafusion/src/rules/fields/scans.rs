@@ -70,11 +70,11 @@ fn leading_sayable(conjuncts: &[Expr], scanned: &DFSchema) -> usize {
 pub struct MergeFields;
 
 impl PhysicalOptimizerRule for MergeFields {
+    flightcache_dialect::schema_preserving_rule!("flightcache_merge_fields");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|node| Ok(merged(&*node)?.map_or(Transformed::no(node), Transformed::yes))).data()
     }
-
-    schema_preserving_rule!("flightcache_merge_fields");
 }
 
 fn merged(node: &dyn ExecutionPlan) -> Result<Option<Arc<dyn ExecutionPlan>>> {

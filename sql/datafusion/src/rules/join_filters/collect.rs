@@ -15,8 +15,7 @@ use std::task::{Poll, ready};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::DataType;
 use datafusion::common::runtime::SpawnedTask;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{DataFusionError, Result, Statistics, internal_err};
+use datafusion::common::{DataFusionError, Result, Statistics};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
@@ -24,7 +23,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::execution_plan::CardinalityEffect;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
-    ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, PlanProperties, StatisticsArgs,
+    ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, StatisticsArgs,
 };
 use flightcache_piece::{KeySet, copied_bytes};
 use futures::channel::{mpsc, oneshot};
@@ -233,17 +232,13 @@ impl DisplayAs for CollectKeysExec {
 }
 
 impl ExecutionPlan for CollectKeysExec {
-    fn name(&self) -> &'static str {
-        "CollectKeysExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
+    flightcache_dialect::single_input_operator!("CollectKeysExec", |old, input| Arc::new(Self {
+        input,
+        filters: old.filters.clone(),
+        keys: Arc::clone(&old.keys),
+        nulls_match: old.nulls_match,
+        streams: Mutex::default()
+    }));
 
     fn maintains_input_order(&self) -> Vec<bool> {
         vec![true]
@@ -263,26 +258,6 @@ impl ExecutionPlan for CollectKeysExec {
 
     fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
         Ok(inputs.first().map_or_else(|| Arc::new(Statistics::new_unknown(&self.schema())), Arc::clone))
-    }
-
-    fn apply_expressions(
-        &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        match <[_; 1]>::try_from(children) {
-            Ok([input]) => Ok(Arc::new(Self {
-                input,
-                filters: self.filters.clone(),
-                keys: Arc::clone(&self.keys),
-                nulls_match: self.nulls_match,
-                streams: Mutex::default(),
-            })),
-            Err(children) => internal_err!("{} inputs for one", children.len()),
-        }
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {

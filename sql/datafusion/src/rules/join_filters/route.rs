@@ -34,11 +34,11 @@ use crate::scan::source::cached_scan;
 pub struct JoinFilters;
 
 impl PhysicalOptimizerRule for JoinFilters {
+    flightcache_dialect::schema_preserving_rule!("flightcache_join_filters");
+
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         if config.optimizer.enable_dynamic_filter_pushdown { route(plan, &[], config) } else { Ok(plan) }
     }
-
-    schema_preserving_rule!("flightcache_join_filters");
 }
 
 /// A join filter that is being pushed down the plan.

@@ -108,17 +108,7 @@ impl Hash for InBloom {
 }
 
 impl ScalarUDFImpl for InBloom {
-    fn name(&self) -> &'static str {
-        "in_bloom_filter"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> PlanResult<DataType> {
-        Ok(DataType::Boolean)
-    }
+    flightcache_dialect::fixed_type_function!("in_bloom_filter", self.signature, DataType::Boolean);
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> PlanResult<ColumnarValue> {
         let [value] = ColumnarValue::values_to_arrays(&args.args)?.try_into().or_else(|_| exec_err!("one argument"))?;

@@ -95,17 +95,7 @@ impl Hash for InKeySet {
 }
 
 impl ScalarUDFImpl for InKeySet {
-    fn name(&self) -> &'static str {
-        "in_key_set"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Boolean)
-    }
+    flightcache_dialect::fixed_type_function!("in_key_set", self.signature, DataType::Boolean);
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [value] = &args.args[..] else { return exec_err!("in_key_set takes one argument") };
