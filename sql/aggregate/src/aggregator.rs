@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::common::Result;
+use flightcache_grouping::Targets;
 
-use crate::accumulator::{Accumulator, Targets};
+use crate::accumulator::Accumulator;
 use crate::cursor::Cursor;
 use crate::expression::{Caches, Step};
-use crate::groups::Groups;
+use crate::groups::GroupFinder;
 use crate::path::Paths;
 use crate::plan::Plan;
 
 /// Aggregates the rows of one or more row groups. After an error, the aggregator must be dropped.
 pub struct Aggregator {
     plan: Arc<Plan>,
-    groups: Groups,
+    groups: GroupFinder,
     /// The accumulators, which are created when the first rows arrive and dropped when their states are emitted.
     accumulators: Vec<Accumulator>,
     caches: Caches,
@@ -26,7 +27,7 @@ impl Aggregator {
     /// Creates an aggregator that has seen no rows.
     pub fn new(plan: Arc<Plan>) -> Self {
         Self {
-            groups: Groups::new(plan.keys.clone(), Arc::clone(&plan.key_schema)),
+            groups: GroupFinder::new(plan.keys.clone(), Arc::clone(&plan.key_schema)),
             accumulators: Vec::new(),
             caches: Caches::new(&plan.graph),
             paths: Paths::default(),
@@ -89,10 +90,12 @@ impl Aggregator {
         }
         self.create_accumulators()?;
         let mut columns = self.groups.emit()?;
-        let mut accumulators = std::mem::take(&mut self.accumulators);
-        for (accumulator, output) in &self.plan.outputs {
-            columns.extend(accumulators[*accumulator].state(output, rows)?);
+        let mut states = Vec::new();
+        for (at, accumulator) in self.accumulators.drain(..).enumerate() {
+            let outputs = self.plan.outputs.iter().filter(|(own, _)| *own == at).map(|(_, output)| output);
+            states.push(accumulator.states(outputs, rows)?.into_iter());
         }
+        columns.extend(self.plan.outputs.iter().filter_map(|(at, _)| states[*at].next()).flatten());
         self.plan.batch(columns, rows)
     }
 

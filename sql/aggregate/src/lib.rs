@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The states have the schema of `DataFusion`'s partial aggregate, and one group may have several rows of states. A shortcut is
-//! used only if the actual values prove that its result is exact. Everything else is computed by `DataFusion`'s own expressions,
-//! group table and accumulators.
+//! used only if the actual values prove that its result is exact. Everything else is computed by `DataFusion`'s own expressions.
+//! The crate `flightcache-grouping` keeps the groups and their states.
 //!
 //! Reading order: [`Plan`], `vector`, [`Cursor`], [`Aggregator`], then `expression`, `groups`, `accumulator` and [`Merger`].
 

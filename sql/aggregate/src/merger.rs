@@ -5,11 +5,10 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::concat_batches;
 use datafusion::common::Result;
-use datafusion::logical_expr::EmitTo;
-use datafusion::physical_plan::aggregates::group_values::GroupValues;
-use flightcache_operators::group_values;
+use flightcache_grouping::Groups;
+use flightcache_grouping::keys::GroupKeys;
+use flightcache_grouping::states::States;
 
-use crate::accumulator::Foreign;
 use crate::groups::is_worth_grouping;
 use crate::plan::Plan;
 
@@ -24,29 +23,31 @@ pub struct Merger {
     pending: Vec<RecordBatch>,
     pending_rows: usize,
     pending_bytes: usize,
-    merged: Option<Merged>,
+    merged: Option<Groups>,
+    merged_bytes: usize,
     rows_in: usize,
     rows_out: usize,
-}
-
-struct Merged {
-    /// The table of group keys, or `None` if the plan has no keys.
-    keys: Option<Box<dyn GroupValues>>,
-    /// The accumulator of each aggregate, and its number of state columns.
-    accumulators: Vec<(Foreign, usize)>,
-    weight_bytes: usize,
 }
 
 impl Merger {
     /// Creates an empty merger.
     pub fn new(plan: Arc<Plan>) -> Self {
-        Self { plan, pending: Vec::new(), pending_rows: 0, pending_bytes: 0, merged: None, rows_in: 0, rows_out: 0 }
+        Self {
+            plan,
+            pending: Vec::new(),
+            pending_rows: 0,
+            pending_bytes: 0,
+            merged: None,
+            merged_bytes: 0,
+            rows_in: 0,
+            rows_out: 0,
+        }
     }
 
     /// Merges all `states` into one batch that has one row per group. Returns `None` if `states` is empty.
     pub fn merged(plan: &Arc<Plan>, states: &[RecordBatch]) -> Result<Option<RecordBatch>> {
         let mut merger = Self::new(Arc::clone(plan));
-        merger.merged = if states.is_empty() { None } else { Some(Merged::new(plan)?) };
+        merger.merged = if states.is_empty() { None } else { Some(no_groups(plan)?) };
         states.iter().try_for_each(|states| merger.push(states.clone()))?;
         merger.emit()
     }
@@ -59,13 +60,13 @@ impl Merger {
             // dense ones. So merge with the grouped accumulator, which reads both. Starting it from an empty dense sketch
             // forces a dense output.
             let is_sketch = aggregate.fun().name() == "approx_distinct";
-            let mut merged = Foreign::new(aggregate, is_sketch)?;
+            let mut merged = States::new(aggregate, is_sketch)?;
             if is_sketch {
-                merged.merge(&Foreign::new(aggregate, false)?.state()?, &[0], 1)?;
+                merged.merge(&States::new(aggregate, false)?.take()?, &[0], 1)?;
             }
             let (own, others) = states.split_at(aggregate.state_fields()?.len());
             merged.merge(own, &vec![0; groups], 1)?;
-            columns.extend(merged.state()?);
+            columns.extend(merged.take()?);
             states = others;
         }
         plan.batch(columns, 1)
@@ -90,7 +91,7 @@ impl Merger {
         }
         let merged = match &mut self.merged {
             Some(merged) => merged,
-            empty => empty.insert(Merged::new(&self.plan)?),
+            empty => empty.insert(no_groups(&self.plan)?),
         };
         let mut batches = std::mem::take(&mut self.pending);
         // Concatenation fails if the keys of a dictionary overflow. The batches are then merged one by one.
@@ -101,11 +102,13 @@ impl Merger {
         }
         self.pending_rows = 0;
         self.pending_bytes = 0;
-        batches.iter().try_for_each(|states| merged.push(states, self.plan.keys.len()))
+        batches.iter().try_for_each(|states| merged.merge(states.columns()))?;
+        self.merged_bytes = merged.bytes();
+        Ok(())
     }
 
     fn groups(&self) -> usize {
-        self.pending_rows + self.merged.as_ref().map_or(0, Merged::len)
+        self.pending_rows + self.merged.as_ref().map_or(0, |merged| merged.keys.count())
     }
 
     /// Returns whether merging partial results is still worthwhile. It is not once many rows have been seen, and few of them
@@ -116,7 +119,7 @@ impl Merger {
 
     /// Returns the memory used by the buffered and the merged partial aggregation results, in bytes.
     pub fn weight_bytes(&self) -> usize {
-        self.pending_bytes + self.merged.as_ref().map_or(0, |merged| merged.weight_bytes)
+        self.pending_bytes + self.merged_bytes
     }
 
     /// Removes and returns the merged partial aggregation results, or returns `None` if there are none.
@@ -126,43 +129,15 @@ impl Merger {
         self.rows_out += rows;
         self.pending_rows = 0;
         self.pending_bytes = 0;
-        let Some(Merged { keys, accumulators, .. }) = self.merged.take() else { return Ok(self.pending.pop()) };
-        let mut columns = keys.map(|mut keys| keys.emit(EmitTo::All)).transpose()?.unwrap_or_default();
-        for (mut accumulator, _) in accumulators {
-            columns.extend(accumulator.state()?);
+        self.merged_bytes = 0;
+        let Some(merged) = self.merged.take() else { return Ok(self.pending.pop()) };
+        if rows == 0 {
+            return Ok(Some(RecordBatch::new_empty(Arc::clone(self.plan.schema()))));
         }
-        self.plan.batch(columns, rows).map(Some)
+        self.plan.batch(merged.into_states()?, rows).map(Some)
     }
 }
 
-impl Merged {
-    fn new(plan: &Plan) -> Result<Self> {
-        let keys = plan.has_keys().then(|| group_values(Arc::clone(&plan.key_schema))).transpose()?;
-        let accumulators = plan
-            .aggregates
-            .iter()
-            .map(|aggregate| Ok((Foreign::new(aggregate, plan.has_keys())?, aggregate.state_fields()?.len())));
-        Ok(Self { keys, accumulators: accumulators.collect::<Result<_>>()?, weight_bytes: 0 })
-    }
-
-    fn len(&self) -> usize {
-        self.keys.as_ref().map_or(1, |keys| keys.len())
-    }
-
-    fn push(&mut self, states: &RecordBatch, key_columns: usize) -> Result<()> {
-        let (keys, mut rest) = states.columns().split_at(key_columns);
-        let mut ids = Vec::new();
-        if let Some(table) = &mut self.keys {
-            table.intern(keys, &mut ids)?;
-        }
-        let groups = self.len();
-        for (accumulator, columns) in &mut self.accumulators {
-            let (own, others) = rest.split_at(*columns);
-            accumulator.merge(own, &ids, groups)?;
-            rest = others;
-        }
-        let states: usize = self.accumulators.iter().map(|(accumulator, _)| accumulator.weight_bytes()).sum();
-        self.weight_bytes = states + self.keys.as_ref().map_or(0, |keys| keys.size());
-        Ok(())
-    }
+fn no_groups(plan: &Plan) -> Result<Groups> {
+    Groups::new(GroupKeys::new(Arc::clone(&plan.key_schema)), &plan.aggregates)
 }

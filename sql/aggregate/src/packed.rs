@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, DictionaryArray, RecordBatch, UInt16Array};
 use arrow::compute::take;
-use arrow::datatypes::{DataType, Field, Schema, UInt16Type};
+use arrow::datatypes::{DataType, UInt16Type};
 use datafusion::common::Result;
-use datafusion::logical_expr::EmitTo;
-use flightcache_operators::group_values;
+use flightcache_grouping::keys::GroupKeys;
 
 /// Minimum number of rows for dictionary encoding. With fewer rows, the dictionary costs more than it saves.
 const MIN_ROWS: usize = 256;
@@ -20,14 +19,13 @@ pub fn packed(states: &RecordBatch) -> Result<RecordBatch> {
         if !column.data_type().is_string() || column.len() < MIN_ROWS {
             return Ok(Arc::clone(column));
         }
-        let mut values = group_values(Arc::new(Schema::new(vec![Field::new("", column.data_type().clone(), true)])))?;
-        let mut codes = Vec::new();
-        values.intern(std::slice::from_ref(column), &mut codes)?;
-        if values.len() > (column.len() / 2).min(u16::MAX.into()) {
+        let mut values = GroupKeys::of_types(std::slice::from_ref(column.data_type()));
+        let codes = values.add(std::slice::from_ref(column))?;
+        if values.count() > (column.len() / 2).min(u16::MAX.into()) {
             return Ok(Arc::clone(column));
         }
         let codes = UInt16Array::from_iter_values(codes.into_iter().map(|code| code as u16));
-        Ok(Arc::new(DictionaryArray::try_new(codes, values.emit(EmitTo::All)?.remove(0))?) as ArrayRef)
+        Ok(Arc::new(DictionaryArray::try_new(codes, values.take()?.remove(0))?) as ArrayRef)
     };
     let columns = states.columns().iter().map(pack).collect::<Result<Vec<_>>>()?;
     Ok(RecordBatch::try_from_iter(columns.into_iter().map(|column| ("", column)))?)

@@ -7,37 +7,8 @@ use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::{cast, concat, take};
 use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result};
-use flightcache_piece::{Integers, Offsets, is_integer_like, vectorized};
-
-/// One of the unsigned integer types that [`Offsets`] can hold.
-pub(crate) trait Offset: Copy {
-    fn wide(self) -> u64;
-
-    #[inline(always)]
-    fn index(self) -> usize {
-        self.wide() as usize
-    }
-}
-
-impl<T: Copy + Into<u64>> Offset for T {
-    #[inline(always)]
-    fn wide(self) -> u64 {
-        self.into()
-    }
-}
-
-/// Compiles an expression once for each width of [`Offsets`].
-macro_rules! with_offsets {
-    ($offsets:expr, $slice:ident => $body:expr) => {
-        match $offsets {
-            flightcache_piece::Offsets::U8($slice) => $body,
-            flightcache_piece::Offsets::U16($slice) => $body,
-            flightcache_piece::Offsets::U32($slice) => $body,
-            flightcache_piece::Offsets::U64($slice) => $body,
-        }
-    };
-}
-pub(crate) use with_offsets;
+use flightcache_grouping::arrays::{Offset as _, gather, mask_of, with_offsets};
+use flightcache_piece::{Integers, Offsets, is_integer_like};
 
 /// The values of one batch, in their cheapest representation. The caller keeps track of the row count and the data type.
 #[derive(Clone, Debug)]
@@ -84,8 +55,8 @@ impl Dictionary {
             0 => BooleanBuffer::new_unset(rows),
             set if set == bits.len() => BooleanBuffer::new_set(rows),
             _ => {
-                let bytes: Vec<u8> = bits.iter().map(u8::from).collect();
-                with_offsets!(&self.codes.offsets, codes => spread(codes, &bytes))
+                let flags: Vec<bool> = bits.iter().collect();
+                with_offsets!(&self.codes.offsets, codes => mask_of(codes, codes, |code, _| flags[code.index()]))
             }
         }
     }
@@ -189,12 +160,6 @@ pub(crate) fn nulls_of(integers: &Integers) -> Option<&NullBuffer> {
     integers.nulls.as_ref().filter(|nulls| nulls.null_count() > 0)
 }
 
-/// Builds an array of the integer-like `data_type` from `i64` values.
-pub(crate) fn array_of(values: impl Iterator<Item = i64>, nulls: Option<NullBuffer>, data_type: &DataType) -> Result<ArrayRef> {
-    let offsets = Offsets::U64(values.map(|value| value.wrapping_sub(i64::MIN) as u64).collect());
-    Integers { base: i64::MIN, max: i64::MAX, offsets, nulls }.to_array(data_type).map_err(external)
-}
-
 pub(crate) fn with_null_appended(values: &ArrayRef) -> Result<ArrayRef> {
     Ok(concat(&[values.as_ref(), new_null_array(values.data_type(), 1).as_ref()])?)
 }
@@ -209,28 +174,4 @@ pub(crate) fn external(error: flightcache_proto::Error) -> DataFusionError {
 
 fn indices(offsets: &Offsets) -> Vec<u32> {
     with_offsets!(offsets, offsets => offsets.iter().map(|offset| offset.wide() as u32).collect())
-}
-
-pub(crate) fn gather<T: Copy, I: Offset>(values: &[T], indices: &[I]) -> Vec<T> {
-    indices.iter().map(|index| values[index.index()]).collect()
-}
-
-fn spread<I: Offset>(codes: &[I], bytes: &[u8]) -> BooleanBuffer {
-    let mut words = vec![0_u64; codes.len().div_ceil(64)];
-    vectorized(
-        #[inline(always)]
-        || {
-            for (word, codes) in words.iter_mut().zip(codes.chunks(64)) {
-                let mut flags = [0_u8; 64];
-                for (flag, code) in flags.iter_mut().zip(codes) {
-                    *flag = bytes[code.index()];
-                }
-                // The multiplication collects the lowest bit of each of the eight bytes into the top byte of the product.
-                for (at, eight) in flags.as_chunks::<8>().0.iter().enumerate() {
-                    *word |= (u64::from_le_bytes(*eight).wrapping_mul(0x0102_0408_1020_4080) >> 56) << (8 * at);
-                }
-            }
-        },
-    );
-    BooleanBuffer::new(words.into(), 0, codes.len())
 }

@@ -33,11 +33,12 @@ mod wire;
 pub use {arrow, datafusion};
 
 // Programs depend on the paths below, which do not follow the folders.
-pub use expressions::{amended, calendar, checked, monotone, scalars::scalars_to_array};
+pub use expressions::{amended, calendar, checked, monotone};
 pub use flightcache_frontend::literals::{exact_literals, keep_digits, keep_digits_of_expr, with_exact_literals};
 pub use flightcache_frontend::{
     answer_schema, check_type_argument, markers, number_placeholders, schema, stand_in, time_travel, to_datafusion,
 };
+pub use flightcache_grouping::arrays::scalars_to_array;
 pub use metadata::statistics;
 pub use scan::cache::{Cache, SharedScanStats};
 #[cfg(feature = "codec")]

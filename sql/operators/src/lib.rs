@@ -8,30 +8,27 @@
 //! |---|---|---|
 //! | `sort/` | encodes keys as fixed-width integers, radix-sorts them, then copies the other columns | all rows |
 //! | `window/` | evaluates all partitions of a batch at once | the rows from the partition that did not fit |
-//! | `aggregate/` | finds groups with the hash table of `keys/` | its partial states, and the remaining input rows |
+//! | `aggregate/` | finds groups with the hash table of `flightcache-grouping` | its partial states, and the remaining input rows |
 //! | `join/` | probes that hash table, or a directly indexed table | nothing: the join fails, and the statement is replanned |
 //!
-//! Aggregates, joins and `row_by_row.rs` evaluate some expressions with the kernels of `shortcuts.rs`. The operators copy rows
-//! with `gather.rs`. `top_rows/` and `compact_batches.rs` are separate operators, which physical optimizer rules insert into a
+//! Aggregates, joins and `row_by_row.rs` evaluate some expressions with the kernels of `shortcuts.rs`.
+//! `top_rows/` and `compact_batches.rs` are separate operators, which physical optimizer rules insert into a
 //! plan. [`for_one_node`] inserts two more: `codes/` groups by integers in place of the strings of a join's build side, and
 //! `top_groups/` drops the groups that cannot reach a limit.
 //!
-//! Reading order: `substitute`, `task`, `keys/`, then any operator.
+//! Reading order: `substitute`, `task`, then any operator.
 //!
 //! Tests: `ci/tests/test_operators.py`, `ci/tests/test_groups.py`.
 
 mod aggregate;
 mod codes;
 mod compact_batches;
-mod gather;
 mod join;
-mod keys;
 mod row_by_row;
 mod shortcuts;
 mod sort;
 mod substitute;
 mod task;
-mod texts;
 mod top_groups;
 mod top_rows;
 mod window;
@@ -42,11 +39,10 @@ use arrow::array::RecordBatch;
 use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
+use flightcache_grouping::{MAX_ROWS, NONE};
 use futures::stream::BoxStream;
 
-pub use self::aggregate::{Quantile, groups_accumulator, moments_accumulator};
 pub use self::compact_batches::{CompactBatchesExec, InsertCompactBatches, own};
-pub use self::keys::group_values;
 pub use self::sort::sort_once;
 pub use self::substitute::substitute;
 pub use self::top_rows::{KeepTopRows, TopRows, TopRowsExec};
@@ -55,10 +51,6 @@ pub use self::window::has_private_options;
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;
-
-/// Maximum number of rows or groups that an operator holds. They are indexed with `u32`, and `u32::MAX` is reserved for `NONE`.
-const MAX_ROWS: usize = 1 << 30;
-const NONE: u32 = u32::MAX;
 
 /// Applies the rewrites whose operators share memory between partitions. Call this function before [`substitute()`], and only for
 /// a plan that runs once and on one node.

@@ -23,10 +23,10 @@ use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ColumnarValue, Operator};
 use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, IsNotNullExpr, IsNullExpr, Literal, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use flightcache_grouping::arrays::{Texts, head};
 
 use crate::Expr;
 use crate::task::evaluate;
-use crate::texts::{Texts, head};
 
 const DAY_MICROSECONDS: i64 = 86_400_000_000;
 const DAY_NANOSECONDS: i64 = 1_000 * DAY_MICROSECONDS;

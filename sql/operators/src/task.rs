@@ -164,10 +164,6 @@ pub(crate) fn batch_of(schema: &SchemaRef, columns: impl IntoIterator<Item = Arr
     Ok(RecordBatch::try_new_with_options(Arc::clone(schema), typed.collect::<Result<_, _>>()?, &options)?)
 }
 
-pub(crate) fn slices(columns: &[ArrayRef], rows: &Range<usize>) -> Vec<ArrayRef> {
-    columns.iter().map(|column| column.slice(rows.start, rows.len())).collect()
-}
-
 /// Returns a stream of `rows` rows in batches of at most `step` rows. Each batch is built lazily, by calling `columns` with its
 /// row range.
 pub(crate) fn batches_of(

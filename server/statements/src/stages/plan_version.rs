@@ -13,7 +13,7 @@ use datafusion::common::hash_utils::create_hashes;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 
 /// A digest of the code that encodes our own plan nodes. A test below prints the new value when that code changes.
-const CODEC: &str = "9f5c652e";
+const CODEC: &str = "143e9aca";
 /// `datafusion-distributed` exports no version, so `Cargo.toml` pins this one.
 const DISTRIBUTED_VERSION: &str = "4.0.0";
 
@@ -57,6 +57,7 @@ mod tests {
             // different intermediate state than `DataFusion`'s.
             include_str!("../../../../sql/datafusion/src/expressions/checked/aggregate.rs"),
             include_str!("../../../../sql/datafusion/src/expressions/checked/operation.rs"),
+            include_str!("../../../../sql/grouping/src/states/checked_sum.rs"),
             definition(actions, "TableObject"),
             definition(actions, "SortedBy"),
         ];

@@ -1,18 +1,16 @@
-//! The states of one aggregate for all groups.
+//! Feeds the arguments of one aggregate to its states.
 //!
-//! This module has specialized loops for `count`, and for `sum`, `avg`, `min` and `max` of numbers (`numbers.rs`, `targets.rs`).
-//! All other aggregates use `DataFusion`'s accumulators (`foreign.rs`).
+//! `count`, and `sum`, `avg`, `min` and `max` of numbers, take their arguments as they are encoded. All other aggregates take
+//! Arrow arrays.
 
-mod foreign;
-mod numbers;
-mod targets;
+mod pairs;
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Int64Array};
-use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::DataType;
-use datafusion::common::Result;
+use arrow::array::{ArrayRef, AsArray as _, Float64Array, Int64Array};
+use arrow::buffer::{BooleanBuffer, NullBuffer, ScalarBuffer};
+use arrow::datatypes::{DataType, Decimal128Type, Float64Type, UInt64Type};
+use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::functions_aggregate::approx_distinct::approx_distinct_udaf;
 use datafusion::functions_aggregate::average::avg_udaf;
 use datafusion::functions_aggregate::count::count_udaf;
@@ -23,13 +21,12 @@ use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::CastExpr;
 use flightcache_datafusion::aggregate::extremes::{self, max_udaf, min_udaf};
 use flightcache_datafusion::checked;
-use flightcache_piece::is_integer_like;
+use flightcache_grouping::Targets;
+use flightcache_grouping::arrays::{array_of, gather};
+use flightcache_grouping::states::{Counts, Extremes, States, Sums, Totals};
+use flightcache_piece::{Integers, is_integer_like};
 
-pub(crate) use self::foreign::Foreign;
-use self::foreign::SeenPairs;
-use self::numbers::{Counts, Extremes, Numbers, Sums};
-use self::targets::Mask;
-pub(crate) use self::targets::Targets;
+use self::pairs::SeenPairs;
 use crate::expression::{Call, Graph, NodeId, Scope, Step};
 use crate::path::Path;
 use crate::vector::Vector;
@@ -48,7 +45,7 @@ enum Kind {
     IntegerSum,
     FloatSum,
     Extreme { is_max: bool },
-    Foreign { ignores_repeats: bool },
+    General { ignores_repeats: bool },
 }
 
 struct Argument {
@@ -85,17 +82,17 @@ impl AccumulatorPlan {
         let is_sum = is(sum_udaf) || is(avg_udaf);
         let is_extreme = is(min_udaf) || is(max_udaf);
         let mut kind = match &expressions[..] {
-            [_] if aggregate.is_distinct() => Kind::Foreign { ignores_repeats: is_sum || is(count_udaf) },
+            [_] if aggregate.is_distinct() => Kind::General { ignores_repeats: is_sum || is(count_udaf) },
             [_] if is(count_udaf) => Kind::Count,
             [_] if is_sum && state == DataType::Float64 => Kind::FloatSum,
             [argument] if is_sum && is_summable(&state) && is_summable(&argument.data_type(&scope.schema)?) => Kind::IntegerSum,
             [argument] if is_extreme && is_integer_like(&state) && argument.data_type(&scope.schema)? == state => {
                 Kind::Extreme { is_max: is(max_udaf) }
             }
-            [_] => Kind::Foreign {
+            [_] => Kind::General {
                 ignores_repeats: is(approx_distinct_udaf) || (is_extreme && (state.is_string() || state.is_binary())),
             },
-            _ => Kind::Foreign { ignores_repeats: false },
+            _ => Kind::General { ignores_repeats: false },
         };
         // `DataFusion` casts an integer argument of `avg` to a float. Summing the integers exactly is cheaper, and rounds only
         // once.
@@ -126,7 +123,7 @@ impl AccumulatorPlan {
     }
 
     pub(crate) fn computes_the_same(&self, other: &Self) -> bool {
-        !matches!(self.kind, Kind::Foreign { .. })
+        !matches!(self.kind, Kind::General { .. })
             && (self.kind, self.filter) == (other.kind, other.filter)
             && self.arguments[0].node == other.arguments[0].node
     }
@@ -161,49 +158,51 @@ impl Values {
         }
     }
 
-    fn numbers(&self, step: &mut Step<'_>) -> Result<Numbers> {
+    fn integers(&self, step: &mut Step<'_>) -> Result<Option<Arc<Integers>>> {
         let integers = match self {
             Self::Node(node) => step.integers(*node)?,
             Self::Filtered(array) => Vector::Array(Arc::clone(array)).to_integers(step.rows, array.data_type()),
         };
-        let Some(integers) = integers else { return Numbers::of_wide_array(&self.array(step)?) };
-        step.paths.insert(Path::NarrowAccumulator);
-        Ok(Numbers::of_integers(integers))
+        Ok(integers.inspect(|_| step.paths.insert(Path::NarrowAccumulator)))
+    }
+
+    /// Returns the values of a `Decimal128` or `UInt64` argument that may not fit in an `i64`.
+    fn wide(&self, step: &mut Step<'_>) -> Result<ScalarBuffer<i128>> {
+        let array = self.array(step)?;
+        let decimals = array.as_primitive_opt::<Decimal128Type>().map(|array| array.values().clone());
+        let unsigned = || array.as_primitive_opt::<UInt64Type>().map(|array| array.values().iter().map(|&v| v.into()).collect());
+        decimals.or_else(unsigned).ok_or_else(|| internal_datafusion_err!("{} is no integer", array.data_type()))
     }
 
     /// Returns a mask of the rows that pass the filter and in which the argument is not NULL.
-    fn mask(&self, step: &mut Step<'_>, plan: &AccumulatorPlan, filter: Option<BooleanBuffer>) -> Result<Mask> {
+    fn mask(&self, step: &mut Step<'_>, filter: Option<BooleanBuffer>) -> Result<Option<BooleanBuffer>> {
         let nulls = match self {
             Self::Node(node) => step.vector(*node)?.nulls(step.rows),
             Self::Filtered(array) => array.logical_nulls(),
         };
-        let Some(nulls) = nulls else { return Ok(Mask { rows: filter, origin: (plan.filter, None) }) };
-        let rows = filter.map_or_else(|| nulls.inner().clone(), |filter| &filter & nulls.inner());
-        Ok(Mask { rows: Some(rows), origin: (plan.filter, Some(plan.arguments[0].node)) })
+        Ok(filter.into_iter().chain(nulls.map(NullBuffer::into_inner)).reduce(|a, b| &a & &b))
     }
 }
 
-pub(crate) struct Accumulator(States);
-
-enum States {
+pub(crate) enum Accumulator {
     Count(Counts),
     IntegerSum(Sums<i128>),
     FloatSum(Sums<f64>),
     Extreme(Extremes),
-    Foreign(Foreign, Option<SeenPairs>),
+    General(States, Option<SeenPairs>),
 }
 
 impl Accumulator {
     pub(crate) fn new(plan: &AccumulatorPlan) -> Result<Self> {
-        Ok(Self(match plan.kind {
-            Kind::Count => States::Count(Counts::default()),
-            Kind::IntegerSum => States::IntegerSum(Sums::default()),
-            Kind::FloatSum => States::FloatSum(Sums::default()),
-            Kind::Extreme { is_max } => States::Extreme(Extremes::new(is_max)),
-            Kind::Foreign { ignores_repeats } => {
-                States::Foreign(Foreign::new(&plan.aggregate, plan.is_grouped)?, ignores_repeats.then(SeenPairs::default))
+        Ok(match plan.kind {
+            Kind::Count => Self::Count(Counts::default()),
+            Kind::IntegerSum => Self::IntegerSum(Sums::default()),
+            Kind::FloatSum => Self::FloatSum(Sums::default()),
+            Kind::Extreme { is_max } => Self::Extreme(Extremes::new(is_max)),
+            Kind::General { ignores_repeats } => {
+                Self::General(States::new(&plan.aggregate, plan.is_grouped)?, ignores_repeats.then(SeenPairs::default))
             }
-        }))
+        })
     }
 
     pub(crate) fn update(&mut self, plan: &AccumulatorPlan, step: &mut Step<'_>, targets: &mut Targets) -> Result<()> {
@@ -211,66 +210,85 @@ impl Accumulator {
         let values =
             plan.arguments.iter().map(|argument| argument.evaluate(step, filter.as_ref())).collect::<Result<Vec<_>>>()?;
         let groups = targets.groups;
-        match &mut self.0 {
-            States::Count(counts) => counts.add(&values[0].mask(step, plan, filter)?, targets),
-            States::IntegerSum(sums) => sums.add(&values[0].numbers(step)?, &values[0].mask(step, plan, filter)?, targets),
-            States::FloatSum(sums) => sums.add(&values[0].array(step)?, &values[0].mask(step, plan, filter)?, targets)?,
-            States::Extreme(extremes) => extremes.add(&values[0].numbers(step)?, &values[0].mask(step, plan, filter)?, targets),
-            States::Foreign(foreign, seen) => {
+        let rows = if matches!(self, Self::General(..)) { filter } else { values[0].mask(step, filter)? };
+        let mask = rows.as_ref();
+        match self {
+            Self::Count(counts) => counts.add(mask, targets),
+            Self::IntegerSum(sums) if let Some(terms) = values[0].integers(step)? => sums.add_integers(&terms, mask, targets),
+            Self::IntegerSum(sums) => sums.add(&values[0].wide(step)?, mask, targets),
+            Self::FloatSum(sums) => sums.add(values[0].array(step)?.as_primitive::<Float64Type>().values(), mask, targets),
+            Self::Extreme(best) if let Some(integers) = values[0].integers(step)? => best.add_integers(&integers, mask, targets),
+            Self::Extreme(best) => best.add(&values[0].wide(step)?, mask, targets),
+            Self::General(states, seen) => {
                 if let (Some(seen), &[Values::Node(node)]) = (seen, &values[..])
-                    && let Some(rows) = seen.new_rows(step, node, filter.as_ref(), targets)?
+                    && let Some(rows) = seen.new_rows(step, node, mask, targets)?
                 {
                     step.paths.insert(Path::DistinctPairs);
                     let values = step.vector(node)?.take(&rows, step.graph.data_type(node))?;
-                    let all_ids = targets.indices();
-                    let ids: Vec<usize> = rows.values().iter().map(|&row| all_ids[row as usize]).collect();
+                    let ids = gather(targets.indices(), rows.values());
                     // An accumulator that gets no filter may assume that each group has a row, so a filtered aggregate still
                     // passes an all-true filter.
-                    return foreign.update(&[values], &ids, filter.map(|_| BooleanBuffer::new_set(ids.len())), groups);
+                    return states.update(
+                        &[values],
+                        &ids,
+                        mask.map(|_| BooleanBuffer::new_set(ids.len()).into()).as_ref(),
+                        groups,
+                    );
                 }
                 let arrays = values.iter().map(|values| values.array(step)).collect::<Result<Vec<_>>>()?;
-                foreign.update(&arrays, if plan.is_grouped { targets.indices() } else { &[] }, filter, groups)?;
+                let ids = if plan.is_grouped { targets.indices() } else { &[] };
+                states.update(&arrays, ids, rows.map(Into::into).as_ref(), groups)?;
             }
         }
         Ok(())
     }
 
-    pub(crate) fn state(&mut self, output: &Output, groups: usize) -> Result<Vec<ArrayRef>> {
-        let (counts, last) = match &mut self.0 {
-            States::Count(counts) => {
-                let counts: Vec<i64> = counts.finish(groups).iter().map(|&count| count as i64).collect();
-                (None, Arc::new(Int64Array::from(counts)) as ArrayRef)
+    /// Returns the state columns for each of the `outputs` that share this accumulator.
+    pub(crate) fn states<'a>(self, outputs: impl Iterator<Item = &'a Output>, groups: usize) -> Result<Vec<Vec<ArrayRef>>> {
+        match self {
+            Self::Count(mut counts) => {
+                let counts: ArrayRef =
+                    Arc::new(Int64Array::from_iter_values(counts.take(groups).into_iter().map(u64::cast_signed)));
+                Ok(outputs.map(|_| vec![Arc::clone(&counts)]).collect())
             }
-            States::IntegerSum(sums) => {
-                sums.finish(groups);
-                if output.is_checked && sums.has_wrapped {
-                    return Err(checked::overflow("sum", "the total", &output.data_type));
-                }
-                (output.has_count.then(|| sums.counts(output.is_grouped)), sums.sums(&output.data_type)?)
+            Self::IntegerSum(mut sums) => {
+                let totals = sums.take_integers(groups);
+                let sums = |output: &Output| array_of(totals.values.iter().copied(), totals.nulls(), &output.data_type);
+                outputs.map(|output| output.columns(&totals, sums(output)?)).collect()
             }
-            States::FloatSum(sums) => {
-                sums.finish(groups);
-                (output.has_count.then(|| sums.counts(output.is_grouped)), sums.sums())
+            Self::FloatSum(mut sums) => {
+                let totals = sums.take(groups);
+                let sums = || Arc::new(Float64Array::new(totals.values.clone().into(), totals.nulls()));
+                outputs.map(|output| output.columns(&totals, sums())).collect()
             }
-            States::Extreme(extremes) => (None, extremes.values(groups, &output.data_type)?),
-            States::Foreign(foreign, _) => return foreign.state(),
-        };
-        Ok(counts.into_iter().chain([last]).collect())
+            Self::Extreme(mut extremes) => outputs.map(|output| Ok(vec![extremes.values(groups, &output.data_type)?])).collect(),
+            Self::General(mut states, _) => Ok(vec![states.take()?]),
+        }
     }
 
     pub(crate) fn weight_bytes(&self) -> usize {
-        match &self.0 {
-            States::Count(counts) => counts.weight_bytes(),
-            States::IntegerSum(sums) => sums.weight_bytes(),
-            States::FloatSum(sums) => sums.weight_bytes(),
-            States::Extreme(extremes) => extremes.weight_bytes(),
-            States::Foreign(foreign, seen) => foreign.weight_bytes() + seen.as_ref().map_or(0, SeenPairs::weight_bytes),
+        match self {
+            Self::Count(counts) => counts.bytes(),
+            Self::IntegerSum(sums) => sums.bytes(),
+            Self::FloatSum(sums) => sums.bytes(),
+            Self::Extreme(extremes) => extremes.bytes(),
+            Self::General(states, seen) => states.bytes() + seen.as_ref().map_or(0, SeenPairs::weight_bytes),
         }
     }
 
     pub(crate) fn release_dictionaries(&mut self) {
-        if let States::Foreign(_, Some(seen)) = &mut self.0 {
+        if let Self::General(_, Some(seen)) = self {
             seen.domain.release();
         }
+    }
+}
+
+impl Output {
+    /// Returns the state columns of a sum or an average. An unchecked sum wraps around, as `DataFusion`'s does.
+    fn columns<N>(&self, totals: &Totals<N>, sums: ArrayRef) -> Result<Vec<ArrayRef>> {
+        if self.is_checked && totals.has_overflowed {
+            return Err(checked::overflow("sum", "the total", &self.data_type));
+        }
+        Ok(self.has_count.then(|| totals.count_column(self.is_grouped)).into_iter().chain([sums]).collect())
     }
 }

@@ -11,10 +11,10 @@ use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DECIMAL128_MAX_SCALE, DataType, TimeUnit};
 use datafusion::common::Result;
 use datafusion::logical_expr::Operator;
+use flightcache_grouping::arrays::{Offset as _, with_offsets};
 use flightcache_piece::{Integers, Offsets, vectorized};
 
 use super::{Graph, NodeId, Step};
-use crate::vector::{Offset as _, with_offsets};
 
 pub(super) struct Arithmetic {
     operator: Operator,

@@ -7,11 +7,12 @@ use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::concat;
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
+use flightcache_grouping::arrays::{Offset as _, with_offsets};
 use flightcache_piece::{Integers, Offsets};
 
 use super::{Graph, NodeId, Step};
 use crate::path::Path;
-use crate::vector::{Dictionary, Offset as _, Vector, nulls_of, with_offsets};
+use crate::vector::{Dictionary, Vector, nulls_of};
 
 pub(super) struct Case {
     /// The condition and the result of each `WHEN` branch.

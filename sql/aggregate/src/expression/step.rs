@@ -15,13 +15,14 @@ use arrow::compute::{and_kleene, or_kleene};
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::logical_expr::Operator;
+use flightcache_grouping::arrays::array_of;
 use flightcache_piece::Integers;
 
 use super::strings::StringDictionary;
 use super::time::BucketValues;
 use super::{Call, Graph, NodeId, Shortcut};
 use crate::path::{Path, Paths};
-use crate::vector::{Dictionary, Vector, array_of, nulls_of, repeat, with_null_appended};
+use crate::vector::{Dictionary, Vector, nulls_of, repeat, with_null_appended};
 
 /// Minimum ratio of a batch's rows to the width of an integer range at which an expression is evaluated once per integer in the
 /// range, instead of once per row.

@@ -15,11 +15,12 @@ use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
+use flightcache_grouping::arrays::{Offset, array_of, with_offsets};
 use flightcache_piece::{Integers, vectorized};
 
 use super::arithmetic::{digits, power_of_ten};
 use super::{Call, Expr};
-use crate::vector::{Dictionary, Offset, Vector, array_of, nulls_of, with_null_appended, with_offsets};
+use crate::vector::{Dictionary, Vector, nulls_of, with_null_appended};
 
 pub(super) const SECOND_NS: i64 = 1_000_000_000;
 const MINUTE_NS: i64 = 60 * SECOND_NS;

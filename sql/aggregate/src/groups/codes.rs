@@ -3,15 +3,14 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _};
-use arrow::datatypes::{Field, Schema};
+use arrow::array::{Array as _, ArrayRef, ArrowNativeTypeOp, AsArray as _};
 use datafusion::common::Result;
-use datafusion::physical_plan::aggregates::group_values::new_group_values;
-use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use flightcache_grouping::arrays::{Offset as _, gather, with_offsets};
+use flightcache_grouping::keys::GroupKeys;
 use flightcache_piece::{Integers, Offsets, vectorized};
 
 use crate::expression::{NodeId, Step};
-use crate::vector::{Offset as _, Vector, gather, nulls_of, with_offsets};
+use crate::vector::{Vector, nulls_of};
 
 /// Number of values up to which a computed dictionary is not deduplicated. In a larger dictionary, equal values share one code.
 const FEW_VALUES: usize = 8;
@@ -109,63 +108,29 @@ impl Domain {
 
 impl Codes {
     /// Adds `code * stride` to the slot of each row. The caller has checked that no sum overflows.
-    pub(crate) fn add_to<S: Slot>(&self, slots: &mut [S], stride: u64) {
+    pub(crate) fn add_to<S: ArrowNativeTypeOp>(&self, slots: &mut [S], stride: u64) {
         let Some(rows) = &self.rows else { return };
-        let shift = S::of(self.shift);
-        let stride = S::of(stride);
-        let null = S::of(self.cardinality - 1);
+        let shift = S::usize_as(self.shift as usize);
+        let stride = S::usize_as(stride as usize);
+        let null = S::usize_as(self.cardinality as usize - 1);
         with_offsets!(&rows.offsets, offsets => {
             vectorized(
                 #[inline(always)]
                 || {
                     for (slot, offset) in slots.iter_mut().zip(offsets) {
-                        *slot = slot.plus(S::of(offset.wide()).plus(shift).times(stride));
+                        *slot = slot.add_wrapping(S::usize_as(offset.index()).add_wrapping(shift).mul_wrapping(stride));
                     }
                 },
             );
             if let Some(nulls) = nulls_of(rows) {
                 for row in (!nulls.inner()).set_indices() {
-                    slots[row] = slots[row].plus(null.minus(S::of(offsets[row].wide()).plus(shift)).times(stride));
+                    let code = S::usize_as(offsets[row].index()).add_wrapping(shift);
+                    slots[row] = slots[row].add_wrapping(null.sub_wrapping(code).mul_wrapping(stride));
                 }
             }
         });
     }
 }
-
-/// An integer that combines the codes of several keys. Its arithmetic wraps, so that loops need no overflow checks.
-pub(crate) trait Slot: Copy {
-    fn of(value: u64) -> Self;
-    fn plus(self, other: Self) -> Self;
-    fn minus(self, other: Self) -> Self;
-    fn times(self, other: Self) -> Self;
-}
-
-macro_rules! impl_slot {
-    ($($slot:ty),*) => {$(
-        impl Slot for $slot {
-            #[inline(always)]
-            fn of(value: u64) -> Self {
-                value as Self
-            }
-
-            #[inline(always)]
-            fn plus(self, other: Self) -> Self {
-                self.wrapping_add(other)
-            }
-
-            #[inline(always)]
-            fn minus(self, other: Self) -> Self {
-                self.wrapping_sub(other)
-            }
-
-            #[inline(always)]
-            fn times(self, other: Self) -> Self {
-                self.wrapping_mul(other)
-            }
-        }
-    )*};
-}
-impl_slot!(u32, u64);
 
 /// Assigns a code to each value so that equal values share a code, and returns the codes and the number of distinct codes.
 /// Returns `None` if all values differ, or for float and nested types.
@@ -175,9 +140,7 @@ fn distinct_codes(values: &ArrayRef) -> Result<Option<(Vec<u32>, u64)>> {
     if values.data_type().is_floating() || values.data_type().is_nested() {
         return Ok(None);
     }
-    let schema = Schema::new(vec![Field::new("", values.data_type().clone(), true)]);
-    let mut table = new_group_values(Arc::new(schema), &GroupOrdering::None)?;
-    let mut codes = Vec::new();
-    table.intern(std::slice::from_ref(values), &mut codes)?;
-    Ok((table.len() < values.len()).then(|| (codes.into_iter().map(|code| code as u32).collect(), table.len() as u64)))
+    let mut table = GroupKeys::of_types(std::slice::from_ref(values.data_type()));
+    let codes = table.add(std::slice::from_ref(values))?;
+    Ok((table.count() < values.len()).then_some((codes, table.count() as u64)))
 }

@@ -16,10 +16,10 @@ use datafusion::common::{Result, ScalarValue, not_impl_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature};
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
-use flightcache_operators::moments_accumulator;
+use flightcache_grouping::states::{Adapted, Frequencies, Summary, moments_accumulator};
 
 use super::deviations::{Deviation, variance_of};
-use super::quantiles::{Quantiles, is_interpolated};
+use super::quantiles::{Quantile, is_interpolated};
 
 /// Returns whether an aggregate has a fixed-size state, and accepts its rows in any order.
 pub(super) fn is_mergeable(aggregate: &str) -> bool {
@@ -105,13 +105,13 @@ impl AggregateUDFImpl for Plain {
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         if let Some(variance) = variance_of(self.inner.name()).filter(|_| args.is_distinct) {
-            return Ok(Box::new(Deviation(variance.accumulator(args)?)));
+            return Ok(Box::new(Adapted(variance.accumulator(args)?, Deviation)));
         }
         if let Some(moments) = moments_accumulator(&self.name) {
             return Ok(moments);
         }
         let inner = self.inner.accumulator(args.clone())?;
-        Ok(if is_interpolated(self.inner.name()) { Box::new(Quantiles::new(inner, &args)) } else { inner })
+        Ok(if is_interpolated(self.inner.name()) { Box::new(Adapted(inner, Quantile::of(&self.name, &args))) } else { inner })
     }
 
     fn supports_within_group_clause(&self) -> bool {
@@ -123,13 +123,13 @@ impl AggregateUDFImpl for Plain {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(Quantiles::new(self.inner.create_groups_accumulator(args.clone())?, &args)))
+        Ok(Box::new(Adapted(self.inner.create_groups_accumulator(args.clone())?, Quantile::of(&self.name, &args))))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         let is_quantile = is_interpolated(self.inner.name());
         if is_quantile && !args.is_distinct {
-            return Ok(Box::new(Quantiles::new(self.inner.create_sliding_accumulator(args.clone())?, &args)));
+            return Ok(Box::new(Adapted(self.inner.create_sliding_accumulator(args.clone())?, Quantile::of(&self.name, &args))));
         }
         if !is_quantile && !slides_by_merging(self.inner.name()) {
             return self.inner.create_sliding_accumulator(args);
@@ -137,7 +137,7 @@ impl AggregateUDFImpl for Plain {
         let builder = AggregateExprBuilder::new(Arc::new(self.clone().into()), args.exprs.to_vec());
         let aggregate = builder.schema(Arc::new(args.schema.clone())).alias(args.name).with_distinct(args.is_distinct).build()?;
         if args.is_distinct {
-            return Ok(Box::new(DistinctFrame { aggregate, counts: HashMap::new() }));
+            return Ok(Box::new(Frequencies::new(Summary::Aggregate(Box::new(aggregate)), &args)));
         }
         let newer = aggregate.create_accumulator()?;
         Ok(Box::new(Frame { aggregate, older: Vec::new(), newer, newer_rows: VecDeque::new() }))
@@ -204,61 +204,6 @@ impl Accumulator for Frame {
 
     fn size(&self) -> usize {
         (self.older.len() + self.newer_rows.len() + 1) * self.newer.size()
-    }
-
-    fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        not_impl_err!("a moving frame has no partial state")
-    }
-
-    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
-        not_impl_err!("a moving frame has no partial state")
-    }
-}
-
-/// An accumulator for a `DISTINCT` aggregate over a sliding window frame. Each result is recomputed from all distinct values in
-/// the frame.
-#[derive(Debug)]
-struct DistinctFrame {
-    aggregate: AggregateFunctionExpr,
-    counts: HashMap<ScalarValue, isize>,
-}
-
-impl DistinctFrame {
-    fn count(&mut self, values: &ArrayRef, change: isize) -> Result<()> {
-        for row in 0..values.len() {
-            let value = ScalarValue::try_from_array(values, row)?;
-            let count = self.counts.remove(&value).unwrap_or(0) + change;
-            if count > 0 {
-                self.counts.insert(value, count);
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Accumulator for DistinctFrame {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.count(&values[0], 1)
-    }
-
-    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.count(&values[0], -1)
-    }
-
-    fn supports_retract_batch(&self) -> bool {
-        true
-    }
-
-    fn evaluate(&mut self) -> Result<ScalarValue> {
-        let mut whole = self.aggregate.create_accumulator()?;
-        if !self.counts.is_empty() {
-            whole.update_batch(&[ScalarValue::iter_to_array(self.counts.keys().cloned())?])?;
-        }
-        whole.evaluate()
-    }
-
-    fn size(&self) -> usize {
-        self.counts.capacity() * size_of::<(ScalarValue, isize)>()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

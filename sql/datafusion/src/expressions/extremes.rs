@@ -9,7 +9,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, BinaryArray, BooleanArray, new_null_array};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BinaryArray, new_null_array};
 use arrow::compute::{SortOptions, cast};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type};
 use arrow::row::{RowConverter, SortField};
@@ -18,9 +18,9 @@ use datafusion::functions_aggregate::min_max;
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, EmitTo, GroupsAccumulator, ReversedUDAF, Signature,
-    StatisticsArgs,
+    Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, GroupsAccumulator, ReversedUDAF, Signature, StatisticsArgs,
 };
+use flightcache_grouping::states::{Adapted, Adapter};
 
 /// Returns a `min` aggregate that treats NaN and NULL elements as the greatest values.
 pub fn min_udaf() -> Arc<AggregateUDF> {
@@ -62,24 +62,31 @@ fn flip_negative(bits: i64) -> i64 {
     if bits < 0 { bits ^ i64::MAX } else { bits }
 }
 
-fn to_keys(values: &[ArrayRef]) -> Result<[ArrayRef; 1]> {
-    if !values[0].data_type().is_floating() {
-        return Ok([ordered_bytes(&values[0])?]);
-    }
-    let key = |value: f64| flip_negative(if value.is_nan() { f64::NAN.abs() } else { value }.to_bits() as i64);
-    Ok([Arc::new(cast(&values[0], &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, Int64Type>(key))])
-}
+/// Encodes values of the given type as integers or bytes of the same order.
+#[derive(Debug)]
+struct OverKeys(DataType);
 
-fn from_keys(keys: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
-    if let Some(keys) = keys.as_primitive_opt::<Int64Type>() {
-        return Ok(cast(&keys.unary::<_, Float64Type>(|key| f64::from_bits(flip_negative(key) as u64)), data_type)?);
+impl Adapter for OverKeys {
+    fn encode(&self, values: &ArrayRef) -> Result<ArrayRef> {
+        if !values.data_type().is_floating() {
+            return ordered_bytes(values);
+        }
+        let key = |value: f64| flip_negative(if value.is_nan() { f64::NAN.abs() } else { value }.to_bits() as i64);
+        Ok(Arc::new(cast(values, &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, Int64Type>(key)))
     }
-    let converter = converter(data_type)?;
-    let null = converter.convert_columns(&[new_null_array(data_type, 1)])?;
-    let parser = converter.parser();
-    let rows = keys.as_binary::<i32>().iter().map(|key| key.map_or(null.row(0), |key| parser.parse(key)));
-    // Cast back to the original type, because the row converter returns dictionary-encoded values as plain values.
-    Ok(cast(&converter.convert_rows(rows)?[0], data_type)?)
+
+    fn decode(&self, keys: &ArrayRef) -> Result<ArrayRef> {
+        let data_type = &self.0;
+        if let Some(keys) = keys.as_primitive_opt::<Int64Type>() {
+            return Ok(cast(&keys.unary::<_, Float64Type>(|key| f64::from_bits(flip_negative(key) as u64)), data_type)?);
+        }
+        let converter = converter(data_type)?;
+        let null = converter.convert_columns(&[new_null_array(data_type, 1)])?;
+        let parser = converter.parser();
+        let rows = keys.as_binary::<i32>().iter().map(|key| key.map_or(null.row(0), |key| parser.parse(key)));
+        // Cast back to the original type, because the row converter returns dictionary-encoded values as plain values.
+        Ok(cast(&converter.convert_rows(rows)?[0], data_type)?)
+    }
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -112,12 +119,12 @@ impl AggregateUDFImpl for Extreme {
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         let Some((args, data_type)) = over_keys(&args) else { return self.0.accumulator(args) };
-        Ok(Box::new(OverKeys { keys: self.0.accumulator(args)?, data_type }))
+        Ok(Box::new(Adapted(self.0.accumulator(args)?, OverKeys(data_type))))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
         let Some((args, data_type)) = over_keys(&args) else { return self.0.create_sliding_accumulator(args) };
-        Ok(Box::new(OverKeys { keys: self.0.create_sliding_accumulator(args)?, data_type }))
+        Ok(Box::new(Adapted(self.0.create_sliding_accumulator(args)?, OverKeys(data_type))))
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
@@ -126,7 +133,7 @@ impl AggregateUDFImpl for Extreme {
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
         let Some((args, data_type)) = over_keys(&args) else { return self.0.create_groups_accumulator(args) };
-        Ok(Box::new(OverKeys { keys: self.0.create_groups_accumulator(args)?, data_type }))
+        Ok(Box::new(Adapted(self.0.create_groups_accumulator(args)?, OverKeys(data_type))))
     }
 
     fn is_descending(&self) -> Option<bool> {
@@ -147,69 +154,5 @@ impl AggregateUDFImpl for Extreme {
 
     fn documentation(&self) -> Option<&Documentation> {
         self.0.documentation()
-    }
-}
-
-/// Wraps a `min` or `max` accumulator so that it compares order-preserving encodings of the values. Inputs are encoded, and
-/// results are decoded. Partial states are converted in the same way, since they are just values too.
-#[derive(Debug)]
-struct OverKeys<A> {
-    keys: A,
-    data_type: DataType,
-}
-
-impl Accumulator for OverKeys<Box<dyn Accumulator>> {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.keys.update_batch(&to_keys(values)?)
-    }
-
-    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.keys.retract_batch(&to_keys(values)?)
-    }
-
-    fn supports_retract_batch(&self) -> bool {
-        self.keys.supports_retract_batch()
-    }
-
-    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.update_batch(states)
-    }
-
-    fn evaluate(&mut self) -> Result<ScalarValue> {
-        ScalarValue::try_from_array(&from_keys(&self.keys.evaluate()?.to_array()?, &self.data_type)?, 0)
-    }
-
-    fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        Ok(vec![self.evaluate()?])
-    }
-
-    fn size(&self) -> usize {
-        self.keys.size()
-    }
-}
-
-impl GroupsAccumulator for OverKeys<Box<dyn GroupsAccumulator>> {
-    fn update_batch(&mut self, values: &[ArrayRef], ids: &[usize], filter: Option<&BooleanArray>, groups: usize) -> Result<()> {
-        self.keys.update_batch(&to_keys(values)?, ids, filter, groups)
-    }
-
-    fn merge_batch(&mut self, states: &[ArrayRef], ids: &[usize], groups: usize) -> Result<()> {
-        self.update_batch(states, ids, None, groups)
-    }
-
-    fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        from_keys(&self.keys.evaluate(emit_to)?, &self.data_type)
-    }
-
-    fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        Ok(vec![self.evaluate(emit_to)?])
-    }
-
-    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        self.keys.convert_to_state(&to_keys(values)?, filter)?.iter().map(|keys| from_keys(keys, &self.data_type)).collect()
-    }
-
-    fn size(&self) -> usize {
-        self.keys.size()
     }
 }

@@ -9,4 +9,3 @@ pub mod extremes;
 pub(crate) mod fields;
 pub(crate) mod file_functions;
 pub mod monotone;
-pub(crate) mod scalars;

@@ -1,7 +1,6 @@
 //! Aggregate functions that `DataFusion` lacks, and aliases for its built-in aggregates.
 
 mod arg_extreme;
-mod deviation;
 mod frequencies;
 mod shorthands;
 

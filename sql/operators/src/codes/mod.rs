@@ -36,13 +36,13 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::{ExecutionPlanProperties as _, InputOrderMode, Partitioning};
+use flightcache_grouping::arrays::is_text;
+use flightcache_grouping::keys::KeyTable;
 
 pub(crate) use self::exec::result_before_decoding;
 use self::exec::{CodesExec, Dictionary};
 pub(crate) use self::route::column;
 use self::route::{build_side_of, columns_in, with_code};
-use crate::keys::KeyTable;
-use crate::texts::is_text;
 use crate::{CompactBatchesExec, Expr, Plan, TopRowsExec};
 
 /// Makes aggregates group by integer dictionary codes in place of the strings of a join's build side.

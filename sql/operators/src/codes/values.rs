@@ -8,10 +8,9 @@ use std::slice::from_ref;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
+use flightcache_grouping::arrays::interleave;
+use flightcache_grouping::keys::KeyTable;
 use flightcache_size::{compact, held_bytes};
-
-use crate::gather::interleave;
-use crate::keys::KeyTable;
 
 pub(super) struct NumberedRows {
     /// The distinct values of `unique_column` if there is such a column, and otherwise the distinct rows.

@@ -17,13 +17,13 @@ use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::physical_plan::ExecutionPlanProperties as _;
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_join_schema};
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use flightcache_grouping::keys::KeyTable;
 use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use self::probe::{Pairs, Probe, gather};
 use self::table::JoinTable;
 use crate::compact_batches::coalesced;
-use crate::keys::KeyTable;
 use crate::shortcuts::with_shortcuts;
 use crate::substitute::Algorithm;
 use crate::task::Task;

@@ -8,11 +8,11 @@ use arrow::compute::prep_null_mask_filter;
 use arrow::datatypes::{FieldRef, SchemaRef};
 use datafusion::common::{JoinSide, JoinType, Result};
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
+use flightcache_grouping::arrays::{indices, take};
 
 use super::Join;
 use super::table::JoinTable;
 use crate::NONE;
-use crate::gather::{indices, take};
 use crate::task::{batch_of, evaluate};
 
 /// Pairs of row indices into the build side and the probe side. [`NONE`] represents a row of NULLs.

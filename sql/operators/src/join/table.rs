@@ -5,24 +5,23 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use arrow::array::{Array as _, ArrayRef, RecordBatch};
 use arrow::buffer::NullBuffer;
 use arrow::compute::concat_batches;
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use datafusion::common::{Result, resources_err};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::physical_plan::metrics::Time;
+use flightcache_grouping::arrays::slices;
+use flightcache_grouping::keys::{KeyRanges, KeyTable};
 use futures::TryStreamExt as _;
 
 use super::Join;
 use crate::compact_batches::own;
-use crate::gather::fill_nulls;
-use crate::keys::KeyTable;
-use crate::sort::words::{map_words, words};
 use crate::task::{KeptRows, evaluate};
 use crate::{Batches, MAX_ROWS, NONE};
 
 /// Maximum width of the key range per build row for which integer keys index the table directly.
-const MAX_WIDTH_PER_ROW: u64 = 16;
+const MAX_WIDTH_PER_ROW: usize = 16;
 /// Width of the key range up to which integer keys always index the table directly, however few rows there are.
-const SMALL_WIDTH: u64 = 256 << 10;
+const SMALL_WIDTH: usize = 256 << 10;
 /// Number of rows that are hashed between two yields to the runtime.
 const STEP_ROWS: usize = 8 << 10;
 
@@ -41,9 +40,8 @@ pub(super) struct JoinTable {
 }
 
 enum Index {
-    /// The keys index the table directly. Holds the minimum key as a `u64` word, and a key's number is its distance from that
-    /// minimum.
-    Direct(u64),
+    /// A key's number is its slot in this range.
+    Direct(KeyRanges),
     Hashed(Box<KeyTable>),
 }
 
@@ -72,20 +70,20 @@ impl JoinTable {
         let steps = || (0..count).step_by(STEP_ROWS).map(|start| start..count.min(start + STEP_ROWS));
         let nulls = if join.nulls_match { None } else { any_null(&keys) };
         let mut numbers = Vec::with_capacity(count);
-        let (index, distinct) = if let Some((least, width)) = narrow_range(join, &keys[0])? {
-            reservation.try_grow(width as usize * size_of::<u32>())?;
+        let (index, distinct) = if let Some(mut range) = narrow_range(&keys)? {
+            let width = range.width();
+            reservation.try_grow(width * size_of::<u32>())?;
             for step in steps() {
-                let words = words(&keys[0].slice(step.start, step.len()))?;
-                numbers.extend(words.into_iter().map(|word| word.wrapping_sub(least) as u32));
+                numbers.extend(range.slots(&slices(&keys, &step))?.unwrap_or_default());
             }
-            (Index::Direct(least), width as usize)
+            (Index::Direct(range), width)
         } else {
             // Keys are usually unique, so reserve one entry per row.
             let mut table = KeyTable::searchable(&join.key_types, count);
             let reserved = reservation.size();
             for step in steps() {
                 reservation.try_resize(reserved + table.bytes())?;
-                numbers.extend(table.add(&keys.iter().map(|key| key.slice(step.start, step.len())).collect::<Vec<_>>())?);
+                numbers.extend(table.add(&slices(&keys, &step))?);
                 tokio::task::coop::consume_budget().await;
             }
             let distinct = table.len();
@@ -115,11 +113,7 @@ impl JoinTable {
         let first_rows = &self.first_rows[..];
         let first_row = move |number: usize| first_rows.get(number).copied().unwrap_or(NONE);
         match &self.index {
-            &Index::Direct(least) => {
-                let mut rows = map_words(&keys[0], move |word| first_row(word.wrapping_sub(least) as usize))?;
-                fill_nulls(&mut rows, keys[0].nulls(), NONE);
-                Ok(rows)
-            }
+            Index::Direct(range) => range.find(&keys[0], first_rows),
             Index::Hashed(table) if self.first_rows.is_empty() => table.find(keys),
             // A key that contains NULL matches no build row, unless the join treats NULLs as equal.
             Index::Hashed(table) => Ok(table.find(keys)?.into_iter().map(|number| first_row(number as usize)).collect()),
@@ -154,25 +148,15 @@ fn any_null(keys: &[ArrayRef]) -> Option<NullBuffer> {
     keys.iter().fold(None, |nulls, key| NullBuffer::union(nulls.as_ref(), key.nulls())).filter(|nulls| nulls.null_count() > 0)
 }
 
-/// Returns the minimum (as a `u64` word) and the width of the key range, if the join has a single integer key with a narrow
-/// range.
-fn narrow_range(join: &Join, key: &ArrayRef) -> Result<Option<(u64, u64)>> {
-    let is_integer = matches!(&join.key_types[..], [only] if only.is_integer() || *only == DataType::Date32);
-    if !is_integer || (join.nulls_match && key.null_count() > 0) {
-        return Ok(None);
-    }
-    let max_width = SMALL_WIDTH.max(MAX_WIDTH_PER_ROW * key.len() as u64).min(MAX_ROWS as u64);
-    let (mut least, mut greatest) = (u64::MAX, 0);
-    for start in (0..key.len()).step_by(STEP_ROWS) {
-        let step = key.slice(start, STEP_ROWS.min(key.len() - start));
-        for (row, word) in words(&step)?.into_iter().enumerate() {
-            if step.nulls().is_none_or(|nulls| nulls.is_valid(row)) {
-                (least, greatest) = (least.min(word), greatest.max(word));
-            }
-        }
-        if greatest.saturating_sub(least) >= max_width {
+/// Returns the range of the keys, if the join has a single integer key with a narrow range.
+fn narrow_range(keys: &[ArrayRef]) -> Result<Option<KeyRanges>> {
+    let Some(mut range) = KeyRanges::of_integer(keys[0].data_type()).filter(|_| keys.len() == 1) else { return Ok(None) };
+    let rows = keys[0].len();
+    for start in (0..rows).step_by(STEP_ROWS) {
+        range.cover(&keys[0].slice(start, STEP_ROWS.min(rows - start)))?;
+        if range.width() > (MAX_WIDTH_PER_ROW * rows).clamp(SMALL_WIDTH, MAX_ROWS) {
             return Ok(None);
         }
     }
-    Ok(Some((least, greatest.checked_sub(least).map_or(0, |span| span + 1))))
+    Ok(Some(range))
 }

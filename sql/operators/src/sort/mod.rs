@@ -11,7 +11,6 @@ mod ranks;
 mod records;
 mod runs;
 mod select;
-pub(crate) mod words;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,6 +28,7 @@ use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use flightcache_grouping::arrays::has_words;
 use flightcache_size::copied_bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
@@ -70,8 +70,7 @@ impl Sort {
         let qualifies = !is_sorted && sort.fetch().is_none_or(|limit| limit >= MIN_LIMIT && ordered_keys.is_empty());
         let filter = plan.dynamic_expressions_produced().pop();
         let filter = filter.and_then(|filter| Arc::downcast(filter).ok());
-        let is_comparable =
-            |key: &Expr| !is_volatile(key) && key.data_type(&plan.schema()).is_ok_and(|key| words::has_words(&key));
+        let is_comparable = |key: &Expr| !is_volatile(key) && key.data_type(&plan.schema()).is_ok_and(|key| has_words(&key));
         let can_select = sort.expr().iter().all(|key| is_comparable(&key.expr));
         qualifies.then(|| Self { keys: sort.expr().clone(), wanted: 0..sort.fetch().unwrap_or(usize::MAX), can_select, filter })
     }
@@ -163,7 +162,7 @@ impl Sort {
         let Some(filter) = &self.filter else { return Ok(()) };
         let key = self.keys.first();
         let last = &last.0[0];
-        if last.logical_null_count() > 0 || !words::has_words(last.data_type()) {
+        if last.logical_null_count() > 0 || !has_words(last.data_type()) {
             return Ok(());
         }
         let binary = |left, operator, right| Arc::new(BinaryExpr::new(left, operator, right)) as Expr;

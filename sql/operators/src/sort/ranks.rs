@@ -8,10 +8,10 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
 use arrow::row::{RowConverter, SortField};
 use datafusion::common::Result;
+use flightcache_grouping::arrays::first_word;
+use flightcache_grouping::keys::KeyTable;
 
 use super::radix;
-use super::words::first_word;
-use crate::keys::KeyTable;
 
 /// Returns the rank of each string among the distinct strings of all `arrays`. NULL stays NULL.
 pub(super) async fn of_texts(arrays: &[ArrayRef]) -> Result<Vec<ArrayRef>> {

@@ -8,11 +8,9 @@ use std::collections::VecDeque;
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::SortOptions;
 use datafusion::common::Result;
+use flightcache_grouping::arrays::{bounds, fill_nulls, has_distinct_words, is_text, words};
 
 use super::ranks;
-use super::words::{bounds, has_distinct_words, words};
-use crate::gather::fill_nulls;
-use crate::texts::is_text;
 
 const MAX_RECORD_BITS: u32 = 4 * 64;
 /// Number of bits reserved in a fixed-width sort record for the keys that do not fit in it. These keys are replaced by the row's

@@ -8,13 +8,12 @@ use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::concat;
 use datafusion::common::Result;
 use datafusion::physical_plan::metrics::Time;
+use flightcache_grouping::arrays::{has_words, interleave, take};
 use futures::StreamExt as _;
 
 use super::radix;
 use super::records::Records;
-use super::words::has_words;
 use crate::Batches;
-use crate::gather::{interleave, take};
 use crate::task::batch_of;
 
 const BUCKET_BITS: u32 = 11;

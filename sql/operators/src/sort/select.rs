@@ -13,11 +13,11 @@ use arrow::compute::kernels::cmp::{gt, lt, not_distinct};
 use arrow::compute::{SortColumn, filter_record_batch, is_null, lexsort};
 use datafusion::common::Result;
 use datafusion::physical_expr::LexOrdering;
+use flightcache_grouping::arrays::{interleave, slices};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::compact_batches::{compacted, own};
-use crate::gather::interleave;
-use crate::task::{KeptRows, Task, evaluate, slices};
+use crate::task::{KeptRows, Task, evaluate};
 
 const SAMPLE_ROWS: usize = 4 << 10;
 /// Safety margin between a pivot and the wanted range, in rows of the sorted sample. It is at least four standard deviations of a

@@ -1,19 +1,24 @@
 //! Computes an upper bound for the groups in each hash bucket, and finds the buckets that may hold the top-k groups.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch};
+use arrow::array::{Array as _, ArrayRef, AsArray, RecordBatch};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::{SortOptions, filter_record_batch};
-use arrow::datatypes::{DataType, Float64Type};
-use datafusion::common::Result;
+use arrow::datatypes::{DataType, Decimal128Type, Float64Type};
 use datafusion::common::hash_utils::{RandomState, create_hashes};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::functions_aggregate::{min_max::max_udaf, sum::sum_udaf};
+use datafusion::physical_expr::aggregate::AggregateExprBuilder;
+use datafusion::physical_expr::expressions::lit;
+use flightcache_grouping::Groups;
+use flightcache_grouping::arrays::{array_of, fill_nulls, has_distinct_words, ordered_words};
+use flightcache_grouping::keys::{GroupKeys, MULTIPLIER};
+use flightcache_grouping::states::States;
 
 use super::failures::Checks;
 use crate::Expr;
-use crate::gather::fill_nulls;
-use crate::keys::{KeyTable, MULTIPLIER};
-use crate::sort::words::{has_distinct_words, ordered_words};
 use crate::task::evaluate;
 
 const BUCKETS: usize = 1 << u16::BITS;
@@ -70,11 +75,8 @@ pub(super) struct MergedBounds {
     is_best: Vec<bool>,
 }
 
-/// Some groups, and the aggregated score of each. A group that has only NULLs has no score.
-pub(super) struct GroupTotals {
-    groups: KeyTable,
-    scores: Vec<Option<i128>>,
-}
+/// The keys of some groups, and then the aggregated score of each. There are no columns if there are no groups.
+pub(super) type GroupTotals = Vec<ArrayRef>;
 
 impl Ranking {
     /// Converts each row's aggregate argument to an integer score, and returns the scores with their null buffer. A group ranks
@@ -145,42 +147,36 @@ impl Ranking {
         Some(MergedBounds { bounds, used_buckets: used.len(), is_best })
     }
 
+    fn no_groups(&self) -> Result<Groups> {
+        let function = if self.measure == Measure::Extreme { max_udaf() } else { sum_udaf() };
+        let total =
+            AggregateExprBuilder::new(function, vec![lit(ScalarValue::Decimal128(None, 38, 0))]).alias("score").build()?;
+        Groups::new(GroupKeys::of_types(&self.key_types), &[Arc::new(total)])
+    }
+
     /// Aggregates the rows of one partition that lie in the buckets with the highest bounds. Returns `None` if a value is too
     /// large for a score.
     pub(super) async fn totals(&self, part: &BucketedRows, bounds: &MergedBounds) -> Result<Option<GroupTotals>> {
-        let mut totals = GroupTotals { groups: KeyTable::new(&self.key_types), scores: Vec::new() };
+        let mut totals = self.no_groups()?;
         for (batch, buckets) in &part.batches {
             let batch = rows_in(batch, buckets, &bounds.is_best)?;
             let Some((scores, nulls)) = self.scores(&batch, -1.0)? else { return Ok(None) };
-            let score = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then_some(scores[row].into());
-            self.accumulate(&mut totals, &evaluate(&self.keys, &batch)?, (0..scores.len()).map(score))?;
+            let scores = array_of(scores.into_iter(), nulls, &DataType::Decimal128(38, 0))?;
+            totals.update(&evaluate(&self.keys, &batch)?, |_| Ok((vec![Arc::clone(&scores)], None)))?;
             tokio::task::coop::consume_budget().await;
         }
-        Ok(Some(totals))
-    }
-
-    fn accumulate(&self, totals: &mut GroupTotals, keys: &[ArrayRef], scores: impl Iterator<Item = Option<i128>>) -> Result<()> {
-        let numbers = totals.groups.add(keys)?;
-        totals.scores.resize(totals.groups.len(), None);
-        for (number, score) in numbers.into_iter().zip(scores) {
-            let total = &mut totals.scores[number as usize];
-            *total = match (*total, score) {
-                (Some(total), Some(score)) if self.measure != Measure::Extreme => Some(total.wrapping_add(score)),
-                (total, score) => total.max(score),
-            };
-        }
-        Ok(())
+        totals.into_states().map(Some)
     }
 
     /// Returns, for each bucket, whether it may hold one of the top-k groups. `parts` must have the totals of every partition.
     /// Returns `None` if too few buckets can be ruled out.
-    pub(super) fn winners_of(&self, bounds: &MergedBounds, mut parts: Vec<GroupTotals>) -> Result<Option<Vec<bool>>> {
-        let Some(mut all) = parts.pop() else { return Ok(None) };
-        for GroupTotals { groups, scores } in parts.into_iter().filter(|part| !part.scores.is_empty()) {
-            self.accumulate(&mut all, &groups.columns(0..groups.len())?, scores.into_iter())?;
-        }
-        all.scores.sort_unstable_by_key(|&total| Reverse(total));
-        let Some(&Some(threshold)) = all.scores.get(self.places - 1) else { return Ok(None) };
+    pub(super) fn winners_of(&self, bounds: &MergedBounds, parts: &[GroupTotals]) -> Result<Option<Vec<bool>>> {
+        let mut all = self.no_groups()?;
+        parts.iter().filter(|part| !part.is_empty()).try_for_each(|part| all.merge(part))?;
+        let (_, totals) = all.finish(States::results)?;
+        let mut scores: Vec<_> = totals.iter().flat_map(AsArray::as_primitive::<Decimal128Type>).collect();
+        scores.sort_unstable_by_key(|&total| Reverse(total));
+        let Some(&Some(threshold)) = scores.get(self.places - 1) else { return Ok(None) };
         let winners: Vec<bool> = bounds.bounds.iter().map(|&bound| i128::from(bound) >= threshold).collect();
         Ok((winners.iter().filter(|&&wins| wins).count() * MIN_REDUCTION <= bounds.used_buckets).then_some(winners))
     }
@@ -193,7 +189,7 @@ impl Ranking {
             let Some(of_part) = self.totals(part, &bounds).await? else { return Ok(None) };
             totals.push(of_part);
         }
-        self.winners_of(&bounds, totals)
+        self.winners_of(&bounds, &totals)
     }
 }
 
@@ -209,8 +205,6 @@ pub(super) fn rows_in(batch: &RecordBatch, buckets: &[u16], is_chosen: &[bool]) 
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use arrow::array::Int64Array;
     use arrow::datatypes::Int64Type;
     use datafusion::physical_expr::expressions::Column;

@@ -148,7 +148,7 @@ impl TopGroupsExec {
             all_totals = (progress.totals.len() == partitions).then(|| std::mem::take(&mut progress.totals));
         });
         if let Some(totals) = all_totals {
-            self.decide(self.ranking.winners_of(&bounds, totals)?.map(Arc::from));
+            self.decide(self.ranking.winners_of(&bounds, &totals)?.map(Arc::from));
         }
         self.until(|_| false).await;
         Ok(self.progress.borrow().winners.clone())

@@ -30,13 +30,13 @@ use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::{ExecutionPlanProperties as _, InputOrderMode};
+use flightcache_grouping::arrays::has_words;
+use flightcache_grouping::keys::KeyTable;
 
 use self::bounds::{Measure, Ranking};
 use self::exec::TopGroupsExec;
 use self::failures::{Checks, may_fail};
 use crate::codes::{as_partial, column, is_exchange, result_before_decoding};
-use crate::keys::KeyTable;
-use crate::sort::words::has_words;
 use crate::{Expr, Plan, TopRows, TopRowsExec};
 
 /// Largest `LIMIT` for which groups outside the top k are pruned before aggregation.

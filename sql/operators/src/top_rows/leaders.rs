@@ -7,13 +7,12 @@ use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::Schema;
 use datafusion::common::Result;
+use flightcache_grouping::arrays::{lower_least, mask_of, ordered_words};
+use flightcache_grouping::keys::KeyTable;
 
 use super::TopRows;
 use crate::MAX_ROWS;
 use crate::compact_batches::own;
-use crate::gather::mask_of;
-use crate::keys::KeyTable;
-use crate::sort::words::{lower_least, ordered_words};
 
 /// Filtering for the top k rows stops once `partitions * k` exceeds the number of rows seen by this much. The average window
 /// partition then has fewer than k rows, so little can be dropped.

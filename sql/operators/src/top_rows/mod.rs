@@ -22,11 +22,11 @@ mod rule;
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, Schema};
+use flightcache_grouping::arrays::has_words;
+use flightcache_grouping::keys::KeyTable;
 
 pub use self::exec::TopRowsExec;
 pub use self::rule::KeepTopRows;
-use crate::keys::KeyTable;
-use crate::sort::words::has_words;
 
 /// Maximum supported rank. The limit is small because inserting a sort key shifts all greater keys kept for its partition.
 const MAX_PLACES: usize = 128;

@@ -9,12 +9,12 @@ use arrow::datatypes::{DataType, Decimal128Type, Float64Type, Int64Type, UInt64T
 use datafusion::common::Result;
 use datafusion::logical_expr::EmitTo;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use flightcache_grouping::arrays::has_words;
+use flightcache_grouping::states::{GroupedMoments, Moments};
 
 use super::calls::Results;
 use super::frames::Frames;
 use crate::NONE;
-use crate::aggregate::Moments;
-use crate::sort::words::has_words;
 
 /// Maximum decimal precision, in digits, for which the sum of a partition cannot overflow 128 bits.
 const MAX_PRECISION: u8 = 28;
@@ -28,10 +28,7 @@ pub(super) enum FrameAggregate {
     FloatTotal {
         is_average: bool,
     },
-    Variance {
-        is_of_sample: bool,
-        takes_root: bool,
-    },
+    Variance(GroupedMoments),
     /// `sum` or `avg` of integers or decimals. The function's own accumulator turns the totals into results, so that its overflow
     /// checks and rounding apply.
     ExactTotal {
@@ -53,9 +50,7 @@ impl FrameAggregate {
             ("count", _) => Some(Self::Count),
             ("min" | "max", _) if has_words(argument) => Some(Self::Extreme { is_max: name == "max" }),
             ("sum" | "avg", DataType::Float64) => Some(Self::FloatTotal { is_average }),
-            ("var" | "var_pop" | "stddev" | "stddev_pop", DataType::Float64) => {
-                Some(Self::Variance { is_of_sample: !name.ends_with("_pop"), takes_root: name.starts_with("stddev") })
-            }
+            ("var" | "var_pop" | "stddev" | "stddev_pop", DataType::Float64) => GroupedMoments::of(name).map(Self::Variance),
             ("sum" | "avg", DataType::Int64 | DataType::UInt64 | DataType::Decimal128(..=MAX_PRECISION, _)) => {
                 let total_type = function.state_fields().ok()?.pop()?.data_type().clone();
                 let qualifies = matches!(total_type, DataType::Decimal128(..)) && function.groups_accumulator_supported();
@@ -100,17 +95,11 @@ impl FrameAggregate {
                 }
                 Ok(Results::Computed(Arc::new(Float64Array::new(totals.into(), with_values(&counts)))))
             }
-            Self::Variance { is_of_sample, takes_root } => {
+            Self::Variance(variance) => {
                 let terms = values.as_primitive::<Float64Type>().values();
                 let none = Moments::default();
                 let of_row = |row| if is_valid(row) { none.with_pair(terms[row], 0.0) } else { none };
-                let result = |frame: Moments| {
-                    let divisor = Some(frame.count - f64::from(*is_of_sample)).filter(|&divisor| divisor > 0.0)?;
-                    Some(if *takes_root { (frame.yy / divisor).sqrt() } else { frame.yy / divisor })
-                };
-                Ok(Results::Computed(Arc::new(
-                    frames.fold(none, of_row, Moments::merged).into_iter().map(result).collect::<Float64Array>(),
-                )))
+                Ok(Results::Computed(variance.results(&frames.fold(none, of_row, Moments::merged))))
             }
             Self::ExactTotal { function, total_type, is_average } => {
                 fn totals<T: Copy + Into<i128>>(terms: &[T], frames: &Frames, is_valid: impl Fn(usize) -> bool) -> Vec<i128> {

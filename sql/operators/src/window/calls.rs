@@ -12,11 +12,11 @@ use datafusion::physical_expr::PhysicalSortExpr;
 use datafusion::physical_expr::expressions::Literal;
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, StandardWindowExpr, WindowExpr};
 use datafusion::physical_plan::windows::WindowUDFExpr;
+use flightcache_grouping::arrays::{indices, take};
+use flightcache_grouping::keys::{Runs, changes};
 
 use super::aggregates::FrameAggregate;
-use super::frames::{Frame, Runs, offset};
-use crate::gather::{indices, take};
-use crate::keys::changes;
+use super::frames::{Frame, offset};
 use crate::task::evaluate;
 use crate::{Expr, NONE};
 

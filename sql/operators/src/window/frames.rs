@@ -3,42 +3,16 @@
 use std::ops::Range;
 
 use arrow::array::{Array as _, AsArray as _};
-use arrow::buffer::BooleanBuffer;
 use arrow::compute::SortColumn;
 use arrow::datatypes::{DataType, Decimal128Type, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{WindowFrame, WindowFrameBound, WindowFrameUnits};
-
-use crate::gather::fill_nulls;
-use crate::sort::words::words;
+use flightcache_grouping::arrays::{fill_nulls, words};
+use flightcache_grouping::keys::Runs;
 
 /// An offset that exceeds the size of any partition, and to which a row index can be added without an overflow.
 const MAX_OFFSET: i64 = 1 << 40;
 const DAY_NS: i64 = 86_400_000_000_000;
-
-/// Runs of rows with equal keys, stored as the index of each run's first row, followed by the total number of rows.
-pub(super) struct Runs(Vec<u32>);
-
-impl Runs {
-    pub(super) fn new(changes: &BooleanBuffer) -> Self {
-        let starts = changes.set_indices_u32().map(|before| before + 1);
-        Self(std::iter::once(0).chain(starts).chain([changes.len() as u32 + 1]).collect())
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = Range<u32>> {
-        self.0.windows(2).map(|bounds| bounds[0]..bounds[1])
-    }
-
-    /// Returns a value for each row, by calling `value` with the row's index and the range of its run.
-    #[inline]
-    pub(super) fn map_rows<T>(&self, mut value: impl FnMut(u32, &Range<u32>) -> T) -> Vec<T> {
-        let mut values = Vec::with_capacity(self.0[self.0.len() - 1] as usize);
-        for run in self.iter() {
-            values.extend(run.clone().map(|row| value(row, &run)));
-        }
-        values
-    }
-}
 
 /// One end of a frame.
 #[derive(Clone, Copy, Debug)]

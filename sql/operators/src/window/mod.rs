@@ -17,16 +17,15 @@ use datafusion::physical_expr::window::WindowExpr;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _, InputOrderMode};
+use flightcache_grouping::arrays::{has_words, slices};
+use flightcache_grouping::keys::{Runs, changes};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use self::calls::Call;
 pub(crate) use self::calls::window_function;
-use self::frames::Runs;
 pub(crate) use self::totals::PartitionTotals;
-use crate::keys::changes;
-use crate::sort::words::has_words;
 use crate::substitute::Algorithm;
-use crate::task::{Budget, KeptRows, Task, batches_of, evaluate, slices};
+use crate::task::{Budget, KeptRows, Task, batches_of, evaluate};
 use crate::{Batches, Expr, Plan};
 
 /// Estimated working memory per row while a function is computed, in bytes. Covers the row's frame, total and count, and the

@@ -9,18 +9,19 @@ use std::sync::Arc;
 use arrow::array::UInt32Array;
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
-use datafusion::logical_expr::EmitTo;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, WindowExpr};
 use datafusion::physical_plan::sorts::sort::SortExec;
+use flightcache_grouping::Groups;
+use flightcache_grouping::arrays::take;
+use flightcache_grouping::keys::{GroupKeys, KeyTable};
+use flightcache_grouping::states::States;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{Window, has_private_options, sorted_calls};
-use crate::gather::take;
-use crate::keys::KeyTable;
 use crate::substitute::{Algorithm, SubstituteExec};
 use crate::task::{KeptRows, Task, batch_of, cancellable, evaluate, source_of};
-use crate::{Batches, Expr, Plan, groups_accumulator};
+use crate::{Batches, Expr, Plan};
 
 /// The supported aggregates. Their grouped accumulators give correct results as they are.
 const FUNCTIONS: [&str; 10] = ["count", "sum", "avg", "min", "max", "_plain_median", "var", "var_pop", "stddev", "stddev_pop"];
@@ -55,23 +56,16 @@ impl PartitionTotals {
 
     async fn output(self: Arc<Self>, task: Task, sort: Task, mut input: Batches) -> Result<Batches> {
         let budget = task.budget();
-        let mut table = KeyTable::new(&self.key_types);
-        let mut accumulators = self.functions.iter().map(groups_accumulator).collect::<Result<Vec<_>>>()?;
+        let mut totals = Groups::new(GroupKeys::of_types(&self.key_types), &self.functions)?;
         let mut kept = KeptRows::default();
         let mut groups = Vec::new();
         while let Some(batch) = input.try_next().await? {
-            let timer = task.compute_time.timer();
-            let numbers = table.add(&evaluate(&self.keys, &batch)?)?;
-            let ids: Vec<usize> = numbers.iter().map(|&number| number as usize).collect();
-            for (accumulator, function) in accumulators.iter_mut().zip(&self.functions) {
-                accumulator.update_batch(&evaluate(&function.expressions(), &batch)?, &ids, None, table.len())?;
-            }
-            drop(timer);
-            kept.bytes += size_of_val(&numbers[..]);
+            let inputs = |at: usize| Ok((evaluate(&self.functions[at].expressions(), &batch)?, None));
+            let ids = task.timed(|| totals.update(&evaluate(&self.keys, &batch)?, inputs))?;
+            kept.bytes += ids.len() * size_of::<u32>();
             kept.push(batch);
-            groups.push(UInt32Array::from(numbers));
-            let states: usize = accumulators.iter().map(|accumulator| accumulator.size()).sum();
-            if !kept.fit(&budget) || !budget.resize(kept.bytes + table.bytes() + states) {
+            groups.push(UInt32Array::from_iter_values(ids.into_iter().map(|id| id as u32)));
+            if !kept.fit(&budget) || !budget.resize(kept.bytes + totals.bytes()) {
                 let sorted = sort.hand_over(kept.followed_by(input))?;
                 // Prefer this crate's `Window` as the fallback. It holds only a few partitions at a time, whereas `DataFusion`'s
                 // operator would hold all rows.
@@ -81,8 +75,7 @@ impl PartitionTotals {
                 };
             }
         }
-        let results = accumulators.iter_mut().filter(|_| kept.rows > 0).map(|accumulator| accumulator.evaluate(EmitTo::All));
-        let results = task.timed(|| results.collect::<Result<Vec<_>>>())?;
+        let (_, results) = task.timed(|| totals.finish(States::results))?;
         let batches = kept.batches.into_iter().zip(groups).map(move |(batch, groups)| {
             let of_rows = task.timed(|| results.iter().map(|results| take(results, &groups)).collect::<Result<Vec<_>>>())?;
             batch_of(&task.original.schema(), [batch.columns(), &of_rows].concat(), batch.num_rows())

@@ -9,14 +9,9 @@
 //! `DataFusion`'s `avg` adds integers as floats, and decimals with 13 more digits, so only its total of durations can wrap
 //! around. `quotients.rs` rounds its average of decimals.
 
-use std::marker::PhantomData;
 use std::sync::{Arc, LazyLock};
 
-use arrow::datatypes::{
-    DECIMAL128_MAX_PRECISION, DataType, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type, DecimalType,
-    DurationMicrosecondType, DurationMillisecondType, DurationNanosecondType, DurationSecondType, Field, FieldRef, Int64Type,
-    IntervalDayTimeType, IntervalMonthDayNanoType, IntervalUnit, IntervalYearMonthType, TimeUnit, UInt64Type,
-};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions_aggregate::expr_fn::count;
 use datafusion::functions_aggregate::{average, sum};
@@ -28,15 +23,11 @@ use datafusion::logical_expr::{
     Signature,
 };
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
+use flightcache_grouping::states::{Adapted, checked_sum};
 use flightcache_proto::aggregation::{CHECKED_AVG, CHECKED_SUM};
 
 use super::Operation;
 use super::quotients::{RoundedAverage, average_type};
-use super::totals::{Accumulators, Summation};
-
-/// Maximum precision of a `Decimal128` sum that is not checked. A sum has 10 more digits than its terms, so at this precision it
-/// takes 10^13 rows to overflow 128 bits.
-const MAX_UNCHECKED_PRECISION: u8 = 35;
 
 /// Returns a `sum` aggregate that fails if its result does not fit its type.
 pub fn sum_udaf() -> Arc<AggregateUDF> {
@@ -62,8 +53,14 @@ pub(crate) fn wire_name(aggregate: &AggregateFunctionExpr) -> &str {
     let function = aggregate.fun();
     match function.inner().downcast_ref::<CheckedAggregate>() {
         // A `DISTINCT` aggregate needs no checked variant, because its states are lists of values and cannot overflow.
-        Some(checked) if !aggregate.is_distinct() && checked.accumulators(aggregate.field().data_type()).is_some() => {
-            if checked.is_average { CHECKED_AVG } else { CHECKED_SUM }
+        Some(checked)
+            if !aggregate.is_distinct() && checked_sum(aggregate.field().data_type(), checked.is_average, false).is_some() =>
+        {
+            if checked.is_average {
+                CHECKED_AVG
+            } else {
+                CHECKED_SUM
+            }
         }
         _ => function.name(),
     }
@@ -76,72 +73,17 @@ struct CheckedAggregate {
 }
 
 impl CheckedAggregate {
-    /// Returns the checked accumulators for a result type, or `None` if `DataFusion`'s accumulators cannot overflow for that
-    /// type.
-    fn accumulators(&self, result: &DataType) -> Option<Box<dyn Accumulators>> {
-        fn limit<T: DecimalType>(precision: u8) -> Option<T::Native> {
-            T::MAX_FOR_EACH_PRECISION.get(usize::from(precision)).copied()
-        }
-        macro_rules! summation {
-            ($term:ty, $total:ty, $total_type:expr, $limit:expr) => {
-                Box::new(Summation::<$term, $total> {
-                    result: result.clone(),
-                    total: $total_type,
-                    limit: $limit,
-                    is_average: self.is_average,
-                    total_of: PhantomData,
-                })
-            };
-        }
-        let wide = |scale: i8| DataType::Decimal128(DECIMAL128_MAX_PRECISION, scale);
-        Some(match *result {
-            DataType::Duration(TimeUnit::Second) => summation!(DurationSecondType, Decimal128Type, wide(0), None),
-            DataType::Duration(TimeUnit::Millisecond) => summation!(DurationMillisecondType, Decimal128Type, wide(0), None),
-            DataType::Duration(TimeUnit::Microsecond) => summation!(DurationMicrosecondType, Decimal128Type, wide(0), None),
-            DataType::Duration(TimeUnit::Nanosecond) => summation!(DurationNanosecondType, Decimal128Type, wide(0), None),
-            _ if self.is_average => return None,
-            DataType::Int64 => summation!(Int64Type, Decimal128Type, wide(0), None),
-            DataType::UInt64 => summation!(UInt64Type, Decimal128Type, wide(0), None),
-            DataType::Decimal32(precision, scale) => {
-                summation!(Decimal32Type, Decimal128Type, wide(scale), limit::<Decimal32Type>(precision))
-            }
-            DataType::Decimal64(precision, scale) => {
-                summation!(Decimal64Type, Decimal128Type, wide(scale), limit::<Decimal64Type>(precision))
-            }
-            DataType::Decimal128(precision, _) if precision > MAX_UNCHECKED_PRECISION => {
-                summation!(Decimal128Type, Decimal128Type, result.clone(), limit::<Decimal128Type>(precision))
-            }
-            DataType::Decimal256(precision, _) => {
-                summation!(Decimal256Type, Decimal256Type, result.clone(), limit::<Decimal256Type>(precision))
-            }
-            DataType::Interval(IntervalUnit::YearMonth) => {
-                summation!(IntervalYearMonthType, IntervalYearMonthType, result.clone(), None)
-            }
-            DataType::Interval(IntervalUnit::DayTime) => {
-                summation!(IntervalDayTimeType, IntervalDayTimeType, result.clone(), None)
-            }
-            DataType::Interval(IntervalUnit::MonthDayNano) => {
-                summation!(IntervalMonthDayNanoType, IntervalMonthDayNanoType, result.clone(), None)
-            }
-            _ => return None,
-        })
-    }
-
     fn accumulator_of(&self, args: &AccumulatorArgs<'_>) -> Option<Box<dyn Accumulator>> {
-        if let Some((precision, scale)) = self.rounded_type(args) {
-            return Some(Box::new(RoundedAverage { built_in: self.built_in.accumulator(args.clone()).ok()?, precision, scale }));
+        if let Some(rounded) = self.rounded(args) {
+            return Some(Box::new(Adapted(self.built_in.accumulator(args.clone()).ok()?, rounded)));
         }
-        let accumulators = self.accumulators(args.return_type())?;
-        Some(if args.is_distinct { accumulators.distinct() } else { accumulators.single() })
+        Some(checked_sum(args.return_type(), self.is_average, args.is_distinct)? as _)
     }
 
-    /// Returns the precision and scale of the result if it is a decimal average to round. A `DISTINCT` average is not rounded,
-    /// because its state has no total.
-    fn rounded_type(&self, args: &AccumulatorArgs<'_>) -> Option<(u8, i8)> {
-        match *args.return_type() {
-            DataType::Decimal128(precision, scale) if self.is_average && !args.is_distinct => Some((precision, scale)),
-            _ => None,
-        }
+    /// Returns the adapter of a decimal average. A `DISTINCT` average is not rounded, because its state has no total.
+    fn rounded(&self, args: &AccumulatorArgs<'_>) -> Option<RoundedAverage> {
+        let DataType::Decimal128(precision, scale) = *args.return_type() else { return None };
+        (self.is_average && !args.is_distinct).then_some(RoundedAverage { precision, scale })
     }
 }
 
@@ -163,10 +105,10 @@ impl AggregateUDFImpl for CheckedAggregate {
     }
 
     fn state_fields(&self, args: StateFieldsArgs<'_>) -> Result<Vec<FieldRef>> {
-        let accumulators = self.accumulators(args.return_type()).filter(|_| !args.is_distinct);
+        let checked = checked_sum(args.return_type(), self.is_average, false).filter(|_| !args.is_distinct);
         let mut fields = self.built_in.state_fields(args)?;
-        if let Some((accumulators, total)) = accumulators.zip(fields.last_mut()) {
-            *total = Arc::new(Field::clone(total).with_data_type(accumulators.total_type().clone()));
+        if let Some((checked, total)) = checked.zip(fields.last_mut()) {
+            *total = Arc::new(Field::clone(total).with_data_type(checked.total_type().clone()));
         }
         Ok(fields)
     }
@@ -184,11 +126,11 @@ impl AggregateUDFImpl for CheckedAggregate {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
-        if let Some((precision, scale)) = self.rounded_type(&args) {
-            return Ok(Box::new(RoundedAverage { built_in: self.built_in.create_groups_accumulator(args)?, precision, scale }));
+        if let Some(rounded) = self.rounded(&args) {
+            return Ok(Box::new(Adapted(self.built_in.create_groups_accumulator(args)?, rounded)));
         }
-        match self.accumulators(args.return_type()) {
-            Some(accumulators) => Ok(accumulators.grouped()),
+        match checked_sum(args.return_type(), self.is_average, false) {
+            Some(checked) => Ok(checked),
             None => self.built_in.create_groups_accumulator(args),
         }
     }

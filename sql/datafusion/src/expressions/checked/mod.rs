@@ -9,8 +9,7 @@
 //! part of the key of each cached result. In a session that has not called [`register`], arithmetic still wraps around, also in
 //! scans.
 //!
-//! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `quotients`, `guard`, `lazy`, then `aggregate` and the
-//! accumulators.
+//! Reading order: `operation`, `bounds`, `rewrite`, `kernels`, `quotients`, `guard`, `lazy`, then `aggregate`.
 //!
 //! A test in `sql/pipeline/src/faults/other_crates.rs` fails once `DataFusion` no longer needs a part of this. The names of
 //! the functions are on the wire, and must stay readable. Upstream:
@@ -21,7 +20,6 @@
 
 mod aggregate;
 mod bounds;
-mod grouped_totals;
 mod guard;
 mod kernels;
 mod lazy;
@@ -30,14 +28,12 @@ mod quotients;
 mod rewrite;
 #[cfg(test)]
 mod tests;
-mod totals;
 
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
-use datafusion::common::{DataFusionError, Result};
+use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
-use flightcache_frontend::error::{Because as _, Cause};
+pub use flightcache_grouping::states::overflow;
 
 pub(crate) use self::aggregate::wire_name;
 pub use self::aggregate::{avg_udaf, built_in, sum_udaf};
@@ -69,17 +65,4 @@ pub fn register_functions(state: &mut SessionState) -> Result<()> {
     }
     state.register_udaf(sum_udaf())?;
     state.register_udaf(avg_udaf()).map(drop)
-}
-
-/// Returns the error for an operation whose result does not fit its type. `value` describes what was computed.
-pub fn overflow(operation: &str, value: &str, data_type: &DataType) -> DataFusionError {
-    let advice = match data_type {
-        DataType::Duration(_) | DataType::Interval(_) => "cast to DOUBLE seconds first, with date_part('epoch', x)",
-        DataType::Int64 | DataType::UInt64 => "cast an operand to DECIMAL(38, 0) or DOUBLE",
-        DataType::Decimal32(..) | DataType::Decimal64(..) => "cast an operand to a DECIMAL of 38 digits, or to DOUBLE",
-        integer if integer.is_integer() => "cast an operand to BIGINT",
-        _ => "cast an operand to DOUBLE, or to a DECIMAL of a smaller scale",
-    };
-    DataFusionError::Execution(format!("overflow in {operation}: {value} is out of range for {data_type}; {advice}"))
-        .because(Cause::OutOfRange)
 }

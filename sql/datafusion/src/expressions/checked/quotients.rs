@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Decimal128Array};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, Decimal128Array};
 use arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, Decimal128Type, Decimal256Type, DecimalType as _, UInt64Type,
     i256,
@@ -10,6 +10,7 @@ use arrow::datatypes::{
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Accumulator, BinaryExpr, EmitTo, Expr, ExprSchemable as _, GroupsAccumulator, Operator, cast};
 use flightcache_frontend::markers::{ADDED_PLACES, Marker, QUOTIENT_PLACES};
+use flightcache_grouping::states::{Adapter, state_arrays};
 
 use super::{Operation, overflow};
 
@@ -58,15 +59,14 @@ pub(super) fn average_type(argument: &DataType) -> Option<DataType> {
     Some(DataType::Decimal128((whole + places).min(most) as u8, places as i8))
 }
 
-/// Wraps `DataFusion`'s `avg` accumulator, and computes a rounded result from its states: a count and a total.
+/// Adapts `DataFusion`'s `avg` accumulator, and computes a rounded result from its states: a count and a total.
 #[derive(Debug)]
-pub(super) struct RoundedAverage<A> {
-    pub(super) built_in: A,
+pub(super) struct RoundedAverage {
     pub(super) precision: u8,
     pub(super) scale: i8,
 }
 
-impl<A> RoundedAverage<A> {
+impl RoundedAverage {
     fn averages(&self, counts: &ArrayRef, totals: &ArrayRef) -> Result<ArrayRef> {
         let data_type = DataType::Decimal128(self.precision, self.scale);
         let places = digits(totals.data_type()).map_or(0, |(_, places)| places);
@@ -91,60 +91,12 @@ impl<A> RoundedAverage<A> {
     }
 }
 
-impl Accumulator for RoundedAverage<Box<dyn Accumulator>> {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.built_in.update_batch(values)
+impl Adapter for RoundedAverage {
+    fn results(&self, inner: &mut dyn GroupsAccumulator, emit_to: EmitTo) -> Result<ArrayRef> {
+        inner.state(emit_to).and_then(|states| self.averages(&states[0], &states[1]))
     }
 
-    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.built_in.retract_batch(values)
-    }
-
-    fn supports_retract_batch(&self) -> bool {
-        self.built_in.supports_retract_batch()
-    }
-
-    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.built_in.merge_batch(states)
-    }
-
-    fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.built_in.state()
-    }
-
-    fn evaluate(&mut self) -> Result<ScalarValue> {
-        let states = self.built_in.state()?;
-        ScalarValue::try_from_array(&self.averages(&states[0].to_array()?, &states[1].to_array()?)?, 0)
-    }
-
-    fn size(&self) -> usize {
-        size_of_val(self) + self.built_in.size()
-    }
-}
-
-impl GroupsAccumulator for RoundedAverage<Box<dyn GroupsAccumulator>> {
-    fn update_batch(&mut self, values: &[ArrayRef], ids: &[usize], filter: Option<&BooleanArray>, groups: usize) -> Result<()> {
-        self.built_in.update_batch(values, ids, filter, groups)
-    }
-
-    fn merge_batch(&mut self, states: &[ArrayRef], ids: &[usize], groups: usize) -> Result<()> {
-        self.built_in.merge_batch(states, ids, groups)
-    }
-
-    fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        self.built_in.convert_to_state(values, filter)
-    }
-
-    fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        self.built_in.state(emit_to)
-    }
-
-    fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let states = self.built_in.state(emit_to)?;
-        self.averages(&states[0], &states[1])
-    }
-
-    fn size(&self) -> usize {
-        self.built_in.size()
+    fn result(&self, inner: &mut dyn Accumulator) -> Result<ScalarValue> {
+        state_arrays(inner).and_then(|states| ScalarValue::try_from_array(&self.averages(&states[0], &states[1])?, 0))
     }
 }

@@ -10,10 +10,10 @@ use arrow::compute::nullif;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, Result, ScalarValue, Statistics};
+use flightcache_grouping::arrays::scalars_to_array;
 use futures::future::BoxFuture;
 
 use super::merge_distinct_counts;
-use crate::expressions::scalars::scalars_to_array;
 
 /// Supplies the statistics of a table whose description has none.
 pub trait StatisticsSource: fmt::Debug + Send + Sync {

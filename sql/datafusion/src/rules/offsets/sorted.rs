@@ -26,11 +26,11 @@ use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use flightcache_grouping::arrays::scalars_to_array;
 use flightcache_proto::action::TableObject;
 use futures::future::join_all;
 
 use super::{Plan, passes_whole};
-use crate::expressions::scalars::scalars_to_array;
 use crate::metadata::file_statistics::FileStatistics;
 use crate::metadata::statistics::read_bounds;
 use crate::scan::opener::{RowGroups, row_groups_of};

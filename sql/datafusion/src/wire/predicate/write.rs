@@ -14,6 +14,7 @@ use datafusion::physical_expr::expressions::{
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_frontend::markers::Marker;
+use flightcache_grouping::arrays::scalars_to_array;
 use flightcache_proto::predicate::{
     Binary, Bloom, CHECKED_FUNCTIONS, CHECKED_VERSION, Call, Case, Cast, Expression, Expressions, FIELDS_VERSION, FIRST_VERSION,
     FUNCTIONS, HINTS_VERSION, Hint, InList, Kind, LATER_FUNCTIONS, Like, MAX_BYTES, MAX_DEPTH, MAX_ITEMS, Operator, Predicate,
@@ -26,7 +27,6 @@ use crate::expressions::calendar;
 use crate::expressions::checked::{self, Operation};
 use crate::expressions::fields::{CALLS_VERSION, access_of, guards_a_cast, name_of_call};
 use crate::expressions::monotone::implied_ranges;
-use crate::expressions::scalars::scalars_to_array;
 
 /// Length above which an `IN` list is sent as a Bloom filter, where a wider filter is acceptable. The filter takes at most an
 /// eighth of the bytes of 64-bit integers.

@@ -6,13 +6,12 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::{ArrowNativeType, DataType};
 use datafusion::common::Result;
 
-use crate::gather::{BLOCK_ROWS, fill_nulls, only_value};
-use crate::texts::{Texts, is_text};
+use crate::arrays::{BLOCK_ROWS, Texts, fill_nulls, is_text, only_value};
 
 const SIGN: u64 = 1 << 63;
 
 /// Returns whether [`words`] supports `data_type`. Two different strings or `Decimal128`s may have the same word.
-pub(crate) fn has_words(data_type: &DataType) -> bool {
+pub fn has_words(data_type: &DataType) -> bool {
     match data_type {
         DataType::Interval(_) | DataType::Decimal256(..) | DataType::Float16 => false,
         _ => data_type.is_primitive() || *data_type == DataType::Boolean || is_text(data_type),
@@ -20,7 +19,7 @@ pub(crate) fn has_words(data_type: &DataType) -> bool {
 }
 
 /// Returns whether different values of `array` are guaranteed to map to different `u64` sort keys (words).
-pub(crate) fn has_distinct_words(array: &ArrayRef) -> bool {
+pub fn has_distinct_words(array: &ArrayRef) -> bool {
     match array.data_type() {
         DataType::Decimal128(..) => array.to_data().buffer::<i128>(0).iter().all(|&value| i64::try_from(value).is_ok()),
         other => has_words(other) && !is_text(other),
@@ -29,12 +28,12 @@ pub(crate) fn has_distinct_words(array: &ArrayRef) -> bool {
 
 /// Returns an order-preserving `u64` (a word) for each row: if `a < b`, then `word(a) <= word(b)`. The word of a NULL is
 /// arbitrary. The type must be a float, or [have words](has_words).
-pub(crate) fn words(array: &ArrayRef) -> Result<Vec<u64>> {
+pub fn words(array: &ArrayRef) -> Result<Vec<u64>> {
     map_words(array, |word| word)
 }
 
 /// Maps each row to its order-preserving [`u64`](words) and applies `f` to it, in a single loop.
-pub(crate) fn map_words<R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R) -> Result<Vec<R>> {
+pub fn map_words<R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R) -> Result<Vec<R>> {
     fn map<T: ArrowNativeType, R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R, word: impl Fn(T) -> u64) -> Vec<R> {
         array.to_data().buffer::<T>(0)[..array.len()].iter().map(move |&value| f(word(value))).collect()
     }
@@ -64,7 +63,7 @@ pub(crate) fn map_words<R>(array: &ArrayRef, mut f: impl FnMut(u64) -> R) -> Res
 }
 
 /// Returns a `u64` for each row, such that a row with a smaller value sorts earlier under `options`.
-pub(crate) fn ordered_words(array: &ArrayRef, options: SortOptions) -> Result<Vec<u64>> {
+pub fn ordered_words(array: &ArrayRef, options: SortOptions) -> Result<Vec<u64>> {
     let inversion = if options.descending { u64::MAX } else { 0 };
     let mut words = map_words(array, move |word| word ^ inversion)?;
     fill_nulls(&mut words, array.nulls(), if options.nulls_first { 0 } else { u64::MAX });
@@ -72,7 +71,7 @@ pub(crate) fn ordered_words(array: &ArrayRef, options: SortOptions) -> Result<Ve
 }
 
 /// Returns the least and the greatest word of the rows that are not NULL, or `None` if there is no such row.
-pub(crate) fn bounds(words: &[u64], nulls: Option<&NullBuffer>) -> Option<(u64, u64)> {
+pub fn bounds(words: &[u64], nulls: Option<&NullBuffer>) -> Option<(u64, u64)> {
     let widen = |(least, greatest): (u64, u64), word: u64| (least.min(word), greatest.max(word));
     let (least, greatest) = match nulls {
         Some(nulls) => nulls.valid_indices().map(|row| words[row]).fold((u64::MAX, 0), widen),
@@ -83,12 +82,7 @@ pub(crate) fn bounds(words: &[u64], nulls: Option<&NullBuffer>) -> Option<(u64, 
 
 /// Updates each group's minimum in `least` with the rows' `words`, and returns a mask of the rows that equal their group's new
 /// minimum. `index` converts a row's group to a position in `least`.
-pub(crate) fn lower_least<G: Copy + Eq>(
-    least: &mut [u64],
-    groups: &[G],
-    index: impl Fn(G) -> usize,
-    words: &[u64],
-) -> BooleanBuffer {
+pub fn lower_least<G: Copy + Eq>(least: &mut [u64], groups: &[G], index: impl Fn(G) -> usize, words: &[u64]) -> BooleanBuffer {
     let blocks = || groups.chunks(BLOCK_ROWS).zip(words.chunks(BLOCK_ROWS));
     let mut lower = |group: G, word: u64| least[index(group)] = least[index(group)].min(word);
     // If all rows of a block are in one group, record the block's minimum. The second pass skips the block if that exceeds the
@@ -114,7 +108,7 @@ pub(crate) fn lower_least<G: Copy + Eq>(
 /// Returns a word made of the first 7 bytes of a string, followed by its length capped at 8. Strings with the same word are
 /// equal, unless the word's last byte is 8.
 #[inline]
-pub(super) fn first_word(bytes: &[u8]) -> u64 {
+pub fn first_word(bytes: &[u8]) -> u64 {
     match bytes.first_chunk() {
         Some(&first) => u64::from_be_bytes(first) & !0xFF | 8,
         None => bytes.iter().enumerate().fold(bytes.len() as u64, |word, (at, &byte)| word | u64::from(byte) << (56 - 8 * at)),

@@ -5,23 +5,21 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Float64Array, Int64Array, LargeStringArray, StructArray};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Int64Array, LargeStringArray, StructArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{LexicographicalComparator, SortColumn, SortOptions, cast};
-use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::Literal;
 
-use super::accumulators::{check_all, fraction_of, passing};
 use super::buffered::{BufferedRows, by_group};
 use super::lists::{item_types, items, lists, non_empty, ranges};
-use super::quantiles::Quantile;
+use super::statistics::Statistic;
+use super::{check_all, passing};
 use crate::MAX_ROWS;
-use crate::gather::take;
-use crate::sort::words::has_words;
-use crate::texts::is_text;
+use crate::arrays::{has_words, is_text, take};
 
 /// Number of copies of the buffered rows that are in memory at once while the rows are reordered by group.
 const COPIES: usize = 2;
@@ -31,7 +29,7 @@ const EXCESSIVE_BYTES: usize = usize::MAX >> 16;
 
 #[derive(Clone)]
 enum Function {
-    Quantile(Quantile),
+    Quantile(Statistic),
     List,
     /// `string_agg`, with its separator.
     Joined(String),
@@ -53,7 +51,6 @@ impl AllValues {
     pub(super) fn of(aggregate: &AggregateFunctionExpr) -> Option<Self> {
         let item_types = item_types(aggregate).filter(|_| !aggregate.is_distinct() && !aggregate.is_reversed())?;
         let mut order: Vec<SortOptions> = aggregate.order_bys().iter().map(|key| key.options).collect();
-        let is_descending = order.first().is_some_and(|options| options.descending);
         let mut types = vec![&item_types[0]];
         let function = if let [_, DataType::Struct(keys)] = &item_types[..] {
             types.extend(keys.iter().map(|key| key.data_type()));
@@ -67,16 +64,10 @@ impl AllValues {
             }
         } else {
             order.clear();
-            Function::Quantile(match (aggregate.fun().name(), fraction_of(aggregate)) {
-                _ if item_types[0] != DataType::Float64 => return None,
-                ("_plain_median", _) => Quantile::Median,
-                ("mad", _) => Quantile::Deviation,
-                ("quantile_disc", Some(fraction)) => Quantile::Discrete { fraction, is_descending },
-                ("_plain_percentile_cont", Some(fraction)) => {
-                    Quantile::Continuous(if is_descending { 1.0 - fraction } else { fraction })
-                }
-                _ => return None,
-            })
+            match Statistic::of(aggregate.fun().name(), &aggregate.expressions(), aggregate.order_bys())? {
+                Statistic::Mode(_) | Statistic::Histogram => return None,
+                quantile => (item_types[0] == DataType::Float64).then_some(Function::Quantile(quantile))?,
+            }
         };
         let keeps_nulls = matches!(function, Function::List) && !aggregate.ignore_nulls();
         let has_text = types.into_iter().any(is_text);
@@ -168,15 +159,8 @@ impl GroupsAccumulator for AllValues {
                 Ok(Arc::new(joined.collect::<LargeStringArray>()))
             }
             Function::Quantile(quantile) => {
-                let values = columns[0].as_primitive::<Float64Type>().values();
-                let counts = columns.get(1).map(|counts| counts.as_primitive::<Int64Type>().values());
-                let counts = counts.filter(|counts| counts.iter().any(|&count| count != 1));
-                let mut copy = Vec::new();
-                let results = ranges(&offsets).map(|group| {
-                    values[group.clone()].clone_into(&mut copy);
-                    quantile.of(&mut copy, counts.map(|counts| &counts[group]))
-                });
-                Ok(Arc::new(results.collect::<Float64Array>()))
+                let counts = columns.get(1).map(|counts| &counts.as_primitive::<Int64Type>().values()[..]);
+                quantile.results(&offsets, &columns[0], counts.unwrap_or_default())
             }
         }
     }

@@ -18,14 +18,14 @@ use arrow::datatypes::{ArrowNativeType, DataType};
 use datafusion::common::Result;
 use datafusion::common::hash_utils::RandomState;
 
-use crate::texts::{Texts, is_text};
+use crate::arrays::{Texts, is_text};
 
 /// Marks a NULL string in the first 64-bit word of its packed form. That word holds the length, and no real string is this long.
 const NULL_TEXT: u64 = u64::MAX;
 /// An arbitrary sentinel value that represents NULL in key layouts without a separate NULL flag.
 pub(super) const NULL_WORD: i64 = -0x7A3C_19E5_D284_6B0F;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Layout {
     columns: Vec<(DataType, Place)>,
     /// Number of 64-bit words per key.

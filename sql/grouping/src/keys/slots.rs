@@ -7,7 +7,7 @@
 use prefetch_index::prefetch_index;
 
 use crate::NONE;
-use crate::gather::PREFETCH_ROWS;
+use crate::arrays::PREFETCH_ROWS;
 
 const WINDOW: usize = 4;
 const EMPTY: u32 = u32::MAX;
@@ -92,7 +92,6 @@ impl Slots {
 
     /// Returns `Ok` with the number for which `is_key` holds, or `Err` with the free slot where the key belongs.
     #[inline(always)]
-    #[expect(clippy::inline_always, reason = "`is_key` is then compiled for a constant number of words")]
     pub(super) fn search(&self, hash: u64, is_key: impl Fn(u32) -> bool) -> Result<u32, usize> {
         if let Some(free) = self.vacancy(hash) {
             return Err(free);

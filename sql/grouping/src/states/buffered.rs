@@ -9,9 +9,9 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::GroupsAccumulatorAdapter;
-use flightcache_size::{compact, held_bytes};
+use flightcache_piece::{compact, held_bytes};
 
-use crate::task::slices;
+use crate::arrays::slices;
 
 /// Rows are buffered until there are this many per group on average, so that each call of a group's accumulator processes many
 /// rows.

@@ -10,20 +10,20 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use prefetch_index::prefetch_index;
 
-use crate::gather::PREFETCH_ROWS;
+use crate::arrays::PREFETCH_ROWS;
 
-pub(crate) enum Texts {
+pub enum Texts {
     Offsets(BinaryArray),
     Views(BinaryViewArray),
 }
 
-pub(crate) fn is_text(data_type: &DataType) -> bool {
+pub fn is_text(data_type: &DataType) -> bool {
     data_type.is_string() || matches!(data_type, DataType::Binary | DataType::LargeBinary | DataType::BinaryView)
 }
 
 impl Texts {
     /// Wraps `array`, whose type must be [text](is_text).
-    pub(crate) fn of(array: &ArrayRef) -> Result<Self> {
+    pub fn of(array: &ArrayRef) -> Result<Self> {
         Ok(match array.data_type() {
             DataType::Utf8 => Self::Offsets(array.as_string::<i32>().clone().into()),
             DataType::Binary => Self::Offsets(array.as_binary::<i32>().clone()),
@@ -35,7 +35,7 @@ impl Texts {
     }
 
     #[inline]
-    pub(crate) fn value(&self, row: usize) -> &[u8] {
+    pub fn value(&self, row: usize) -> &[u8] {
         match self {
             Self::Offsets(array) => array.value(row),
             Self::Views(array) => array.value(row),
@@ -47,7 +47,7 @@ impl Texts {
     /// A head holds the string's length in its low 32 bits. The higher bits hold the whole string if it has at most 12 bytes, or
     /// else its first 4 bytes.
     #[inline]
-    pub(crate) fn for_each_head(&self, mut visit: impl FnMut(usize, u128)) {
+    pub fn for_each_head(&self, mut visit: impl FnMut(usize, u128)) {
         let trimmed = |head: u128| if head as u32 > MAX_INLINE_VIEW_LEN { u128::from(head as u64) } else { head };
         match self {
             Self::Offsets(array) => {
@@ -74,7 +74,7 @@ static MASKS: [u128; 14] = {
 
 /// Packs the string `bytes[..length]` into a `u128` that holds its length and leading bytes (its [head](Texts::for_each_head)).
 #[inline]
-pub(crate) fn head(bytes: &[u8], length: usize) -> u128 {
+pub fn head(bytes: &[u8], length: usize) -> u128 {
     (first_block(bytes) & MASKS[length.min(13)]) << 32 | length as u128
 }
 
@@ -91,7 +91,7 @@ fn first_block(bytes: &[u8]) -> u128 {
 /// Copies the given rows into a new string array. Each row is a pair of an array and a row index. Returns `None` if the strings
 /// total more than 2 GiB.
 #[inline]
-pub(crate) fn gather<'a>(rows: impl Iterator<Item = (&'a StringArray, usize)>, nulls: Option<NullBuffer>) -> Option<ArrayRef> {
+pub(super) fn gather<'a>(rows: impl Iterator<Item = (&'a StringArray, usize)>, nulls: Option<NullBuffer>) -> Option<ArrayRef> {
     let mut total = 0;
     let locate = |(array, row): (&'a StringArray, usize)| {
         let bounds = &array.value_offsets()[row..row + 2];

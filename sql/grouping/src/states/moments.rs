@@ -13,23 +13,24 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Accumulator, EmitTo, GroupsAccumulator};
 use prefetch_index::prefetch_index;
 
-use super::accumulators::passing;
-use crate::gather::{BLOCK_ROWS, PREFETCH_ROWS, only_value};
+use super::passing;
+use crate::arrays::{BLOCK_ROWS, PREFETCH_ROWS, only_value};
 
 /// The moments of pairs of values. As in SQL, `y` is the first argument and `x` is the second.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Moments {
-    pub(crate) count: f64,
+pub struct Moments {
+    count: f64,
     mean_y: f64,
     mean_x: f64,
-    pub(crate) yy: f64,
+    yy: f64,
     xx: f64,
     xy: f64,
 }
 
 impl Moments {
     #[inline]
-    pub(crate) fn with_pair(mut self, y: f64, x: f64) -> Self {
+    #[must_use]
+    pub fn with_pair(mut self, y: f64, x: f64) -> Self {
         let dy = y - self.mean_y;
         let dx = x - self.mean_x;
         self.count += 1.0;
@@ -71,7 +72,8 @@ impl Moments {
     }
 
     #[inline]
-    pub(crate) fn merged(self, other: Self) -> Self {
+    #[must_use]
+    pub fn merged(self, other: Self) -> Self {
         if self.count == 0.0 || other.count == 0.0 {
             return if other.count == 0.0 { self } else { other };
         }
@@ -142,8 +144,9 @@ const CORRELATION: &[StateColumn] =
     &[|of| &mut of.mean_y, |of| &mut of.yy, |of| &mut of.mean_x, |of| &mut of.xx, |of| &mut of.xy];
 const REGRESSION: &[StateColumn] = &[|of| &mut of.mean_x, |of| &mut of.mean_y, |of| &mut of.xx, |of| &mut of.yy, |of| &mut of.xy];
 
+/// The moments of each group, and the function that is computed from them.
 #[derive(Clone, Debug)]
-pub(super) struct GroupedMoments {
+pub struct GroupedMoments {
     columns: &'static [StateColumn],
     /// Computes the result of a group that has rows. It is `None` for `regr_count`.
     result: Option<fn(&Moments) -> Option<f64>>,
@@ -151,7 +154,7 @@ pub(super) struct GroupedMoments {
 }
 
 impl GroupedMoments {
-    pub(super) fn of(function: &str) -> Option<Self> {
+    pub fn of(function: &str) -> Option<Self> {
         let new = |columns, result: fn(&Moments) -> Option<f64>| Self { columns, result: Some(result), groups: Vec::new() };
         Some(match function {
             // The planner renames `corr` to `_plain_corr`, because the `GroupsAccumulator` of `DataFusion`'s own `corr` loses the
@@ -173,6 +176,12 @@ impl GroupedMoments {
             "_plain_regr_count" => Self { columns: REGRESSION, result: None, groups: Vec::new() },
             _ => return None,
         })
+    }
+
+    /// Returns the function's result for each of `groups`, which may also be the frames of a window.
+    pub fn results(&self, groups: &[Moments]) -> ArrayRef {
+        let Some(result) = self.result else { return counts(groups) };
+        Arc::new(groups.iter().map(|group| result(group).filter(|_| group.count > 0.0)).collect::<Float64Array>())
     }
 }
 
@@ -227,8 +236,7 @@ impl GroupsAccumulator for GroupedMoments {
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let groups = emit_to.take_needed(&mut self.groups);
-        let Some(result) = self.result else { return Ok(counts(&groups)) };
-        Ok(Arc::new(groups.iter().map(|group| result(group).filter(|_| group.count > 0.0)).collect::<Float64Array>()))
+        Ok(self.results(&groups))
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -258,7 +266,7 @@ pub fn moments_accumulator(function: &str) -> Option<Box<dyn Accumulator>> {
     Some(Box::new(OneGroup(moments)))
 }
 
-/// The moments of a single group. Results are computed from a copy, because a window evaluates its accumulator repeatedly.
+/// The moments of a single group. States are taken from a copy, because a window evaluates its accumulator repeatedly.
 #[derive(Debug)]
 struct OneGroup(GroupedMoments);
 
@@ -272,7 +280,7 @@ impl Accumulator for OneGroup {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        ScalarValue::try_from_array(&self.0.clone().evaluate(EmitTo::All)?, 0)
+        ScalarValue::try_from_array(&self.0.results(&self.0.groups), 0)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

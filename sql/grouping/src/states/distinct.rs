@@ -1,57 +1,46 @@
-//! `count(DISTINCT)`, `sum(DISTINCT)`, `mode`, `quantile_disc` and `histogram` for many groups. A group's state is the list of
-//! its distinct values. For the last three functions, a second list says how often each value occurs.
+//! `count(DISTINCT)`, `sum(DISTINCT)`, `mode`, `quantile_disc`, `mad` and `histogram` for many groups. A group's state is the list
+//! of its distinct values. For the last four functions, a second list says how often each value occurs.
 //!
 //! A single hash table holds all (group, value) pairs. The accumulators of single groups instead keep one set per group, which
 //! takes kilobytes even for a single string.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
-use arrow::array::{
-    Array as _, ArrayRef, AsArray as _, BooleanArray, Int64Array, MapArray, StructArray, UInt32Array, UInt64Array,
-    make_comparator,
-};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Int64Array, UInt32Array};
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
-use arrow::compute::{SortOptions, cast, filter};
-use arrow::datatypes::{DataType, FieldRef, Float64Type, Int64Type, UInt32Type, UInt64Type};
+use arrow::compute::{cast, filter};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, UInt32Type, UInt64Type};
 use datafusion::common::{Result, resources_err};
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use datafusion::physical_expr::expressions::lit;
 
-use super::accumulators::{check_all, fraction_of, groups_accumulator, passing};
 use super::buffered::by_group;
-use super::lists::{item_types, items, lists, non_empty, ranges};
-use super::quantiles::{canonical, discrete_rank};
-use crate::gather::{indices, take};
+use super::lists::{item_types, items, lists};
+use super::statistics::{Statistic, canonical};
+use super::{check_all, groups_accumulator, passing};
+use crate::MAX_ROWS;
+use crate::arrays::take;
 use crate::keys::KeyTable;
-use crate::sort::words::ordered_words;
-use crate::{MAX_ROWS, NONE};
 
 /// Maximum number of values that are merged at a time. A limit is needed because one partial result may list very many distinct
 /// values.
 const STEP_VALUES: usize = 8 << 10;
 
 #[derive(Clone, PartialEq)]
-enum Statistic {
+enum Function {
     Count,
     /// `sum(DISTINCT)`, with the plain `sum` that adds the values and checks for an overflow.
     Sum(Arc<AggregateFunctionExpr>),
-    /// A map from each value to its frequency. The field describes the entries.
-    Histogram(FieldRef),
-    /// The most frequent value. A tie goes to the value that sorts first under the given options.
-    Mode(SortOptions),
-    /// A discrete quantile: the first value, in the given order, at which the cumulative fraction of rows reaches the given
-    /// fraction.
-    Quantile(SortOptions, f64),
+    Statistic(Statistic),
 }
 
 pub(super) struct DistinctValues {
-    statistic: Statistic,
+    function: Function,
     value_type: DataType,
     pairs: KeyTable,
-    /// Number of rows with each (group, value) pair. Empty unless the statistic needs it.
+    /// Number of rows with each (group, value) pair. Empty unless the function needs it.
     frequencies: Vec<i64>,
     /// Number of distinct values in each group.
     counts: Vec<i64>,
@@ -66,30 +55,29 @@ struct GroupedValues {
 
 impl DistinctValues {
     pub(super) fn of(aggregate: &AggregateFunctionExpr) -> Option<Self> {
-        let order = aggregate.order_bys().first().map(|key| key.options).unwrap_or_default();
         let value_type = item_types(aggregate)?.swap_remove(0);
-        let statistic = match (aggregate.fun().name(), aggregate.field().data_type(), aggregate.is_distinct()) {
-            (_, _, true) if *aggregate.fun() == *count_udaf() && aggregate.expressions().len() == 1 => Statistic::Count,
+        let function = match (aggregate.fun().name(), aggregate.field().data_type(), aggregate.is_distinct()) {
+            (_, _, true) if *aggregate.fun() == *count_udaf() && aggregate.expressions().len() == 1 => Function::Count,
             ("sum", DataType::Int64, true) => {
                 let plain = AggregateExprBuilder::new(Arc::new(aggregate.fun().clone()), vec![lit(0_i64)]);
-                Statistic::Sum(Arc::new(plain.alias(aggregate.name()).build().ok()?))
+                Function::Sum(Arc::new(plain.alias(aggregate.name()).build().ok()?))
             }
-            ("histogram", DataType::Map(entries, _), false) => Statistic::Histogram(Arc::clone(entries)),
-            ("mode", _, false) => Statistic::Mode(order),
-            ("quantile_disc", _, false) => Statistic::Quantile(order, fraction_of(aggregate)?),
+            (name @ ("histogram" | "mode" | "quantile_disc" | "mad"), _, false) => {
+                Function::Statistic(Statistic::of(name, &aggregate.expressions(), aggregate.order_bys())?)
+            }
             _ => return None,
         };
         // Leave `count(DISTINCT)` of floats to `DataFusion`'s accumulator. In a session without our corrections it counts 0.0
         // and -0.0 separately, and this accumulator would change that result.
-        let takes_floats = statistic != Statistic::Count;
+        let takes_floats = function != Function::Count;
         (takes_floats && value_type.is_floating() || KeyTable::supports(std::slice::from_ref(&value_type)))
-            .then(|| Self::new(statistic, value_type))
+            .then(|| Self::new(function, value_type))
     }
 
-    fn new(statistic: Statistic, value_type: DataType) -> Self {
+    fn new(function: Function, value_type: DataType) -> Self {
         let pairs =
             KeyTable::new(&[DataType::UInt32, if value_type.is_floating() { DataType::UInt64 } else { value_type.clone() }]);
-        Self { statistic, value_type, pairs, frequencies: Vec::new(), counts: Vec::new() }
+        Self { function, value_type, pairs, frequencies: Vec::new(), counts: Vec::new() }
     }
 
     /// Returns the non-NULL values that pass the filter `rows`, and a mask of their rows (`None` if no row can be excluded). A
@@ -124,7 +112,7 @@ impl DistinctValues {
     }
 
     fn has_frequencies(&self) -> bool {
-        !matches!(self.statistic, Statistic::Count | Statistic::Sum(_))
+        matches!(self.function, Function::Statistic(_))
     }
 
     fn sums(&self, plain: &Arc<AggregateFunctionExpr>) -> Result<ArrayRef> {
@@ -140,7 +128,7 @@ impl DistinctValues {
 
     fn take_all(&mut self, emit_to: EmitTo) -> Result<Self> {
         check_all(emit_to)?;
-        Ok(std::mem::replace(self, Self::new(self.statistic.clone(), self.value_type.clone())))
+        Ok(std::mem::replace(self, Self::new(self.function.clone(), self.value_type.clone())))
     }
 
     /// Brings the values of each group together, with a counting sort.
@@ -184,42 +172,11 @@ impl GroupsAccumulator for DistinctValues {
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let all = self.take_all(emit_to)?;
-        let order = match &self.statistic {
-            Statistic::Count => return Ok(Arc::new(Int64Array::from(all.counts))),
-            Statistic::Sum(plain) => return all.sums(plain),
-            Statistic::Histogram(_) => SortOptions::default(),
-            Statistic::Mode(order) | Statistic::Quantile(order, _) => *order,
-        };
-        let GroupedValues { offsets, values, frequencies } = all.grouped()?;
-        let compare = make_comparator(&values, &values, order)?;
-        let mut rows: Vec<(u64, usize)> = ordered_words(&values, order)?.into_iter().zip(0..).collect();
-        ranges(&offsets).for_each(|group| rows[group].sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| compare(a.1, b.1))));
-        if let Statistic::Histogram(field) = &self.statistic
-            && let DataType::Struct(fields) = field.data_type()
-        {
-            let keys = take(&values, &rows.iter().map(|&(_, row)| row as u32).collect())?;
-            let counts = UInt64Array::from_iter_values(rows.iter().map(|&(_, row)| frequencies[row] as u64));
-            let entries = StructArray::try_new(fields.clone(), vec![keys, Arc::new(counts)], None)?;
-            return Ok(Arc::new(MapArray::try_new(
-                Arc::clone(field),
-                offsets.clone(),
-                entries,
-                Some(non_empty(&offsets)),
-                false,
-            )?));
+        match &self.function {
+            Function::Count => Ok(Arc::new(Int64Array::from(all.counts))),
+            Function::Sum(plain) => all.sums(plain),
+            Function::Statistic(of) => all.grouped().and_then(|all| of.results(&all.offsets, &all.values, &all.frequencies)),
         }
-        let chosen = ranges(&offsets).map(|group| {
-            let mut rows = rows[group.clone()].iter().map(|&(_, row)| row);
-            let Statistic::Quantile(_, fraction) = self.statistic else {
-                return rows.min_by_key(|&row| Reverse(frequencies[row]));
-            };
-            let mut rank = discrete_rank(frequencies[group].iter().sum(), fraction);
-            rows.find(|&row| {
-                rank -= frequencies[row];
-                rank < 0
-            })
-        });
-        take(&values, &indices(chosen.map(|row| row.map_or(NONE, |row| row as u32)).collect()))
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {

@@ -1,5 +1,6 @@
 //! Copies rows of arrays by index. Unlike Arrow's kernels, these functions prefetch the upcoming rows.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -9,9 +10,11 @@ use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute;
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
+use flightcache_piece::vectorized;
 use prefetch_index::prefetch_index;
 
-use crate::{NONE, texts};
+use super::texts;
+use crate::NONE;
 
 /// Prefetch distance, in rows.
 pub(crate) const PREFETCH_ROWS: usize = 32;
@@ -29,7 +32,7 @@ pub(crate) fn only_value<T: Copy + Eq>(block: &[T]) -> Option<T> {
 }
 
 /// Converts row indices to an Arrow array in which [`NONE`] becomes NULL.
-pub(crate) fn indices(mut rows: Vec<u32>) -> UInt32Array {
+pub fn indices(mut rows: Vec<u32>) -> UInt32Array {
     if !rows.contains(&NONE) {
         return rows.into();
     }
@@ -41,7 +44,7 @@ pub(crate) fn indices(mut rows: Vec<u32>) -> UInt32Array {
 }
 
 /// Overwrites the values of the rows that are NULL.
-pub(crate) fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, value: T) {
+pub fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, value: T) {
     if let Some(nulls) = nulls.filter(|nulls| nulls.null_count() > 0) {
         (!nulls.inner()).set_indices().for_each(|row| values[row] = value);
     }
@@ -49,15 +52,32 @@ pub(crate) fn fill_nulls<T: Copy>(values: &mut [T], nulls: Option<&NullBuffer>, 
 
 /// Returns a mask of the rows for whose two values `test` holds.
 #[inline]
-pub(crate) fn mask_of<A: Copy, B: Copy>(first: &[A], second: &[B], test: impl Fn(A, B) -> bool) -> BooleanBuffer {
-    let word = |(first, second): (&[A], &[B])| {
-        first.iter().zip(second).rev().fold(0, |bits, (&a, &b)| bits << 1 | u64::from(test(a, b)))
-    };
-    BooleanBuffer::new(first.chunks(64).zip(second.chunks(64)).map(word).collect::<Vec<u64>>().into(), 0, first.len())
+pub fn mask_of<A: Copy, B: Copy>(first: &[A], second: &[B], test: impl Fn(A, B) -> bool) -> BooleanBuffer {
+    let mut words = vec![0_u64; first.len().div_ceil(64)];
+    vectorized(
+        #[inline(always)]
+        || {
+            for (word, (first, second)) in words.iter_mut().zip(first.chunks(64).zip(second.chunks(64))) {
+                let mut flags = [0_u8; 64];
+                for (flag, (&a, &b)) in flags.iter_mut().zip(first.iter().zip(second)) {
+                    *flag = u8::from(test(a, b));
+                }
+                // The multiplication collects the lowest bit of each of the eight bytes into the top byte of the product.
+                for (at, eight) in flags.as_chunks::<8>().0.iter().enumerate() {
+                    *word |= (u64::from_le_bytes(*eight).wrapping_mul(0x0102_0408_1020_4080) >> 56) << (8 * at);
+                }
+            }
+        },
+    );
+    BooleanBuffer::new(words.into(), 0, first.len())
+}
+
+pub fn slices(columns: &[ArrayRef], rows: &Range<usize>) -> Vec<ArrayRef> {
+    columns.iter().map(|column| column.slice(rows.start, rows.len())).collect()
 }
 
 /// Copies the given rows. A NULL in `rows` yields NULL, even if `values` is empty.
-pub(crate) fn take(values: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
+pub fn take(values: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
     if values.is_empty() {
         return Ok(new_null_array(values.data_type(), rows.len()));
     }
@@ -75,7 +95,7 @@ pub(crate) fn take(values: &ArrayRef, rows: &UInt32Array) -> Result<ArrayRef> {
 }
 
 /// Copies the given rows into one array. Each row is a pair of an index into `arrays` and a row index within that array.
-pub(crate) fn interleave(arrays: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef> {
+pub fn interleave(arrays: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef> {
     Ok(gather(arrays, rows.len(), |at| rows[at]).map_or_else(|| compute::interleave(arrays, rows), Ok)?)
 }
 

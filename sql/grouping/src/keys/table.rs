@@ -3,16 +3,6 @@
 //! A look-up reads a slot, then the key that the slot refers to, then the bytes of the key's strings. In a large table, each of
 //! these reads misses the CPU caches and depends on the previous read. So each kind of read is a loop of its own over a few
 //! hundred rows, which prefetches for the next loop. Only the rows that these loops do not find are searched one by one.
-//!
-//! Two kinds of keys need fewer look-ups or none: those that come in runs (`runs.rs`), and narrow integers (`direct.rs`).
-
-mod direct;
-mod group_values;
-mod layout;
-mod runs;
-mod slots;
-#[cfg(test)]
-mod tests;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
@@ -22,14 +12,11 @@ use arrow::datatypes::DataType;
 use datafusion::common::Result;
 use prefetch_index::prefetch_index;
 
-use self::direct::DirectIndex;
-pub use self::group_values::group_values;
-use self::layout::{Layout, PackedKeys, long_length};
-use self::runs::by_runs;
-pub(crate) use self::runs::changes;
-use self::slots::Slots;
+use super::layout::{self, Layout, PackedKeys, long_length};
+use super::slots::{self, Slots};
+use super::{DirectIndex, KeyRanges, Runs, changes};
 use crate::NONE;
-use crate::gather::{fill_nulls, take};
+use crate::arrays::{fill_nulls, take};
 
 /// Number of rows that are looked up together.
 const STEP_ROWS: usize = 256;
@@ -42,16 +29,28 @@ const REHASHED_KEYS: usize = 4 << 10;
 /// Size at which the blocks that store long strings stop doubling, in bytes.
 const MAX_BLOCK_BYTES: usize = 2 << 20;
 const MIN_BLOCK_BYTES: usize = 8 << 10;
+/// Minimum number of rows in a batch that is searched for runs.
+const MIN_ROWS_FOR_RUNS: usize = 1 << 10;
+/// Number of slots up to which keys may have a direct index, however few of its slots are occupied.
+const SMALL_SLOTS: usize = 512 << 10;
+/// Maximum number of slots per key of a larger direct index, which then takes about as much memory as a hash table.
+const MAX_SLOTS_PER_KEY: usize = 16;
+/// Maximum number of slots of a direct index per row seen so far. This bounds the cost of clearing the index.
+const MAX_SLOTS_PER_ROW: usize = 32;
 /// 2^64 divided by the golden ratio, which spreads consecutive numbers evenly.
-pub(crate) const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+pub const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
-pub(crate) struct KeyTable {
+#[derive(Default)]
+pub struct KeyTable {
     layout: Layout,
     /// Random hash seed, which prevents an attacker from choosing keys that collide.
     seed: u64,
     slots: Slots,
-    /// The index that replaces `slots` while it is in use, or `None` if the keys can never be indexed directly.
-    direct: Option<DirectIndex>,
+    /// The ranges of the keys, or `None` if the keys can never be indexed directly.
+    ranges: Option<KeyRanges>,
+    /// The index that replaces `slots`, unless it is empty.
+    direct: DirectIndex,
+    seen_rows: usize,
     /// The keys, in the order of their numbers. Each key's packed words are followed by one word per string column, which holds
     /// the location of a long string in `blocks`.
     keys: Vec<u64>,
@@ -75,46 +74,54 @@ macro_rules! with_words {
     };
 }
 
-#[expect(clippy::inline_always, reason = "`with_words` relies on it")]
+#[expect(clippy::len_without_is_empty, reason = "no caller needs it")]
 impl KeyTable {
-    pub(crate) fn supports(types: &[DataType]) -> bool {
+    pub fn supports(types: &[DataType]) -> bool {
         !types.is_empty() && types.iter().all(layout::is_supported)
     }
 
     /// Creates an empty table for keys of the given column types, which must be [supported](Self::supports).
-    pub(crate) fn new(types: &[DataType]) -> Self {
+    pub fn new(types: &[DataType]) -> Self {
         let seed = RandomState::new().hash_one(0);
         let layout = Layout::new(types, false);
-        let direct = layout.texts.is_empty().then(|| DirectIndex::new(types.len()));
-        Self { layout, seed, slots: Slots::default(), direct, keys: Vec::new(), len: 0, blocks: Vec::new(), block_bytes: 0 }
+        Self { ranges: layout.texts.is_empty().then(|| KeyRanges::new(types.len())), layout, seed, ..Self::default() }
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// Creates a table with a direct index, and with room for a key in each of its slots.
+    pub(super) fn with_ranges(types: &[DataType], ranges: KeyRanges) -> Self {
+        let mut table = Self::new(types);
+        table.direct.resize(ranges.width());
+        table.keys.reserve(ranges.width() * table.stride());
+        Self { ranges: Some(ranges), ..table }
+    }
+
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.slots.bytes()
             + self.keys.capacity() * size_of::<u64>()
             + self.block_bytes
-            + self.direct.as_ref().map_or(0, DirectIndex::bytes)
+            + self.direct.bytes()
+            + self.ranges.as_ref().map_or(0, KeyRanges::bytes)
     }
 
     /// Returns whether the keys are currently numbered without hashing.
-    pub(crate) fn is_direct(&self) -> bool {
-        self.direct.as_ref().is_some_and(DirectIndex::is_in_use)
+    pub fn is_direct(&self) -> bool {
+        self.direct.slots() > 0
     }
 
     /// Creates a table that supports [`KeyTable::find`], with capacity for `keys` keys.
-    pub(crate) fn searchable(types: &[DataType], keys: usize) -> Self {
-        let mut table = Self { direct: None, ..Self::new(types) };
+    pub fn searchable(types: &[DataType], keys: usize) -> Self {
+        let mut table = Self { ranges: None, ..Self::new(types) };
         table.keys.reserve(keys * table.stride());
         table.reserve_slots(keys.max(keys.clamp(1, FEW_KEYS) * slots::SPARSE_CAPACITY));
         table
     }
 
     /// Returns the number assigned to each row's key, and inserts the keys that are new.
-    pub(crate) fn add(&mut self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
+    pub fn add(&mut self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
         by_runs(columns, |columns| {
             if self.layout.packable(columns).is_some() {
                 self.widen()?;
@@ -122,6 +129,7 @@ impl KeyTable {
             if let Some(numbers) = self.add_directly(columns)? {
                 return Ok(numbers);
             }
+            self.direct = DirectIndex::default();
             let packed = self.layout.pack(columns, self.seed)?;
             Ok(with_words!(self.add_packed(&packed)))
         })
@@ -146,29 +154,32 @@ impl KeyTable {
 
     /// Like [`KeyTable::add`], but returns `None` and adds nothing if the keys have to be hashed.
     fn add_directly(&mut self, columns: &[ArrayRef]) -> Result<Option<Vec<u32>>> {
-        let Some(mut direct) = self.direct.take() else { return Ok(None) };
-        let Some(mut numbers) = direct.slots(columns)? else { return Ok(None) };
-        if !direct.is_in_use() && direct.allocate(self.len) {
+        let Some(mut ranges) = self.ranges.take() else { return Ok(None) };
+        let Some(slots) = ranges.slots(columns)? else { return Ok(None) };
+        self.seen_rows += slots.len();
+        let width = ranges.width();
+        if width != self.direct.slots()
+            && width <= SMALL_SLOTS.max(MAX_SLOTS_PER_KEY * self.len).min(MAX_SLOTS_PER_ROW * self.seen_rows)
+        {
             self.slots = Slots::default();
-            let Some(mut known) = direct.slots(&self.columns(0..self.len)?)? else { return Ok(None) };
-            direct.number(&mut known, 0);
+            self.direct = DirectIndex::default();
+            self.direct.resize(width);
+            let Some(known) = ranges.slots(&self.columns(0..self.len)?)? else { return Ok(None) };
+            self.direct.groups(&known, 0, |rows| Ok(rows.to_vec()))?;
         }
-        let direct = self.direct.insert(direct);
-        if !direct.is_in_use() {
-            return Ok(None);
-        }
-        let first_rows = UInt32Array::from(direct.number(&mut numbers, self.len));
-        if !first_rows.is_empty() {
-            let new = columns.iter().map(|column| take(column, &first_rows)).collect::<Result<Vec<_>>>()?;
-            self.keys.extend(self.layout.pack(&new, self.seed)?.words);
-            self.len += first_rows.len();
-        }
-        Ok(Some(numbers))
+        self.ranges = Some(ranges);
+        let known = self.len;
+        let insert = |rows: &[u32]| {
+            self.keys.extend(self.layout.pack(&rows_of(columns, rows)?, self.seed)?.words);
+            self.len += rows.len();
+            Ok((known as u32..self.len as u32).collect())
+        };
+        (width == self.direct.slots()).then(|| self.direct.groups(&slots, known, insert)).transpose()
     }
 
     /// Returns the number assigned to each row's key, or [`NONE`] for a key that is not in the table. The table must be
     /// [searchable](KeyTable::searchable).
-    pub(crate) fn find(&self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
+    pub fn find(&self, columns: &[ArrayRef]) -> Result<Vec<u32>> {
         by_runs(columns, |columns| {
             let packed = self.layout.pack(columns, self.seed)?;
             let mut numbers = with_words!(self.find_packed(&packed));
@@ -178,7 +189,7 @@ impl KeyTable {
     }
 
     /// Like [`KeyTable::columns`], for numbers in any order.
-    pub(crate) fn take(&self, numbers: &[u32]) -> Result<Vec<ArrayRef>> {
+    pub fn take(&self, numbers: &[u32]) -> Result<Vec<ArrayRef>> {
         let mut keys = Vec::with_capacity(numbers.len() * self.stride());
         for &number in numbers {
             keys.extend_from_slice(&self.keys[number as usize * self.stride()..][..self.stride()]);
@@ -187,7 +198,7 @@ impl KeyTable {
     }
 
     /// Returns the keys with the given `numbers` as columns. Strings have 64-bit offsets, and booleans are returned as `UInt8`.
-    pub(crate) fn columns(&self, numbers: Range<usize>) -> Result<Vec<ArrayRef>> {
+    pub fn columns(&self, numbers: Range<usize>) -> Result<Vec<ArrayRef>> {
         self.layout
             .unpack(&self.keys[numbers.start * self.stride()..numbers.end * self.stride()], |key, text| self.long_text(key, text))
     }
@@ -365,6 +376,19 @@ impl KeyTable {
     fn stride(&self) -> usize {
         self.layout.words + self.layout.texts.len()
     }
+}
+
+/// Numbers the rows of `keys` by calling `number`. Of long runs of equal keys, only the first rows are passed to `number`.
+pub(super) fn by_runs(keys: &[ArrayRef], number: impl FnOnce(&[ArrayRef]) -> Result<Vec<u32>>) -> Result<Vec<u32>> {
+    let rows = Some(keys[0].len()).filter(|&rows| rows >= MIN_ROWS_FOR_RUNS);
+    let Some(runs) = rows.and_then(|rows| Runs::long(rows, |rows| changes(keys, rows).ok())) else { return number(keys) };
+    Ok(runs.spread(number(&rows_of(keys, runs.starts())?)?))
+}
+
+/// Returns the given rows of `columns`. The rows must be distinct and in ascending order.
+fn rows_of(columns: &[ArrayRef], rows: &[u32]) -> Result<Vec<ArrayRef>> {
+    let rows = UInt32Array::from(rows.to_vec());
+    if rows.len() == columns[0].len() { Ok(columns.to_vec()) } else { columns.iter().map(|column| take(column, &rows)).collect() }
 }
 
 /// Returns 0 if two keys have the same words.

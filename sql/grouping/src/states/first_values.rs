@@ -1,6 +1,6 @@
 //! `first_value`, `last_value` and `any_value` for many groups. `arg_min`, `arg_max` and `DISTINCT ON` are planned as these.
 //!
-//! 1. Each group keeps the least [word](crate::sort::words) of its first sort key. Without an order, a row's word is its number.
+//! 1. Each group keeps the least [word](crate::arrays::words) of its first sort key. Without an order, a row's word is its number.
 //! 2. The rows of a batch that have their group's least word are buffered as candidates.
 //! 3. When there are many candidates, and at the end, they are compared by all keys, and one is kept for each group.
 //!
@@ -15,11 +15,10 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 
-use super::accumulators::{check_all, passing};
 use super::buffered::BufferedRows;
+use super::{check_all, passing};
 use crate::NONE;
-use crate::gather::{fill_nulls, indices, take};
-use crate::sort::words::{has_words, lower_least, ordered_words};
+use crate::arrays::{fill_nulls, has_words, indices, lower_least, ordered_words, take};
 
 /// Once more than `2 * groups + SPARE_CANDIDATES` rows are buffered, all but the best row of each group are dropped.
 const SPARE_CANDIDATES: usize = 16 << 10;
