@@ -69,7 +69,13 @@ impl<A> Accounted<A> {
     fn admit(&self, layout: Layout, old_size: usize, old_charge: usize) -> Admission {
         pause::note_allocator_call();
         let admission = with_armed(|guard| match blocks::sample(layout.size()) {
-            0 if !guard.account.is_stopped() => Admission::Untracked,
+            0 if !guard.account.is_stopped() => {
+                // An operator may compute for milliseconds between two sampled blocks, but allocates a buffer for each batch.
+                if layout.size() >= blocks::ALIGN {
+                    guard.payer().inspect(|payer| exempt(|| scheduler::preempt(payer, &guard.account)));
+                }
+                Admission::Untracked
+            }
             bytes => exempt(|| self.charge(guard, layout, bytes, old_size, old_charge)),
         });
         admission.unwrap_or(Admission::Untracked)
