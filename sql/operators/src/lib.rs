@@ -2,7 +2,7 @@
 //!
 //! `DataFusion` plans a statement and splits it into stages. Just before a plan runs, [`substitute()`] replaces the algorithm of
 //! some of its operators. Each operator keeps its position, schema and properties. An operator that runs out of memory *hands
-//! over*: it passes its rows to the original `DataFusion` operator, which can spill to disk.
+//! over*: it passes its rows to the original `DataFusion` operator, which can spill to disk (`hand_over.rs`).
 //!
 //! | operator | algorithm | what it hands over when it runs out of memory |
 //! |---|---|---|
@@ -23,6 +23,7 @@
 mod aggregate;
 mod codes;
 mod compact_batches;
+mod hand_over;
 mod join;
 mod row_by_row;
 mod shortcuts;
@@ -42,9 +43,10 @@ use datafusion::physical_plan::ExecutionPlan;
 use flightcache_grouping::{MAX_ROWS, NONE};
 use futures::stream::BoxStream;
 
+pub use self::codes::has_codes;
 pub use self::compact_batches::{CompactBatchesExec, InsertCompactBatches, own};
 pub use self::sort::sort_once;
-pub use self::substitute::substitute;
+pub use self::substitute::{hand_over_at_once, substitute};
 pub use self::top_rows::{KeepTopRows, TopRows, TopRowsExec};
 pub use self::window::has_private_options;
 

@@ -14,13 +14,14 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, InputOrderMode, PlanProperties,
 };
 use futures::TryStreamExt as _;
 
 use crate::aggregate::Aggregate;
-use crate::codes::is_exchange;
+use crate::codes::{as_partial, is_exchange};
 use crate::join::HashJoin;
 use crate::row_by_row::RowByRow;
 use crate::shortcuts::shortcut_names;
@@ -48,6 +49,17 @@ pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
 /// Call this function last, because no optimizer rule or plan codec recognizes the operators that it creates.
 pub fn substitute(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool) -> Result<Plan> {
     substituted(plan, runs_elsewhere, true)
+}
+
+/// Like [`substitute()`], but for a statement that has run out of memory. Each operator that would hold rows hands them all over.
+pub fn hand_over_at_once(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool) -> Result<Plan> {
+    if runs_elsewhere(&*plan) || plan.is::<RecursiveQueryExec>() {
+        return Ok(plan);
+    }
+    let plan = plan.map_children(|child| hand_over_at_once(child, runs_elsewhere).map(Transformed::yes))?.data;
+    let holds_groups = plan.is::<AggregateExec>() && as_partial(&plan).is_none_or(|it| it.group_expr().is_true_no_grouping());
+    let holds_rows = holds_groups || plan.is::<SortExec>() || plan.is::<WindowAggExec>();
+    Ok(if holds_rows { SubstituteExec::plan(plan, None) } else { plan })
 }
 
 fn substituted(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool, needs_order: bool) -> Result<Plan> {
@@ -90,26 +102,28 @@ fn with_algorithm(original: Plan, needs_order: bool) -> Plan {
         .or_else(|| Aggregate::of(&original).map(erased))
         .or_else(|| HashJoin::of(&original).map(erased))
         .or_else(|| RowByRow::of(&original).map(erased));
-    match algorithm {
-        Some(algorithm) => Arc::new(SubstituteExec { original, algorithm, metrics: ExecutionPlanMetricsSet::new() }),
-        None => original,
-    }
+    if algorithm.is_some() { SubstituteExec::plan(original, algorithm) } else { original }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct SubstituteExec {
     pub(crate) original: Plan,
-    algorithm: Arc<dyn Algorithm>,
+    /// The algorithm, or `None` if the operator hands over at once.
+    algorithm: Option<Arc<dyn Algorithm>>,
     metrics: ExecutionPlanMetricsSet,
 }
 
 impl SubstituteExec {
+    fn plan(original: Plan, algorithm: Option<Arc<dyn Algorithm>>) -> Plan {
+        Arc::new(Self { original, algorithm, metrics: ExecutionPlanMetricsSet::new() })
+    }
+
     /// Creates the task for one partition of this operator.
     pub(crate) fn task(&self, partition: usize, context: Arc<TaskContext>) -> Task {
         // For stages on other nodes, `EXPLAIN ANALYZE` receives only the metrics, so the algorithm's name is also recorded as a
         // counter.
         let task = Task::new(Arc::clone(&self.original), partition, context, &self.metrics);
-        for name in shortcut_names(self.algorithm.expressions()).into_iter().chain([self.algorithm.name()]) {
+        for name in self.algorithm.iter().flat_map(|it| shortcut_names(it.expressions()).into_iter().chain([it.name()])) {
             task.count(name);
         }
         task
@@ -119,7 +133,7 @@ impl SubstituteExec {
 impl DisplayAs for SubstituteExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.original.fmt_as(format, f)?;
-        write!(f, ", algorithm={}", self.algorithm.name())
+        self.algorithm.iter().try_for_each(|algorithm| write!(f, ", algorithm={}", algorithm.name()))
     }
 }
 
@@ -141,13 +155,19 @@ impl ExecutionPlan for SubstituteExec {
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
-        replace_children_if_necessary(Arc::clone(&self.original), children).map(|plan| with_algorithm(plan, true))
+        let plan = replace_children_if_necessary(Arc::clone(&self.original), children)?;
+        Ok(if self.algorithm.is_some() { with_algorithm(plan, true) } else { Self::plan(plan, None) })
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let rows = MetricBuilder::new(&self.metrics).output_rows(partition);
         let task = self.task(partition, context);
-        let batches = Arc::clone(&self.algorithm).run(task)?.inspect_ok(move |batch| rows.add(batch.num_rows()));
+        let batches = match self.algorithm.clone() {
+            Some(algorithm) => algorithm.run(task)?,
+            None if self.original.is::<SortExec>() => task.hand_over(task.compacted_input()?)?,
+            None => task.hand_over(task.input()?)?,
+        };
+        let batches = batches.inspect_ok(move |batch| rows.add(batch.num_rows()));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
 

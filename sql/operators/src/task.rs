@@ -1,21 +1,16 @@
-//! One partition of an operator: its input, its memory, and the fallback (hand-over) to `DataFusion`'s algorithm when memory runs
-//! out.
+//! One partition of an operator: its input and its memory. `hand_over.rs` has the fallback for when the memory runs out.
 
-use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Result, internal_datafusion_err};
+use datafusion::common::Result;
+use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricValue, MetricsSet, Time};
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, PlanProperties};
+use datafusion::physical_plan::ExecutionPlanProperties as _;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, Time};
 use flightcache_size::copied_bytes;
 use futures::{StreamExt as _, stream};
 
@@ -26,12 +21,13 @@ use crate::{Batches, Expr, MAX_ROWS, Plan};
 /// back to `DataFusion`'s operator.
 const POOL_SHARE: usize = 2;
 
+#[derive(Clone)]
 pub(crate) struct Task {
     pub(crate) original: Plan,
     pub(crate) partition: usize,
     pub(crate) context: Arc<TaskContext>,
     pub(crate) compute_time: Time,
-    metrics: ExecutionPlanMetricsSet,
+    pub(crate) metrics: ExecutionPlanMetricsSet,
 }
 
 impl Task {
@@ -77,25 +73,6 @@ impl Task {
         let name = format!("{}[{}]", self.original.name(), self.partition);
         Budget { reservation: MemoryConsumer::new(name).with_can_spill(true).register(pool), max_bytes }
     }
-
-    /// Runs the original `DataFusion` operator with `rows` as its input, and returns the output.
-    pub(crate) fn hand_over(&self, rows: Batches) -> Result<Batches> {
-        self.count("handed_over");
-        let mut input: Plan =
-            Arc::new(RemainingRows { properties: Arc::clone(self.source().properties()), rows: Some(rows).into() });
-        let child = self.original.children()[0];
-        if child.is::<CompactBatchesExec>() {
-            input = replace_children_if_necessary(Arc::clone(child), vec![input])?;
-        }
-        let plan = replace_children_if_necessary(Arc::clone(&self.original), vec![input])?;
-        let output = plan.execute(self.partition, Arc::clone(&self.context))?;
-        for metric in plan.metrics().iter().flat_map(MetricsSet::iter) {
-            if matches!(metric.value(), MetricValue::SpillCount(_) | MetricValue::SpilledBytes(_) | MetricValue::SpilledRows(_)) {
-                self.metrics.register(Arc::clone(metric));
-            }
-        }
-        Ok(output.boxed())
-    }
 }
 
 /// Returns the only input of an operator, skipping a `CompactBatchesExec` that was inserted for `DataFusion`'s algorithm.
@@ -107,7 +84,7 @@ pub(crate) fn source_of(plan: &Plan) -> &Plan {
 /// A memory reservation that an algorithm can release by handing its rows over to `DataFusion`'s operator.
 pub(crate) struct Budget {
     reservation: MemoryReservation,
-    max_bytes: usize,
+    pub(crate) max_bytes: usize,
 }
 
 impl Budget {
@@ -187,51 +164,4 @@ pub(crate) fn cancellable(batches: Batches) -> Batches {
         batch
     };
     batches.then(next).boxed()
-}
-
-/// A plan that feeds the remaining rows of one partition to `DataFusion`'s operator, when execution falls back to that operator.
-struct RemainingRows {
-    properties: Arc<PlanProperties>,
-    /// The remaining rows. The mutex is locked only to take the stream out.
-    rows: Mutex<Option<Batches>>,
-}
-
-impl fmt::Debug for RemainingRows {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl DisplayAs for RemainingRows {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl ExecutionPlan for RemainingRows {
-    fn name(&self) -> &'static str {
-        "RemainingRows"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Plan> {
-        Vec::new()
-    }
-
-    fn apply_expressions(&self, _: &mut dyn FnMut(&Expr) -> Result<TreeNodeRecursion>) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, _: Vec<Plan>) -> Result<Plan> {
-        Ok(self)
-    }
-
-    fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let rows = rows.ok_or_else(|| internal_datafusion_err!("the remaining rows of an operator were read twice"))?;
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
-    }
 }

@@ -29,10 +29,10 @@ const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;
 /// small because a statement with many spilling joins can have two dozen sorts.
 const SPILL_RESERVATION_SHARE: u64 = 64;
 
-/// Number of partitions of a statement that has to run in little memory. With a single partition, joins would not spill.
-const FEW_PARTITIONS: usize = 2;
-/// Rows per batch of a statement that has to run in little memory. Each sort holds several batches.
-const SMALL_BATCH_ROWS: usize = 2_048;
+/// A batch of a statement that has to run in little memory has one row for this many bytes of SQL memory, within the two bounds.
+const MEMORY_BYTES_PER_BATCH_ROW: u64 = 64 << 10;
+const MIN_SMALL_BATCH_ROWS: u64 = 256;
+const MAX_SMALL_BATCH_ROWS: u64 = 2_048;
 
 /// Minimum bytes of Parquet for which a scan is split into partitions.
 ///
@@ -48,6 +48,8 @@ const MAX_SPARE_STATES: usize = 16;
 pub(crate) enum Spilling {
     /// An operator is planned to spill to disk only if it is estimated not to fit into memory.
     AsEstimated,
+    /// Operators are planned as estimated, but run on all nodes, and without the rewrites that trade one node's memory for speed.
+    OnAllNodes,
     /// All operators are planned to spill, because an earlier attempt underestimated its memory use.
     All,
     /// All operators are planned to spill, and the plan has as few partitions as possible. Each partition has its own operators,
@@ -55,11 +57,18 @@ pub(crate) enum Spilling {
     InFewPartitions,
 }
 
+impl Spilling {
+    pub(crate) fn is_forced(self) -> bool {
+        matches!(self, Self::All | Self::InFewPartitions)
+    }
+}
+
 pub(crate) struct SessionStates {
     base: Opaque<SessionState>,
     spilling: Opaque<SessionState>,
-    /// Bytes of memory for statements on one node. `None` if spilling is disabled.
-    memory_bytes: Option<u64>,
+    /// Bytes of memory for statements on one node.
+    memory_bytes: u64,
+    can_spill: bool,
     /// A pool of idle session states for reuse, most recently used last. The lock guards list operations only, and is taken
     /// within `exempt`.
     spares: Opaque<Mutex<Vec<StateCopy>>>,
@@ -155,9 +164,9 @@ impl SessionStates {
             super::caller_functions::register(&mut state).map(|()| Opaque::new(state))
         };
         let session = |spills| session(spills).map_err(|e| Error::internal(e.strip_backtrace()));
-        let memory_bytes = (config.spill_bytes > 0).then_some(config.memory_bytes);
+        let can_spill = config.spill_bytes > 0;
         let spares = Opaque::new(Mutex::default());
-        Ok(Self { base: session(false)?, spilling: session(true)?, memory_bytes, spares })
+        Ok(Self { base: session(false)?, spilling: session(true)?, memory_bytes: config.memory_bytes, can_spill, spares })
     }
 
     pub(crate) fn base(&self) -> &SessionState {
@@ -175,13 +184,17 @@ impl SessionStates {
         interval_style: IntervalStyle,
         grammar: Grammar,
     ) -> Result<StatementState> {
-        let mut copy = self.copy(Kind { spills: spilling != Spilling::AsEstimated, zone, interval_style, grammar })?;
+        let mut copy = self.copy(Kind { spills: spilling.is_forced(), zone, interval_style, grammar })?;
         let state = &mut copy.state;
+        let mut join_bytes = self.memory_bytes as f64 * nodes as f64;
         if spilling == Spilling::InFewPartitions {
-            *state.config_mut() = state.config().clone().with_target_partitions(FEW_PARTITIONS).with_batch_size(SMALL_BATCH_ROWS);
+            let rows = (self.memory_bytes / MEMORY_BYTES_PER_BATCH_ROW).clamp(MIN_SMALL_BATCH_ROWS, MAX_SMALL_BATCH_ROWS);
+            *state.config_mut() = state.config().clone().with_target_partitions(1).with_batch_size(rows as usize);
+            // `DataFusion` plans only hash joins for a single partition. None of them fits this budget, so all are replaced.
+            join_bytes = f64::NEG_INFINITY;
         }
-        if let Some(bytes) = self.memory_bytes {
-            state.config_mut().set_extension(Arc::new(OperatorMemory(bytes as f64 * nodes as f64)));
+        if self.can_spill {
+            state.config_mut().set_extension(Arc::new(OperatorMemory(join_bytes)));
         }
         state.mark_start_execution();
         state.execution_props_mut().query_execution_start_time = Some(now);

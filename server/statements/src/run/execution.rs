@@ -1,6 +1,5 @@
 //! One attempt at a statement: takes the result from the result cache or computes it, and sends it to the reader.
 
-use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +18,7 @@ use flightcache_datafusion::{OnlyScan, object_runs, spread, to_datafusion};
 use flightcache_engine::guard;
 use flightcache_engine::reuse::Reuse;
 use flightcache_guard::{Guard, exempt, exempt_future};
-use flightcache_operators::{for_one_node, own};
+use flightcache_operators::{for_one_node, has_codes, own, sort_once};
 use flightcache_piece::copied_bytes;
 use flightcache_proto::action::Sickness;
 use flightcache_proto::cause::{CausedError, Result};
@@ -59,6 +58,8 @@ pub(super) struct Execution<'a> {
     pub(super) began_at: Instant,
     /// Ids of the nodes that run the statement. Empty until the plan is distributed, and if only this node runs it.
     pub(super) nodes: Vec<String>,
+    /// Whether the plan groups by dictionary codes.
+    pub(super) has_codes: bool,
 }
 
 impl Execution<'_> {
@@ -81,6 +82,8 @@ impl Execution<'_> {
                 // so runs locally.
                 Suspect::Nodes(if lost.is_empty() { self.nodes } else { lost })
             }
+            Some(_) if self.nodes.is_empty() && self.runner.engine.slot_map().nodes().len() > 1 => Suspect::OneNode,
+            _ if self.has_codes => Suspect::OneNode,
             _ => Suspect::Nothing,
         };
         Err(Failure { is_concealed: !scope.granted().is_empty(), ..Failure::at(AttemptPhase::Run(suspect), error) })
@@ -106,11 +109,15 @@ impl Execution<'_> {
         let ReadyPlan { plan, context, is_analyzed, .. } = ready;
         let report = report.filter(|_| self.nodes.is_empty()).and_then(|report| Some((report, OnlyScan::of(&plan)?)));
         let schema = planned.schema();
+        let is_blocking = !emits_early(&plan);
         let batches =
             if is_analyzed { analyze(plan, context, &self.nodes, Arc::clone(&schema)) } else { execute_stream(plan, context) };
         let mut batches = batches.map_err(failed)?.boxed();
         if let Some(plan) = unconfirmed {
-            batches = self.confirmed_if_long(&planned, &plan, batches).await.map_err(failed)?;
+            batches = held_back(batches, self.confirm(&planned, &plan)).await.map_err(failed)?;
+        } else if is_blocking {
+            // One partition may still run out of memory after another has returned its rows.
+            batches = futures::stream::once(held_back(batches, std::future::ready(Ok(())))).try_flatten().boxed();
         }
         self.channel.begin(&schema, planned.scope.urls())?;
         self.stream(batches, &schema, collector, &meter).await?;
@@ -165,13 +172,15 @@ impl Execution<'_> {
         };
         let mut unconfirmed = (is_streamed && emits_early(&plan)).then(|| Arc::clone(&plan));
         let stages = self.runner.stages.as_ref().filter(|_| planned.partition.is_none() && !is_generic);
+        let spilling = self.attempt.spilling();
+        let meter = planned.scope.tables.cache.meter();
         let ready = match (stages, explained, plan.downcast_ref::<ExplainExec>()) {
             (None, ..) => ReadyPlan::here(plan, &state),
             (Some(stages), Some(explained), Some(told)) => {
                 let explained = state.query_planner().create_physical_plan(&explained, &*state).await?;
                 ReadyPlan::here(stages.explain(told, explained, &state).await?, &state)
             }
-            (Some(stages), ..) => stages.ready(plan, &state, &self.excluded_nodes(), planned.scope.tables.cache.meter()).await?,
+            (Some(stages), ..) => stages.ready(plan, &state, spilling, &self.attempt.excluded_nodes, meter).await?,
         };
         let is_here = ready.nodes.is_empty();
         // Only a large result needs an advance check for overwritten files, because a small result can be buffered and retried.
@@ -181,12 +190,14 @@ impl Execution<'_> {
         if let Some(plan) = unconfirmed.take_if(|_| !may_defer) {
             self.confirm(planned, &plan).await?;
         }
-        let mut plan = if is_here { object_runs::pack(skip_sorted_row_groups(ready.plan).await?)? } else { ready.plan };
-        // Substitute Flightcache's own operators, except in a retry after running out of memory. Such a retry keeps
-        // `DataFusion`'s operators, so that all its memory goes to algorithms that can spill.
-        if self.attempt.spilling() == Spilling::AsEstimated {
-            plan = with_our_algorithms(if is_here { for_one_node(plan)? } else { plan })?;
-        }
+        let plan = if is_here { object_runs::pack(skip_sorted_row_groups(ready.plan).await?)? } else { ready.plan };
+        let plan = match spilling {
+            Spilling::AsEstimated if is_here => for_one_node(plan)?,
+            Spilling::OnAllNodes if is_here => sort_once(plan)?,
+            _ => plan,
+        };
+        let plan = with_our_algorithms(plan, spilling.is_forced())?;
+        self.has_codes = has_codes(&plan);
         self.nodes.clone_from(&ready.nodes);
         self.channel.has_hash_join.store(plan.exists(|plan| Ok(plan.is::<HashJoinExec>()))?, Ordering::SeqCst);
         Ok((running, ReadyPlan { plan, ..ready }, unconfirmed))
@@ -199,27 +210,6 @@ impl Execution<'_> {
             cache.confirm(scan, &objects, may_skip, self.began_at).await.map_err(to_datafusion)?;
         }
         Ok(())
-    }
-
-    /// Buffers the first batches of a plan whose files have not been checked for overwrites yet. The check runs only if the
-    /// output exceeds `HELD_BYTES`.
-    async fn confirmed_if_long(
-        &self,
-        planned: &PlannedStatement,
-        plan: &Arc<dyn ExecutionPlan>,
-        mut batches: Batches,
-    ) -> Result<Batches, DataFusionError> {
-        let mut held = Vec::new();
-        let mut bytes = 0;
-        while let Some(batch) = batches.try_next().await? {
-            bytes += batch.get_array_memory_size().max(batch.num_rows());
-            held.push(Ok(batch));
-            if bytes > HELD_BYTES {
-                self.confirm(planned, plan).await?;
-                return Ok(futures::stream::iter(held).chain(batches).boxed());
-            }
-        }
-        Ok(futures::stream::iter(held).boxed())
     }
 
     /// Waits until one of `nodes` fails, because a distributed plan needs all its nodes until the end. A lagging node counts as
@@ -236,13 +226,6 @@ impl Execution<'_> {
                 Error::new(ErrorKind::Unavailable, format!("node {node} is no longer on the slot map"))
             }
         }
-    }
-
-    fn excluded_nodes(&self) -> BTreeSet<String> {
-        if self.attempt.spilling() == Spilling::InFewPartitions {
-            return self.runner.engine.slot_map().nodes().iter().map(|node| node.id.clone()).collect();
-        }
-        self.attempt.excluded_nodes.clone()
     }
 
     async fn send_cached(&self, planned: PlannedStatement, answer: &[RecordBatch]) -> Result<()> {
@@ -315,6 +298,25 @@ impl Execution<'_> {
     fn check_running(&self) -> Result<()> {
         self.guard.cause().map_or(Ok(()), |cause| Err(guard::stopped("the statement", cause)))
     }
+}
+
+/// Buffers the first batches of a result, so that a statement with a small result can restart until its end. `if_long` runs only
+/// if the result exceeds `HELD_BYTES`.
+async fn held_back(
+    mut batches: Batches,
+    if_long: impl Future<Output = Result<(), DataFusionError>>,
+) -> Result<Batches, DataFusionError> {
+    let mut held = Vec::new();
+    let mut bytes = 0;
+    while let Some(batch) = batches.try_next().await? {
+        bytes += batch.get_array_memory_size().max(batch.num_rows());
+        held.push(Ok(batch));
+        if bytes > HELD_BYTES {
+            if_long.await?;
+            return Ok(futures::stream::iter(held).chain(batches).boxed());
+        }
+    }
+    Ok(futures::stream::iter(held).boxed())
 }
 
 /// Returns whether the plan may emit rows before it has read all input. Only such a plan needs its files checked for overwrites

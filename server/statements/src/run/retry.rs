@@ -17,11 +17,12 @@ const MAX_NODE_FAILURES: usize = 3;
 /// Maximum number of times that a statement restarts with only operators that can spill.
 ///
 /// The first restart may still fail on memory that another statement is about to free.
-/// The last restart runs in few partitions and on this node alone, so that as few operators as possible share the memory.
+/// The last restart runs in one partition and on this node alone, so that as few operators as possible share the memory.
 const MAX_SPILLS: usize = 3;
 
 /// The settings of one attempt to run a statement, and the counts of earlier failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[expect(clippy::struct_excessive_bools, reason = "each flag records an independent earlier failure")]
 pub(super) struct Attempt {
     /// The reference time for freshness checks. Cached table metadata is used only if it was within its source's maximum age at
     /// this time. `None` means the start of the attempt.
@@ -35,6 +36,7 @@ pub(super) struct Attempt {
     pub(super) excluded_nodes: BTreeSet<String>,
     changes: usize,
     node_failures: usize,
+    is_on_all_nodes: bool,
     spills: usize,
     has_exceeded_job_memory: bool,
 }
@@ -64,6 +66,8 @@ pub(super) enum AttemptPhase {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Suspect {
     Nothing,
+    /// The plan ran on one node of several, or held a dictionary of codes. So it may fit in memory without spilling.
+    OneNode,
     /// A subquery's result selected the files to scan at run time. The columns of these files differ from the schema that was
     /// used for planning.
     Files,
@@ -116,6 +120,7 @@ impl Attempt {
 
     pub(super) fn spilling(&self) -> Spilling {
         match self.spills {
+            0 if self.is_on_all_nodes => Spilling::OnAllNodes,
             0 => Spilling::AsEstimated,
             MAX_SPILLS => Spilling::InFewPartitions,
             _ => Spilling::All,
@@ -128,6 +133,7 @@ impl Attempt {
     pub(super) fn next(&self, failure: &Failure) -> Option<(Self, Reason)> {
         let Failure { error, step, has_sent, has_hash_join, .. } = failure;
         let is_changed = error.kind == ErrorKind::Changed;
+        let lacks_memory = error.cause == Some(Cause::OperatorMemory);
         let same = self.clone();
         Some(match step {
             _ if *has_sent => return None,
@@ -149,7 +155,10 @@ impl Attempt {
             AttemptPhase::Plan | AttemptPhase::Run(_) if is_changed && self.changes < MAX_CHANGES => {
                 (Self { fresh_at: None, changes: self.changes + 1, ..same }, Reason::Changed)
             }
-            AttemptPhase::Run(_) if error.cause == Some(Cause::OperatorMemory) && self.spills < MAX_SPILLS => {
+            AttemptPhase::Run(Suspect::OneNode) if lacks_memory && self.spilling() == Spilling::AsEstimated => {
+                (Self { is_on_all_nodes: true, ..same }, Reason::Memory)
+            }
+            AttemptPhase::Run(_) if lacks_memory && self.spills < MAX_SPILLS => {
                 (Self { spills: self.spills + 1, ..same }, Reason::Memory)
             }
             AttemptPhase::Run(Suspect::Owner) if self.may_lose_a_node() => {
@@ -225,6 +234,9 @@ mod tests {
         let of_memory = failure(AttemptPhase::Run(Suspect::Nothing), ErrorKind::ResourceExhausted, Some(Cause::OperatorMemory));
         let spilling: Vec<_> = attempts(&first, &of_memory).iter().map(|(attempt, _)| attempt.spilling()).collect();
         assert_eq!(spilling, [Spilling::All, Spilling::All, Spilling::InFewPartitions]);
+        let on_one_node = Failure { step: AttemptPhase::Run(Suspect::OneNode), ..of_memory };
+        let spilling: Vec<_> = attempts(&first, &on_one_node).iter().map(|(attempt, _)| attempt.spilling()).collect();
+        assert_eq!(spilling, [Spilling::OnAllNodes, Spilling::All, Spilling::All, Spilling::InFewPartitions]);
         let after = |attempt: &Attempt, suspect, kind| attempt.next(&failure(AttemptPhase::Run(suspect), kind, None)).unwrap().0;
         let without =
             |attempt: &Attempt, node: &str| after(attempt, Suspect::Nodes(vec![node.to_owned()]), ErrorKind::Unavailable);

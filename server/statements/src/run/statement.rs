@@ -186,7 +186,15 @@ impl Run {
         let planned = planned.map_err(|error| Failure::at(AttemptPhase::Plan, error))?;
         planned.analysed.check_runnable(&planned.scope)?;
         let began_at = self.arrival.began_at;
-        let execution = Execution { runner: &self.runner, channel: &self.channel, guard, attempt, began_at, nodes: Vec::new() };
+        let execution = Execution {
+            runner: &self.runner,
+            channel: &self.channel,
+            guard,
+            attempt,
+            began_at,
+            nodes: Vec::new(),
+            has_codes: false,
+        };
         execution.run(planned).boxed().await
     }
 

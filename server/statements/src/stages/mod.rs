@@ -76,7 +76,8 @@ use self::one_node::{garbles_rows, needs_one_node};
 use self::placement::Placement;
 pub use self::plan_version::PLAN_VERSION;
 use self::task_plans::{TaskPlans, share_garbage, sweep};
-use self::worker::{CALL, TaskCall, TaskSessions};
+use self::worker::{CALL, SPILLS_HEADER, TaskCall, TaskSessions};
+use crate::plan::Spilling;
 
 /// Path prefix of the gRPC service that receives other nodes' calls for tasks.
 pub const PATH: &str = "/worker.WorkerService/";
@@ -127,9 +128,10 @@ impl ReadyPlan {
 }
 
 /// Substitutes Flightcache's own operators in the part of a plan that runs on this node. The stages below that part are rewritten
-/// on their own nodes.
-pub(crate) fn with_our_algorithms(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-    flightcache_operators::substitute(plan, &|plan| plan.is_network_boundary())
+/// on their own nodes. With `spills`, all memory goes to `DataFusion`'s algorithms, which can spill.
+pub(crate) fn with_our_algorithms(plan: Arc<dyn ExecutionPlan>, spills: bool) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
+    let rewrite = if spills { flightcache_operators::hand_over_at_once } else { flightcache_operators::substitute };
+    rewrite(plan, &|plan| plan.is_network_boundary())
 }
 
 impl Stages {
@@ -166,12 +168,13 @@ impl Stages {
         }
     }
 
-    /// Distributes a plan over all nodes except those in `lost`, if its scans return enough data to make that worthwhile.
-    /// Otherwise prepares it to run on this node. `meter` counts what the nodes read.
+    /// Distributes a plan over all nodes except those in `lost`, if its scans return enough data to make that worthwhile or if it
+    /// has run out of memory. Otherwise prepares it to run on this node. `meter` counts what the nodes read.
     pub(crate) async fn ready(
         &self,
         plan: Arc<dyn ExecutionPlan>,
         state: &SessionState,
+        spilling: Spilling,
         lost: &BTreeSet<String>,
         meter: &Arc<ScanMeter>,
     ) -> Result<ReadyPlan, DataFusionError> {
@@ -179,7 +182,7 @@ impl Stages {
         // on this node alone.
         let with_join_filters = |plan| JoinFilters.optimize(plan, state.config_options());
         if let Some(analyze) = plan.downcast_ref::<AnalyzeExec>() {
-            let ready = Box::pin(self.ready(Arc::clone(analyze.input()), state, lost, meter)).await?;
+            let ready = Box::pin(self.ready(Arc::clone(analyze.input()), state, spilling, lost, meter)).await?;
             let is_spread = !ready.nodes.is_empty();
             return Ok(if is_spread {
                 ReadyPlan { is_analyzed: true, ..ready }
@@ -188,10 +191,15 @@ impl Stages {
             });
         }
         let local = with_join_filters(Arc::clone(&plan))?;
-        let is_spread = self.leaves_much_work(&local) && !needs_one_node(&*plan, &|part| self.reads_much(part));
+        let wants_all_nodes = match spilling {
+            Spilling::AsEstimated => self.leaves_much_work(&local),
+            Spilling::OnAllNodes | Spilling::All => true,
+            Spilling::InFewPartitions => false,
+        };
+        let is_spread = wants_all_nodes && !needs_one_node(&*plan, &|part| self.reads_much(part));
         let here = || Ok(ReadyPlan::here(local, state));
         let Some(placement) = is_spread.then(|| Placement::new(&self.engine, lost)).flatten() else { return here() };
-        let of_all = self.state(state, Arc::clone(&plan), &placement, meter)?;
+        let of_all = self.state(state, Arc::clone(&plan), &placement, spilling, meter)?;
         let context = of_all.task_ctx();
         let untold = match MaybeEncoded::Decoded(Arc::clone(&plan)).encode(&context) {
             Ok(bytes) if bytes.len() <= MAX_PLAN_BYTES => None,
@@ -222,7 +230,7 @@ impl Stages {
         plan: Arc<dyn ExecutionPlan>,
         state: &SessionState,
     ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-        let ready = self.ready(Arc::clone(&plan), state, &BTreeSet::new(), &Arc::default()).await?;
+        let ready = self.ready(Arc::clone(&plan), state, Spilling::AsEstimated, &BTreeSet::new(), &Arc::default()).await?;
         let mut plans = told.stringified_plans().to_vec();
         let shown = if ready.nodes.is_empty() {
             let reason = if !self.reads_much(&*plan) {
@@ -266,6 +274,7 @@ impl Stages {
         state: &SessionState,
         plan: Arc<dyn ExecutionPlan>,
         placement: &Placement,
+        spilling: Spilling,
         meter: &Arc<ScanMeter>,
     ) -> Result<SessionState, DataFusionError> {
         let mut config = state.config().clone();
@@ -279,7 +288,10 @@ impl Stages {
         )?;
         // Every child of a union runs on all nodes, so that each node reads its own row groups.
         config.set_distributed_children_isolator_unions(false)?;
-        placement.place(&mut config, self.min_bytes);
+        placement.place(&mut config, if spilling == Spilling::AsEstimated { self.min_bytes } else { 0 });
+        if spilling.is_forced() {
+            config.set_distributed_passthrough_headers(HeaderMap::from_iter([(SPILLS_HEADER, HeaderValue::from(1))]))?;
+        }
         let builder = SessionStateBuilder::new_from_existing(state.clone()).with_config(config);
         Ok(builder.with_query_planner(Arc::new(Planned(plan))).with_distributed_planner().build())
     }

@@ -17,6 +17,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
 use flightcache_engine::plan::StepBound;
 use flightcache_macros::async_impl;
+use http::HeaderName;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +34,8 @@ use crate::resolve::LocalCache;
 const GROUPING_PROBE_ROWS: usize = 1_000_000;
 /// Time after which a node that has not responded to a ping counts as lost.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// The header that marks the tasks of a statement that runs again with only operators that can spill.
+pub(super) const SPILLS_HEADER: HeaderName = HeaderName::from_static("flightcache-spills");
 
 tokio::task_local! {
     pub(super) static CALL: TaskCall;
@@ -104,7 +107,8 @@ impl TaskSessions {
 #[async_impl]
 impl WorkerSessionBuilder for TaskSessions {
     async fn build_session_state(&self, context: WorkerQueryContext) -> Result<SessionState, DataFusionError> {
-        let WorkerQueryContext { mut builder, .. } = context;
+        let WorkerQueryContext { mut builder, headers } = context;
+        let spills = headers.contains_key(SPILLS_HEADER);
         let config = builder.config().get_or_insert_default();
         if config.get_extension::<DistributedTaskContext>().is_some_and(|task| task.task_count > 0) {
             self.engine.metrics().stage_tasks.inc();
@@ -121,7 +125,7 @@ impl WorkerSessionBuilder for TaskSessions {
                 Some(ended) => flightcache_pipeline::end_joins_with(ended, event.plan)?,
                 None => event.plan,
             };
-            with_our_algorithms(plan).map(WorkerPlanRewriteEventResponse::new)
+            with_our_algorithms(plan, spills).map(WorkerPlanRewriteEventResponse::new)
         });
         Ok(builder
             .with_scalar_functions(self.functions.to_vec())

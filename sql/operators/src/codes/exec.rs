@@ -21,7 +21,7 @@ use crate::{MAX_ROWS, Plan};
 
 /// The distinct values of the group keys that the build side of one join supplies.
 ///
-/// Its memory is released when the plan is dropped. Like the join's own table, it fails the statement if it does not fit.
+/// Its memory is released when the plan is dropped. If it does not fit, the statement runs again without codes.
 pub(super) struct Dictionary {
     /// The position of each encoded column among the aggregate's keys.
     positions: Vec<usize>,

@@ -50,6 +50,11 @@ pub(crate) fn group_by_codes(plan: Plan) -> Result<Plan> {
     rewritten(plan, true)
 }
 
+/// Returns whether a plan holds a dictionary of codes, which cannot spill.
+pub fn has_codes(plan: &Plan) -> bool {
+    plan.is::<CodesExec>() || plan.children().into_iter().any(has_codes)
+}
+
 /// Rewrites all aggregates of a plan to group by dictionary codes. A code hashes to a different partition than its value, so
 /// `may_repartition` must be false if an operator above may rely on the partitioning.
 fn rewritten(plan: Plan, may_repartition: bool) -> Result<Plan> {

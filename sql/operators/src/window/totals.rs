@@ -67,8 +67,7 @@ impl PartitionTotals {
             groups.push(UInt32Array::from_iter_values(ids.into_iter().map(|id| id as u32)));
             if !kept.fit(&budget) || !budget.resize(kept.bytes + totals.bytes()) {
                 let sorted = sort.hand_over(kept.followed_by(input))?;
-                // Prefer this crate's `Window` as the fallback. It holds only a few partitions at a time, whereas `DataFusion`'s
-                // operator would hold all rows.
+                // Prefer this crate's `Window` as the fallback, because it is faster than `DataFusion`'s operator.
                 return match Window::of(&task.original) {
                     Some(window) => Ok(Arc::new(window).output(task, sorted)),
                     None => task.hand_over(sorted),

@@ -2,7 +2,8 @@
 //!
 //! 1. All statements share one pool (`pool.rs`). Sorts and aggregates spill when it refuses them (`spill.rs`).
 //! 2. Hash joins cannot spill. Those that will not fit, by estimate, are planned as sort-merge joins (`flightcache_pipeline`).
-//! 3. If an estimate was too low, the statement fails before its first row, and runs again with only operators that spill (`run/retry.rs`).
+//! 3. If an estimate was too low, the statement fails before its first row, and runs again: on all nodes, and then with only
+//!    operators that spill (`run/retry.rs`).
 //!
 //! The pool knows only what operators declare. The guard (`run/supervisor.rs`) counts all that a statement allocates.
 

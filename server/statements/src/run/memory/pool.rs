@@ -180,8 +180,10 @@ impl MemoryPool for StatementPool {
         lock(&self.usage).all.total_bytes()
     }
 
+    /// Returns the limit that applies to the calling statement. Operators size their buffers and batches by this limit.
     fn memory_limit(&self) -> MemoryLimit {
-        MemoryLimit::Finite(self.limit_bytes)
+        let of_role = Guard::current().and_then(|guard| (**guard.payer()?).as_ref().memory_bytes);
+        MemoryLimit::Finite(self.limit_bytes.min(of_role.unwrap_or(usize::MAX)))
     }
 }
 
