@@ -30,6 +30,7 @@ use flightcache_size::copied_bytes;
 use futures::channel::oneshot;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+use crate::aggregate::Aggregate;
 use crate::compact_batches::{CompactBatchesExec, own};
 use crate::task::{Task, cancellable, evaluate, source_of};
 use crate::{Batches, Expr, Plan};
@@ -73,7 +74,7 @@ impl Task {
         let states = aggregate.aggr_expr().iter().map(|function| function.state_fields()).collect::<Result<Vec<_>>>()?;
         let may_grow = states.iter().flatten().any(|it| !it.data_type().is_primitive() && *it.data_type() != Boolean);
         let keys = aggregate.group_expr().input_exprs();
-        let can_sort = self.context.runtime_env().disk_manager.tmp_files_enabled() && !keys.iter().any(is_volatile);
+        let can_sort = self.can_spill() && !keys.iter().any(is_volatile);
         Ok((may_grow && aggregate.group_expr().is_single() && (keys.is_empty() || can_sort)).then_some(keys))
     }
 
@@ -104,12 +105,19 @@ impl Task {
             let disk_manager = Arc::new(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled).build()?);
             let runtime = RuntimeEnv { disk_manager, ..RuntimeEnv::clone(&self.context.runtime_env()) };
             let task = self.with_context(self.batch_rows(), Arc::new(runtime));
+            // This crate's accumulators hold long states in a fraction of the memory that `DataFusion`'s need.
+            let ours = Aggregate::of(&task.original).filter(|aggregate| !aggregate.is_partial);
             let mut next = Some((sorted.try_next().await?, sorted));
             // Operators that can spill must not take all the memory that is free between two groups.
-            let _share = task.budget();
+            let _share = (!keys.is_empty()).then(|| task.budget());
             while let Some((first, rest)) = next.take() {
                 let (unread, returned) = oneshot::channel();
-                for await batch in task.execute(&task.original, whole_groups(keys.clone(), first, rest, unread))? {
+                let rows = whole_groups(keys.clone(), first, rest, unread);
+                let results = match &ours {
+                    Some(aggregate) => aggregate.merged_in_memory(&task, rows).await.map_err(explained)?,
+                    None => task.execute(&task.original, rows)?,
+                };
+                for await batch in results {
                     yield batch.map_err(explained)?;
                 }
                 next = returned.await.ok();
@@ -127,13 +135,20 @@ impl Task {
         }
         let plan = replace_children_if_necessary(Arc::clone(operator), vec![input])?;
         let output = plan.execute(self.partition, Arc::clone(&self.context))?;
-        let metrics = plan.metrics().filter(|_| self.context.runtime_env().disk_manager.tmp_files_enabled());
+        let metrics = plan.metrics().filter(|_| self.can_spill());
         for metric in metrics.iter().flat_map(MetricsSet::iter) {
             if matches!(metric.value(), MetricValue::SpillCount(_) | MetricValue::SpilledBytes(_) | MetricValue::SpilledRows(_)) {
                 self.metrics.register(Arc::clone(metric));
             }
         }
-        Ok(output.boxed())
+        // A sort fills its share of the pool, and then needs free memory for its encoded keys in order to spill. An empty
+        // reservation keeps a second share free until the sort returns rows.
+        let mut share = (self.can_spill() && plan.is::<SortExec>()).then(|| self.budget());
+        Ok(output.inspect(move |_| drop(share.take())).boxed())
+    }
+
+    fn can_spill(&self) -> bool {
+        self.context.runtime_env().disk_manager.tmp_files_enabled()
     }
 
     fn with_context(&self, batch_rows: usize, runtime: Arc<RuntimeEnv>) -> Self {
@@ -157,7 +172,7 @@ fn whole_groups(
         yield first;
         while let Some(batch) = rest.try_next().await? {
             let columns = last_key.iter().zip(evaluate(&keys, &batch)?).map(|(last, column)| concat(&[last, &column]));
-            let groups = partition(&columns.collect::<Result<Vec<_>, _>>()?)?.ranges();
+            let groups = if keys.is_empty() { Vec::new() } else { partition(&columns.collect::<Result<Vec<_>, _>>()?)?.ranges() };
             if let Some(end) = groups.last().and_then(|last| last.start.checked_sub(1)) {
                 _ = unread.send((Some(batch.slice(end, batch.num_rows() - end)), rest));
                 if end > 0 {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Result;
+use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::logical_expr::GroupsAccumulator;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
@@ -43,7 +44,7 @@ const REVISIT_SAMPLE_ROWS: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Aggregate {
-    is_partial: bool,
+    pub(crate) is_partial: bool,
     keys: Vec<Expr>,
     key_types: Vec<DataType>,
     functions: Vec<Arc<AggregateFunctionExpr>>,
@@ -180,13 +181,28 @@ impl Aggregate {
         let is_reserved = ranked.as_ref().inspect(|_| task.count("dense_merges")).is_some();
         let mut groups = Groups::new(ranked.unwrap_or_else(|| GroupKeys::of_types(&self.key_types)), &self.functions)?;
         while let Some(batch) = input.try_next().await? {
-            task.timed(|| groups.merge(&[&evaluate(&self.keys, &batch)?, &batch.columns()[self.keys.len()..]].concat()))?;
+            task.timed(|| self.merge(&mut groups, &batch))?;
             if !is_reserved && (groups.keys.count() > MAX_ROWS || !budget.resize(groups.bytes())) {
                 drop(budget);
                 return task.hand_over(self.emit(groups, false, &task)?.chain(input).boxed());
             }
         }
         Ok(self.emit(groups, true, &task)?.inspect(move |_| _ = &budget).boxed())
+    }
+
+    /// Merges the states of a few groups after a hand-over, and fails if they do not fit in the pool's free memory.
+    pub(crate) async fn merged_in_memory(&self, task: &Task, mut input: Batches) -> Result<Batches> {
+        let reservation = MemoryConsumer::new(format!("AggregateExec[{}]", task.partition)).register(task.context.memory_pool());
+        let mut groups = Groups::new(GroupKeys::of_types(&self.key_types), &self.functions)?;
+        while let Some(batch) = input.try_next().await? {
+            task.timed(|| self.merge(&mut groups, &batch))?;
+            reservation.try_resize(groups.bytes())?;
+        }
+        self.emit(groups, true, task)
+    }
+
+    fn merge(&self, groups: &mut Groups, states: &RecordBatch) -> Result<()> {
+        groups.merge(&[&evaluate(&self.keys, states)?, &states.columns()[self.keys.len()..]].concat())
     }
 }
 
