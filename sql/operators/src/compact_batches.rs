@@ -166,26 +166,4 @@ impl PhysicalOptimizerRule for InsertCompactBatches {
 }
 
 #[cfg(test)]
-mod tests {
-    use arrow::array::{ArrayRef, Int64Array, StringArray, StringViewArray};
-
-    use super::*;
-
-    #[test]
-    fn a_slice_that_is_owned_holds_little() {
-        let rows = 100_000;
-        let words = || (0..rows).map(|row| Some(format!("a word too long to be inlined: {row}")));
-        let columns: [(&str, ArrayRef); 3] = [
-            ("id", Arc::new((0..rows).collect::<Int64Array>())),
-            ("word", Arc::new(words().collect::<StringArray>())),
-            ("view", Arc::new(words().collect::<StringViewArray>())),
-        ];
-        let all = RecordBatch::try_from_iter(columns).unwrap();
-        assert_eq!(held_bytes(own(&all).unwrap().columns()), held_bytes(all.columns()), "is not copied");
-        let slice = all.slice(50_000, 1_000);
-        let owned = own(&slice).unwrap();
-        assert_eq!(owned, slice);
-        assert!(held_bytes(owned.columns()) < 500_000, "{}", held_bytes(owned.columns()));
-        assert!(held_bytes(slice.columns()) > 5_000_000);
-    }
-}
+mod tests;

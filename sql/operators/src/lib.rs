@@ -59,3 +59,6 @@ type Plan = Arc<dyn ExecutionPlan>;
 pub fn for_one_node(plan: Plan) -> Result<Plan> {
     sort_once(top_groups::keep_top_groups(codes::group_by_codes(plan)?)?)
 }
+
+#[cfg(test)]
+mod harness;

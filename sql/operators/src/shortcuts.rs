@@ -285,3 +285,6 @@ impl fmt::Display for Shortcut {
         self.original.fmt(f)
     }
 }
+
+#[cfg(test)]
+mod tests;

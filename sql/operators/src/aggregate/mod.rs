@@ -231,3 +231,6 @@ impl Algorithm for Aggregate {
         Ok(if self.is_partial { self.partial(task, input) } else { stream::once(self.merged(task, input)).try_flatten().boxed() })
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -181,3 +181,6 @@ impl CodedRows {
         (!coded.dictionaries.is_empty()).then_some(coded)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -173,3 +173,6 @@ impl Algorithm for HashJoin {
         Ok(coalesced(batches.boxed(), Arc::clone(&self.join.schema), batch_rows))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -242,3 +242,6 @@ fn sliced(mut batches: Batches, rows: Range<usize>) -> Batches {
     };
     sliced.boxed()
 }
+
+#[cfg(test)]
+mod tests;

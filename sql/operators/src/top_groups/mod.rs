@@ -155,3 +155,6 @@ fn ranking(aggregate: &AggregateExec, at: usize, key: &PhysicalSortExpr, places:
         checks: Checks::of(aggregate, &inputs),
     })
 }
+
+#[cfg(test)]
+mod tests;

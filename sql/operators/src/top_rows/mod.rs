@@ -55,3 +55,6 @@ impl TopRows {
             && self.partition_types(schema).is_some_and(|types| types.is_empty() || KeyTable::supports(&types))
     }
 }
+
+#[cfg(test)]
+mod tests;

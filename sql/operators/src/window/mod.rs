@@ -151,3 +151,6 @@ impl Algorithm for Window {
         Ok(self.output(task, input))
     }
 }
+
+#[cfg(test)]
+mod tests;
