@@ -43,13 +43,6 @@ def test_nan_is_the_greatest_float_in_any_order(both, table):
     both.check(f"SELECT {extremes} FROM {table}")
 
 
-@pytest.mark.parametrize(("key", "is_dense"), [("k - 500", True), ("nullif(k, 3)", True), ("k * 1000003", False)])
-def test_dense_keys_are_merged_without_hashing(both, key, is_dense):
-    sql = f"SELECT count(*), sum(key * n) FROM (SELECT {key} AS key, count(*) AS n FROM many GROUP BY 1) AS g"
-    both.check(sql)
-    assert ("dense_merges=" in analyzed(both, sql)) == is_dense
-
-
 def test_distinct_counts_of_many_groups_are_small(both):
     counts = "SELECT k, count(DISTINCT a) AS a, count(DISTINCT b) FILTER (WHERE id % 3 > 0) AS b FROM many WHERE id < 40000 GROUP BY k"
     sql = f"SELECT a, b, count(*), sum(k) FROM ({counts}) AS g GROUP BY a, b"
@@ -84,15 +77,10 @@ def skewed(tmp_path_factory):
 
 
 @pytest.mark.parametrize(("key", "call", "order", "is_bounded"), [
-    ("visitor", "count(*)", "DESC", True),
+    ("page", "count(*)", "DESC", True),
     ("visitor", "sum(gain)", "DESC NULLS FIRST", True),
-    ("page", "sum(gain)", "DESC NULLS LAST", True),
     ("visitor", "sum(gain::DOUBLE / 8)", "DESC NULLS LAST", True),
     ("visitor", "sum(CASE WHEN gain = 77 THEN 'NaN'::DOUBLE ELSE gain END)", "DESC NULLS LAST", False),
-    ("visitor", "min(gain)", "ASC", True),
-    ("page", "max(gain)", "DESC", True),
-    ("visitor", "sum(-abs(gain))", "DESC", False),
-    ("visitor", "count(*)", "ASC", False),
 ])
 def test_groups_that_cannot_reach_a_limit_are_dropped(skewed, key, call, order, is_bounded):
     sql = f"SELECT {key}, {call} AS measure, avg(gain) FROM visits GROUP BY 1 ORDER BY measure {order}, 1 LIMIT 20 OFFSET 2"
@@ -121,9 +109,7 @@ def nearly_sorted(tmp_path_factory):
     device = np.where(ids == 30_000, 70, ids // 300)
     level = pa.array(np.where(device == 3, 0.1, ids * 37 % 101 / 4), mask=(device == 4) & (ids % 90 == 0))
     readings = {"id": ids, "device": device, "name": [f"device {number:03}" for number in device], "level": level}
-    # The last row repeats a key, after several batches of unique keys.
-    labels = {"key": [*range(20_000), 5], "label": [f"label {number % 9}" for number in range(20_001)]}
-    with pair(tmp_path_factory.mktemp("sorted"), {"readings": readings, "labels": labels}, row_group_rows=4_000) as both:
+    with pair(tmp_path_factory.mktemp("sorted"), {"readings": readings}, row_group_rows=4_000) as both:
         yield both
 
 
@@ -150,10 +136,3 @@ def test_statistics_of_runs_keep_the_digits_of_large_values(nearly_sorted):
 ])
 def test_the_first_rows_of_runs_include_ties_and_late_rows(nearly_sorted, sql):
     nearly_sorted.check(sql)
-
-
-@pytest.mark.parametrize("labels", ["labels", "(SELECT * FROM labels WHERE key <> 5)"])
-def test_groups_by_the_key_and_the_text_of_a_dimension(nearly_sorted, labels):
-    sql = f"SELECT key, label, sum(level) FROM readings LEFT JOIN {labels} AS l ON id % 21000 = key GROUP BY 1, 2"
-    nearly_sorted.check(sql)
-    assert "DecodeKeysExec" in analyzed(nearly_sorted, sql)

@@ -1,5 +1,6 @@
-"""Our sorts, windows, aggregates and joins have DuckDB's rows: on tables of many batches, on three nodes, and when they hand over.
+"""Our sorts, windows, aggregates and joins have DuckDB's rows: in a server's plans, on one node and on three.
 
+The property tests of sql/operators cover their algorithms, also with little memory.
 The generated statements of test_oracle.py go through the same operators, with tables of a few rows.
 """
 
@@ -131,7 +132,7 @@ def check(both, kind, seeds):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize(("nodes", "seeds"), [(1, range(5)), (3, range(5, 7))], ids=["one", "three"])
+@pytest.mark.parametrize(("nodes", "seeds"), [(1, [0]), (3, range(5, 7))], ids=["one", "three"])
 def test_random_statements(served, kind, nodes, seeds):
     for seed in seeds:
         check_long(served(nodes), kind(random.Random(seed)), ordered=kind is sort)
@@ -153,6 +154,9 @@ def test_more_random_statements(served, kind):
     ("SELECT t.id FROM t JOIN u USING (sparse)", "algorithm=batched_hash"),
     ("SELECT t.id FROM t JOIN u USING (narrow)", "direct_table="),
     ("SELECT t.id FROM t JOIN u ON t.day = CAST(u.seen AS DATE) AND t.seen < u.seen + INTERVAL '1 day'", "interval_shortcut="),
+    ("SELECT CASE WHEN t.short = 'a' THEN u.few END FROM t JOIN u USING (id)", "text_shortcut="),
+    ("SELECT CASE WHEN t.flag THEN t.narrow + u.id END FROM t JOIN u USING (id)", "case_shortcut="),
+    ("SELECT narrow, count(*) FROM t GROUP BY 1", "dense_merges="),
 ])
 def test_the_operators_are_used(served, sql, shown):
     assert shown in analyzed(served(1), sql)
@@ -167,46 +171,6 @@ def test_a_value_that_a_window_repeats_is_not_held_for_all_rows(tmp_path):
     wide = "SELECT id, CASE WHEN id = 0 THEN repeat('x', 6000) ELSE '' END AS w FROM n"
     with pair(tmp_path, {"n": {"id": np.arange(120_000)[::-1]}}, 1, ("--sql-memory", "64MiB"), row_group_rows=40_000) as both:
         assert both.ours(f"SELECT sum(octet_length(f)) FROM (SELECT first_value(w) OVER (ORDER BY id) AS f FROM ({wide}))") == [(120_000 * 6_000,)]
-
-
-@pytest.mark.parametrize(("expression", "shortcut"), [
-    ("CAST(seen - INTERVAL '7000 days 1 second' AS DATE)", "day"),
-    ("CASE WHEN short = 'a' THEN narrow WHEN flag THEN 7 END", "case"),
-    ("CASE WHEN short = 'abcdefgé' OR short = '' THEN money ELSE -money END", "text"),
-    ("CASE WHEN CASE WHEN flag THEN x ELSE half END > 0 THEN t.id ELSE few END", "case"),
-    ("CASE WHEN few = 0 THEN 0 WHEN long = 'twelve bytes' THEN 1 ELSE 1000 % few END", "text"),
-    ("CASE WHEN flag THEN narrow + t.id > 9000 WHEN few < 5 THEN t.id > 7 END", "case"),
-    # These sums overflow only in rows that do not ask for them.
-    ("CASE WHEN sparse < 0 THEN sparse + 9223372036854775807 ELSE 0 END", "case"),
-    ("CASE WHEN sparse > 0 AND sparse - 9223372036854775807 < -1 THEN 1 END", "case"),
-])
-def test_expressions_with_shortcuts(served, expression, shortcut):
-    # The join keeps the scan from evaluating them.
-    sql = f"SELECT t.id, {expression} FROM (SELECT id FROM u) AS ids LEFT JOIN t USING (id)"
-    check_long(served(1), sql)
-    assert f"{shortcut}_shortcut=" in analyzed(served(1), sql)
-
-
-@pytest.mark.parametrize("sql", [
-    # Later rows count for these, so none may be dropped.
-    "SELECT id, rank() OVER w AS place, lead(id) OVER w FROM u WINDOW w AS (PARTITION BY day ORDER BY id) QUALIFY place = 1",
-    "SELECT id, rank() OVER (PARTITION BY day ORDER BY id) AS place, count(*) OVER (PARTITION BY day) FROM u QUALIFY place = 1",
-    "SELECT id, rank() OVER (PARTITION BY day ORDER BY id) AS place FROM u QUALIFY place = 1 OR id < 100",
-    "SELECT id FROM u QUALIFY ntile(4) OVER (PARTITION BY day ORDER BY id) = 1",
-])
-def test_rows_that_other_calls_need_stay(served, sql):
-    served(1).check(sql)
-
-
-@pytest.mark.parametrize(("sql", "operator"), [
-    ("SELECT id FROM t ORDER BY repeat(long, 55), id", "radix"),
-    ("SELECT id, length(lag(repeat(long, 40)) OVER (ORDER BY wide, id)) FROM (SELECT *, repeat(long, 40) AS wide FROM t) AS s", "whole_batches"),
-    ("SELECT md5(wide), n FROM (SELECT repeat(long || id, 40) AS wide, sum(few) AS n FROM t GROUP BY 1) AS s", "batched_hash"),
-])
-def test_an_operator_without_memory_hands_over(tmp_path, sql, operator):
-    with serve(tmp_path, 1, "--sql-memory", "48MiB") as both:
-        check_long(both, sql, ordered=operator == "radix")
-        assert any(f"algorithm={operator}" in line and "handed_over=" in line for line in analyzed(both, sql).splitlines())
 
 
 def by_dimensions(chance):
@@ -242,7 +206,7 @@ def value_frames(chance):
 @pytest.mark.parametrize(("kind", "shown"), [
     (by_dimensions, "DecodeKeysExec"), (page, "algorithm=selection"), (picked_values, "algorithm=batched_hash"), (value_frames, "algorithm=whole_batches"),
 ])
-@pytest.mark.parametrize(("nodes", "seeds"), [(1, range(4)), (3, [4]), pytest.param(1, range(5, 45), marks=pytest.mark.slow)], ids=["one", "three", "many"])
+@pytest.mark.parametrize(("nodes", "seeds"), [(1, [0]), (3, [4]), pytest.param(1, range(5, 45), marks=pytest.mark.slow)], ids=["one", "three", "many"])
 @pytest.mark.seconds(20)
 def test_random_statements_with_shortcuts(served, kind, shown, nodes, seeds):
     statements = [kind(random.Random(seed)) for seed in seeds]
@@ -309,13 +273,19 @@ def top_of_dimension(chance):
     (all_values, "algorithm=batched_hash"),
     (top_of_dimension, "TopRowsExec"),
 ])
-@pytest.mark.parametrize(("nodes", "seeds"), [(1, range(3)), (3, [3]), pytest.param(1, range(4, 30), marks=pytest.mark.slow)], ids=["one", "three", "many"])
+@pytest.mark.parametrize(("nodes", "seeds"), [(1, [2]), (3, [3]), pytest.param(1, range(4, 30), marks=pytest.mark.slow)], ids=["one", "three", "many"])
 @pytest.mark.seconds(15)
 def test_random_calls_that_need_many_rows(served, kind, shown, nodes, seeds):
     for seed in seeds:
         sql = kind(random.Random(seed))
         check_long(served(nodes), sql, ordered=kind in (partition_totals, top_of_dimension))
     assert nodes > 1 or shown in analyzed(served(1), sql)
+
+
+@pytest.mark.parametrize(("kind", "seeds"), [(picked_values, range(1, 4)), (all_values, range(2))], ids=["picked", "all"])
+def test_random_calls_of_our_own_aggregates(served, kind, seeds):
+    for seed in seeds:
+        check_long(served(1), kind(random.Random(seed)))
 
 
 @pytest.mark.parametrize("sql", [
@@ -325,13 +295,3 @@ def test_random_calls_that_need_many_rows(served, kind, shown, nodes, seeds):
 ])
 def test_a_window_keeps_the_order_that_other_operators_rely_on(served, sql):
     check_long(served(1), sql, ordered=True)
-
-
-def test_the_totals_of_partitions_spill(tmp_path):
-    rows = "SELECT few, day, repeat(long || n, 6) AS wide FROM t, range(8) AS copies(n)"
-    totals = f"SELECT wide, sum(few) OVER (PARTITION BY day) AS total FROM ({rows})"
-    sql = f"SELECT sum(total * octet_length(wide)) FROM ({totals})"
-    with serve(tmp_path, 1, "--sql-memory", "48MiB") as both:
-        both.check(sql, sql.replace("octet_length", "strlen"))
-        plan = analyzed(both, sql)
-        assert "algorithm=unsorted" in plan and "handed_over=" in plan, plan

@@ -18,6 +18,8 @@
 //!
 //! Reading order: `substitute`, `task`, then any operator.
 //!
+//! Each operator has property tests beside it, which share `harness/`. The following tests run it in a server.
+//!
 //! Tests: `ci/tests/test_operators.py`, `ci/tests/test_groups.py`.
 
 mod aggregate;
