@@ -66,10 +66,10 @@ impl Targets {
         matches!(self.ids, GroupIds::One(_))
     }
 
-    /// Returns whether there are too many groups to keep partial results for each. [`Targets::reduce`] then passes on every row
-    /// individually.
-    pub(crate) fn has_many_groups(&self) -> bool {
-        matches!(self.ids, GroupIds::Each(_)) && !self.has_lanes
+    /// Returns the group of each row, if there are too many groups to keep partial results for each.
+    pub(crate) fn of_many_groups(&self) -> Option<&[u32]> {
+        let GroupIds::Each(ids) = &self.ids else { return None };
+        (!self.has_lanes).then_some(ids)
     }
 
     /// Returns the group index of each row, in the form that `DataFusion`'s accumulators take.
@@ -180,7 +180,7 @@ fn lane_counts<'a>(known: &'a mut Vec<LaneCounts>, lanes: &[u32], len: usize, ma
 }
 
 #[inline(always)]
-fn for_each<T: Copy>(ids: &[u32], values: &[T], rows: Option<&BooleanBuffer>, mut visit: impl FnMut(usize, T)) {
+pub(crate) fn for_each<T: Copy>(ids: &[u32], values: &[T], rows: Option<&BooleanBuffer>, mut visit: impl FnMut(usize, T)) {
     if let Some(rows) = rows {
         for row in rows.set_indices() {
             visit(ids[row] as usize, values[row]);

@@ -257,7 +257,7 @@ impl Accumulator {
                 outputs.map(|output| output.columns(&totals, sums(output)?)).collect()
             }
             Self::FloatSum(mut sums) => {
-                let totals = sums.take(groups);
+                let totals = sums.take(groups, true);
                 let sums = || Arc::new(Float64Array::new(totals.values.clone().into(), totals.nulls()));
                 outputs.map(|output| output.columns(&totals, sums())).collect()
             }

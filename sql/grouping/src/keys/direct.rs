@@ -11,20 +11,24 @@ const MANY_ROWS_A_SLOT: usize = 16;
 
 /// An array with the group number of each slot, or [`NONE`].
 #[derive(Default)]
-pub struct DirectIndex(Vec<u32>);
+pub struct DirectIndex {
+    numbers: Vec<u32>,
+    /// Whether nearly all rows of the last batch hit an empty slot. A branch is then well predicted too.
+    is_filling: bool,
+}
 
 impl DirectIndex {
     pub fn slots(&self) -> usize {
-        self.0.len()
+        self.numbers.len()
     }
 
     /// Changes the number of slots. New slots have no group.
     pub fn resize(&mut self, slots: usize) {
-        self.0.resize(slots, NONE);
+        self.numbers.resize(slots, NONE);
     }
 
     pub fn bytes(&self) -> usize {
-        self.0.capacity() * size_of::<u32>()
+        self.numbers.capacity() * size_of::<u32>()
     }
 
     /// Returns the group of each row, given the rows' `slots` and the number of `groups` so far.
@@ -32,29 +36,33 @@ impl DirectIndex {
     /// `look_up` receives the first row of each slot that has no group yet, and returns the groups of these rows. They are
     /// usually new groups, so the slots get the next numbers beforehand, and are corrected only if that guess was wrong.
     pub fn groups(&mut self, slots: &[u32], groups: usize, look_up: impl FnOnce(&[u32]) -> Result<Vec<u32>>) -> Result<Vec<u32>> {
-        let is_fresh = self.0.len() * MANY_ROWS_A_SLOT < slots.len() && self.0[slots[0] as usize] == NONE;
-        let mut numbers = if is_fresh { Vec::new() } else { gather(&self.0, slots) };
-        let first_rows = if is_fresh { self.claim_few(slots, groups) } else { self.claim_missing(slots, groups, &mut numbers) };
+        let is_fresh = (self.is_filling || self.slots() * MANY_ROWS_A_SLOT < slots.len())
+            && slots.first().is_some_and(|&slot| self.numbers[slot as usize] == NONE);
+        let mut numbers = if is_fresh { Vec::new() } else { gather(&self.numbers, slots) };
+        let first_rows = if is_fresh { self.claim_all(slots, groups) } else { self.claim_missing(slots, groups, &mut numbers) };
+        self.is_filling = first_rows.len() > slots.len() / 8 * 7;
         if first_rows.is_empty() {
             return Ok(numbers);
         }
         let found = look_up(&first_rows)?;
-        if !is_fresh && found.iter().zip(groups as u32..).all(|(&found, guess)| found == guess) {
-            return Ok(numbers);
+        let is_guessed = found.iter().copied().eq(groups as u32..(groups + found.len()) as u32);
+        if !is_guessed {
+            first_rows.iter().zip(&found).for_each(|(&row, &number)| self.numbers[slots[row as usize] as usize] = number);
         }
-        first_rows.iter().zip(&found).for_each(|(&row, &number)| self.0[slots[row as usize] as usize] = number);
         if is_fresh {
-            return Ok(gather(&self.0, slots));
+            return Ok(if found.len() == slots.len() { found } else { gather(&self.numbers, slots) });
         }
-        let guessed = mask_of(&numbers, &numbers, |number, _| number >= groups as u32);
-        guessed.set_indices().for_each(|row| numbers[row] = found[numbers[row] as usize - groups]);
+        if !is_guessed {
+            let guessed = mask_of(&numbers, &numbers, |number, _| number >= groups as u32);
+            guessed.set_indices().for_each(|row| numbers[row] = found[numbers[row] as usize - groups]);
+        }
         Ok(numbers)
     }
 
     /// Numbers the empty slots among `slots` from `next` on, and returns the first row of each.
-    fn claim_few(&mut self, slots: &[u32], next: usize) -> Vec<u32> {
-        let table = &mut self.0[..];
-        let mut rows = Vec::new();
+    pub(super) fn claim_all(&mut self, slots: &[u32], next: usize) -> Vec<u32> {
+        let table = &mut self.numbers[..];
+        let mut rows = Vec::with_capacity(slots.len().min(table.len()));
         for (row, &slot) in (0..).zip(slots) {
             if table[slot as usize] == NONE {
                 table[slot as usize] = (next + rows.len()) as u32;
@@ -67,11 +75,14 @@ impl DirectIndex {
         rows
     }
 
-    /// Like [`DirectIndex::claim_few`], but visits and completes only the rows whose entry in `numbers` is [`NONE`]. The loop has
+    /// Like [`DirectIndex::claim_all`], but visits and completes only the rows whose entry in `numbers` is [`NONE`]. The loop has
     /// no branch, which would be hard to predict.
     fn claim_missing(&mut self, slots: &[u32], next: usize, numbers: &mut [u32]) -> Vec<u32> {
+        if !numbers.contains(&NONE) {
+            return Vec::new();
+        }
         let missing = mask_of(numbers, numbers, |number, _| number == NONE);
-        let table = &mut self.0[..];
+        let table = &mut self.numbers[..];
         let mut rows = vec![0; missing.count_set_bits()];
         let mut len = 0;
         for row in missing.set_indices() {

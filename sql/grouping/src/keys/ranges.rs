@@ -49,10 +49,10 @@ impl KeyRanges {
     }
 
     /// Replaces the slots of a single key by their ranks. The range must cover `arrays`, and no other value may occur later.
-    pub(super) fn ranked(mut self, arrays: &[ArrayRef]) -> Result<Self> {
+    pub(super) fn ranked(self, arrays: &[ArrayRef]) -> Result<Self> {
         let mut ranks = vec![(0_u64, 0_u32); self.width().div_ceil(64)];
-        for values in arrays.chunks(1) {
-            for slot in self.slots(values)?.unwrap_or_default() {
+        for values in arrays {
+            for slot in self.covered_slots(values)? {
                 ranks[slot as usize / 64].0 |= 1 << (slot % 64);
             }
         }
@@ -64,7 +64,10 @@ impl KeyRanges {
 
     /// Widens the ranges to cover `columns`, and returns the slot of each row. Returns `None` if the ranges are too wide for
     /// any array, in which case they must not be used again.
-    pub fn slots(&mut self, columns: &[ArrayRef]) -> Result<Option<Vec<u32>>> {
+    pub(super) fn slots(&mut self, columns: &[ArrayRef]) -> Result<Option<Vec<u32>>> {
+        if !self.ranks.is_empty() {
+            return self.covered_slots(&columns[0]).map(Some);
+        }
         let mut slots = vec![0_u32; columns[0].len()];
         let mut stride = 1_u64;
         for (column, range) in columns.iter().zip(&mut self.ranges) {
@@ -85,13 +88,21 @@ impl KeyRanges {
                 return Ok(None);
             }
         }
+        Ok(Some(slots))
+    }
+
+    /// Returns the slot of each value of a single key. The range must cover the values.
+    pub fn covered_slots(&self, values: &ArrayRef) -> Result<Vec<u32>> {
+        let before_least = self.ranges[0].map_or(0, |(least, _)| least.wrapping_sub(1));
+        let mut slots = map_words(values, move |word| word.wrapping_sub(before_least) as u32)?;
+        fill_nulls(&mut slots, values.nulls(), 0);
         if !self.ranks.is_empty() {
             for slot in &mut slots {
                 let (bits, earlier) = self.ranks[*slot as usize / 64];
                 *slot = earlier + (bits & ((1 << (*slot % 64)) - 1)).count_ones();
             }
         }
-        Ok(Some(slots))
+        Ok(slots)
     }
 
     /// Returns the entry of `table` at the slot of each value of a single key, or [`NONE`] for a value outside the range.

@@ -165,7 +165,7 @@ impl KeyTable {
             self.direct = DirectIndex::default();
             self.direct.resize(width);
             let Some(known) = ranges.slots(&self.columns(0..self.len)?)? else { return Ok(None) };
-            self.direct.groups(&known, 0, |rows| Ok(rows.to_vec()))?;
+            self.direct.claim_all(&known, 0);
         }
         self.ranges = Some(ranges);
         let known = self.len;

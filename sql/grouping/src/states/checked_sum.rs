@@ -16,7 +16,7 @@ use datafusion::logical_expr::{Accumulator, EmitTo, GroupsAccumulator};
 use flightcache_frontend::error::{Because as _, Cause};
 
 use super::passing;
-use super::sums::{Sums, Totals};
+use super::sums::{Sums, Total, Totals};
 use crate::{GroupIds, Targets};
 
 /// Maximum precision of a `Decimal128` sum that is not checked. A sum has 10 more digits than its terms, so at this precision it
@@ -31,9 +31,7 @@ pub trait CheckedSum: Accumulator + GroupsAccumulator {
 /// Creates the accumulator for a result type, or returns `None` if `DataFusion`'s accumulators cannot overflow for that type.
 pub fn checked_sum(result: &DataType, is_average: bool, is_distinct: bool) -> Option<Box<dyn CheckedSum>> {
     macro_rules! sum {
-        ($term:ident in $total:ident, $total_type:expr $(, $digits:ident)?) => {{
-            let mut sums = Sums::default();
-            sums.has_parts = matches!(result, DataType::Interval(_));
+        ($term:ident in $total:ident, $total_type:expr $(, $digits:ident)?) => {
             Box::new(Sum::<types::$term, types::$total> {
                 result: result.clone(),
                 total: $total_type,
@@ -41,10 +39,10 @@ pub fn checked_sum(result: &DataType, is_average: bool, is_distinct: bool) -> Op
                 is_average,
                 needs_counts: is_average,
                 groups: 0,
-                sums,
+                sums: Sums::default(),
                 occurrences: is_distinct.then(HashMap::default),
             })
-        }};
+        };
     }
     let wide = |scale: i8| DataType::Decimal128(types::DECIMAL128_MAX_PRECISION, scale);
     let same = result.clone();
@@ -95,7 +93,7 @@ struct Sum<T: ArrowPrimitiveType, S: ArrowPrimitiveType> {
     /// The greatest magnitude of a decimal result.
     limit: Option<T::Native>,
     is_average: bool,
-    /// Whether the values of many groups are counted. Until a sum skips a row, each group is known to have a value.
+    /// Whether the values of many groups are counted. Until a sum meets a filter or a NULL, each group is known to have a value.
     needs_counts: bool,
     groups: usize,
     sums: Sums<S::Native>,
@@ -103,7 +101,7 @@ struct Sum<T: ArrowPrimitiveType, S: ArrowPrimitiveType> {
     occurrences: Option<HashMap<T::Native, u64, RandomState>>,
 }
 
-impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> Sum<T, S> {
+impl<T: Term<S::Native>, S: ArrowPrimitiveType<Native: Total> + Debug> Sum<T, S> {
     fn overflow(&self) -> DataFusionError {
         overflow(if self.is_average { "avg" } else { "sum" }, "the total", &self.result)
     }
@@ -115,12 +113,17 @@ impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> Sum<T, S> {
         self.limit.is_none_or(|limit| result.is_le(limit) && result.is_ge(limit.neg_wrapping())).then_some(result)
     }
 
+    fn count_if(&mut self, is_needed: bool) {
+        if is_needed && !std::mem::replace(&mut self.needs_counts, true) {
+            self.sums.counts.mark(self.groups);
+        }
+    }
+
     fn add<V: Copy + Into<S::Native>>(&mut self, terms: &[V], rows: Option<&NullBuffer>, mut targets: Targets) {
         let mask = rows.filter(|rows| rows.null_count() > 0).map(NullBuffer::inner);
+        self.count_if(mask.is_some() || targets.is_one_group());
         self.groups = targets.groups;
-        self.needs_counts |= rows.is_some() || targets.is_one_group();
-        self.sums.add_uncounted(terms, mask, &targets);
-        if self.needs_counts { self.sums.counts.add(mask, &mut targets) } else { self.sums.counts.mark(self.groups) }
+        if self.needs_counts { self.sums.add(terms, mask, &mut targets) } else { self.sums.add_uncounted(terms, mask, &targets) }
     }
 
     fn merge(&mut self, states: &[ArrayRef], targets: Targets) {
@@ -137,7 +140,7 @@ impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> Sum<T, S> {
     fn take(&mut self, emit_to: EmitTo) -> Result<Totals<S::Native>> {
         let groups = if let EmitTo::First(groups) = emit_to { groups } else { self.groups };
         self.groups -= groups;
-        Some(self.sums.take(groups)).filter(|totals| !totals.has_overflowed).ok_or_else(|| self.overflow())
+        Some(self.sums.take(groups, self.needs_counts)).filter(|totals| !totals.has_overflowed).ok_or_else(|| self.overflow())
     }
 
     fn states(&self, totals: Vec<S::Native>, nulls: Option<NullBuffer>, counts: impl FnOnce() -> Vec<u64>) -> Vec<ArrayRef> {
@@ -147,15 +150,17 @@ impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> Sum<T, S> {
     }
 }
 
-impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> CheckedSum for Sum<T, S> {
+impl<T: Term<S::Native>, S: ArrowPrimitiveType<Native: Total> + Debug> CheckedSum for Sum<T, S> {
     fn total_type(&self) -> &DataType {
         &self.total
     }
 }
 
-impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> GroupsAccumulator for Sum<T, S> {
+impl<T: Term<S::Native>, S: ArrowPrimitiveType<Native: Total> + Debug> GroupsAccumulator for Sum<T, S> {
     fn update_batch(&mut self, values: &[ArrayRef], ids: &[usize], filter: Option<&BooleanArray>, groups: usize) -> Result<()> {
         let terms = values[0].as_primitive::<T>();
+        // Even a filter that all rows pass means that some groups may have no row.
+        self.count_if(filter.is_some());
         self.add(terms.values(), passing(filter, terms.nulls()).as_ref(), Targets::of_indices(ids, groups));
         Ok(())
     }
@@ -179,7 +184,8 @@ impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> GroupsAccumulator for Su
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let totals = self.take(emit_to)?;
         let mut results = Vec::with_capacity(totals.values.len());
-        for (&total, &count) in totals.values.iter().zip(&totals.counts) {
+        for (group, &total) in totals.values.iter().enumerate() {
+            let count = if self.is_average { totals.counts[group] } else { 1 };
             results.push(self.result(total, count).ok_or_else(|| self.overflow())?);
         }
         Ok(Arc::new(PrimitiveArray::<T>::new(results.into(), totals.nulls()).with_data_type(self.result.clone())))
@@ -190,7 +196,7 @@ impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> GroupsAccumulator for Su
     }
 }
 
-impl<T: Term<S::Native>, S: ArrowPrimitiveType + Debug> Accumulator for Sum<T, S> {
+impl<T: Term<S::Native>, S: ArrowPrimitiveType<Native: Total> + Debug> Accumulator for Sum<T, S> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let terms = values[0].as_primitive::<T>();
         if let Some(occurrences) = &mut self.occurrences {

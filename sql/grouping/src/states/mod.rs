@@ -38,7 +38,7 @@ use self::first_values::FirstValues;
 pub use self::frequencies::{Frequencies, Summary};
 pub use self::moments::{GroupedMoments, Moments, moments_accumulator};
 pub use self::statistics::{Statistic, histogram_entries};
-pub use self::sums::{Counts, Sums, Totals};
+pub use self::sums::{Counts, Sums, Total, Totals};
 
 /// The states of one aggregate. The states of an aggregate without group keys may have another layout, and ignore group numbers.
 pub enum States {

@@ -1,13 +1,15 @@
 //! Counts and sums. The same states take encoded integers and Arrow arrays, for one group or for many.
 
-use std::any::TypeId;
+use std::ops::AddAssign;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, ArrowNativeTypeOp, UInt64Array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::datatypes::{IntervalDayTime, IntervalMonthDayNano, i256};
 use flightcache_piece::Integers;
 
 use crate::arrays::Offset;
+use crate::targets::for_each;
 use crate::{Targets, with_offsets};
 
 /// Returns the entries of the first `groups` groups, from an array that is allocated only as far as it is used.
@@ -17,6 +19,12 @@ fn entries<T: Copy + Default>(array: &mut Vec<T>, groups: usize) -> &mut [T] {
         array.resize(groups, T::default());
     }
     array
+}
+
+#[cold]
+#[inline(never)]
+fn add_rarely<T: Copy + Default + AddAssign>(array: &mut Vec<T>, group: usize, term: T) {
+    entries(array, group + 1)[group] += term;
 }
 
 /// Removes and returns the entries of the first `groups` groups, as far as they are allocated.
@@ -45,16 +53,16 @@ impl Counts {
         move |group| {
             pending[group] = pending[group].wrapping_add(1);
             if pending[group] == 0 {
-                entries(totals, groups)[group] += 1 << u8::BITS;
+                add_rarely(totals, group, 1 << u8::BITS);
             }
         }
     }
 
     /// Counts the rows that `mask` selects, or all rows if it is `None`.
     pub fn add(&mut self, mask: Option<&BooleanBuffer>, targets: &mut Targets) {
-        if targets.has_many_groups() {
+        if let Some(ids) = targets.of_many_groups() {
             let mut increment = self.incrementer(targets.groups);
-            targets.count(mask, |group, _| increment(group));
+            for_each(ids, ids, mask, |group, _| increment(group));
         } else {
             let totals = self.totals(targets.groups);
             targets.count(mask, |group, count| totals[group] += u64::from(count));
@@ -71,7 +79,7 @@ impl Counts {
         entries(&mut self.totals, groups)
     }
 
-    /// Counts one value for each new group, for an aggregate that only needs to know which groups have values.
+    /// Counts one value for each group, for an aggregate that only needs to know which groups have values.
     pub(super) fn mark(&mut self, groups: usize) {
         self.pending.resize(groups, 1);
     }
@@ -95,14 +103,13 @@ pub struct Sums<N> {
     carries: Vec<i64>,
     /// The part of each sum of narrow integers that is not in `totals`. Smaller states cause fewer misses of the CPU caches.
     pending: Vec<i64>,
-    /// Whether the totals are intervals. Their parts overflow independently, so no later term undoes an overflow.
-    pub(super) has_parts: bool,
 }
 
 /// The finished sums of some groups.
 pub struct Totals<N> {
     /// The sums, which wrap around if they overflow.
     pub values: Vec<N>,
+    /// The number of values of each group. It is empty if the values were not counted.
     pub counts: Vec<u64>,
     pub has_overflowed: bool,
 }
@@ -119,58 +126,101 @@ impl<N> Totals<N> {
     }
 }
 
-/// Adds a term to a total that wraps around, and counts the wraps in its carry.
-#[inline(always)]
-fn plus<N: ArrowNativeTypeOp>((total, carry): (N, i64), term: N, has_parts: bool) -> (N, i64) {
-    let wrapped = |_| (total.add_wrapping(term), carry + if has_parts || term.is_gt(N::ZERO) { 1 } else { -1 });
-    total.add_checked(term).map_or_else(wrapped, |total| (total, carry))
+/// A type in which values are added up.
+pub trait Total: ArrowNativeTypeOp {
+    const CAN_OVERFLOW: bool = true;
+    /// Whether the type is an interval whose parts overflow independently, so that no later term undoes an overflow.
+    const HAS_PARTS: bool = false;
+
+    /// Returns 1 if adding `term` wraps upwards, -1 if it wraps downwards, and 0 otherwise.
+    #[inline(always)]
+    fn carry(self, term: Self) -> i64 {
+        self.add_checked(term).map_or_else(|_| if Self::HAS_PARTS || term.is_gt(Self::ZERO) { 1 } else { -1 }, |_| 0)
+    }
 }
 
-impl<N: ArrowNativeTypeOp> Sums<N> {
+impl Total for i32 {}
+impl Total for i256 {}
+
+impl Total for IntervalDayTime {
+    const HAS_PARTS: bool = true;
+}
+
+impl Total for IntervalMonthDayNano {
+    const HAS_PARTS: bool = true;
+}
+
+impl Total for f64 {
+    const CAN_OVERFLOW: bool = false;
+}
+
+impl Total for i128 {
+    /// Avoids Arrow's checked addition, whose error message slows the loops down.
+    #[inline(always)]
+    fn carry(self, term: Self) -> i64 {
+        if self.checked_add(term).is_some() {
+            return 0;
+        }
+        std::hint::cold_path();
+        term.signum() as i64
+    }
+}
+
+/// Adds a term to a total that wraps around, and counts the wraps in its carry.
+#[inline(always)]
+fn plus<N: Total>((total, carry): (N, i64), term: N) -> (N, i64) {
+    (total.add_wrapping(term), carry.wrapping_add(total.carry(term)))
+}
+
+/// Returns a function that adds a term and its carry to the total of a group.
+#[inline(always)]
+fn adder<N: Total>(totals: &mut Vec<N>, carries: &mut Vec<i64>, groups: usize) -> impl FnMut(usize, (N, i64)) {
+    let totals = entries(totals, groups);
+    #[inline(always)]
+    move |group, (term, mut carry)| {
+        (totals[group], carry) = plus((totals[group], carry), term);
+        if carry != 0 {
+            add_rarely(carries, group, carry);
+        }
+    }
+}
+
+impl<N: Total> Sums<N> {
     pub fn bytes(&self) -> usize {
         self.totals.capacity() * size_of::<N>()
             + (self.pending.capacity() + self.carries.capacity()) * size_of::<i64>()
             + self.counts.bytes()
     }
 
-    /// Returns a function that adds a term and its carry to the total of a group.
-    #[inline(always)]
-    fn adder(&mut self, groups: usize) -> impl FnMut(usize, (N, i64)) {
-        let totals = entries(&mut self.totals, groups);
-        let carries = &mut self.carries;
-        let has_parts = self.has_parts;
-        #[inline(always)]
-        move |group, (term, mut carry)| {
-            (totals[group], carry) = plus((totals[group], carry), term, has_parts);
-            if carry != 0 {
-                entries(carries, groups)[group] += carry;
-            }
-        }
-    }
-
     /// Adds and counts the `terms` that `mask` selects.
     pub fn add<T: Copy + Into<N>>(&mut self, terms: &[T], mask: Option<&BooleanBuffer>, targets: &mut Targets) {
+        if let Some(ids) = targets.of_many_groups() {
+            let mut increment = self.counts.incrementer(targets.groups);
+            let mut add = adder(&mut self.totals, &mut self.carries, targets.groups);
+            return for_each(ids, terms, mask, |group, term| {
+                increment(group);
+                add(group, (term.into(), 0));
+            });
+        }
         self.add_uncounted(terms, mask, targets);
         self.counts.add(mask, targets);
     }
 
     pub(super) fn add_uncounted<T: Copy + Into<N>>(&mut self, terms: &[T], mask: Option<&BooleanBuffer>, targets: &Targets) {
-        let has_parts = self.has_parts;
-        let mut add = self.adder(targets.groups);
-        // One batch cannot overflow a wider type, and floats never overflow.
-        if size_of::<T>() < size_of::<N>() || TypeId::of::<N>() == TypeId::of::<f64>() {
+        let mut add = adder(&mut self.totals, &mut self.carries, targets.groups);
+        // One batch cannot overflow a wider type.
+        if size_of::<T>() < size_of::<N>() || !N::CAN_OVERFLOW {
             targets.reduce(terms, mask, N::ZERO, |sum, term| sum.add_wrapping(term.into()), |group, sum| add(group, (sum, 0)));
         } else {
-            targets.reduce(terms, mask, (N::ZERO, 0), |sum, term| plus(sum, term.into(), has_parts), add);
+            targets.reduce(terms, mask, (N::ZERO, 0), |sum, term| plus(sum, term.into()), add);
         }
     }
 
     /// Removes a term from the only group.
     pub(super) fn retract(&mut self, term: N) {
-        if self.totals[0].sub_checked(term).is_err() {
-            entries(&mut self.carries, 1)[0] += if self.has_parts || term.is_lt(N::ZERO) { 1 } else { -1 };
-        }
         self.totals[0] = self.totals[0].sub_wrapping(term);
+        // The subtraction has wrapped exactly if the addition that undoes it wraps.
+        entries(&mut self.carries, 1)[0] += self.totals[0].carry(term) * if N::HAS_PARTS { 1 } else { -1 };
         self.counts.totals[0] -= 1;
     }
 
@@ -180,11 +230,11 @@ impl<N: ArrowNativeTypeOp> Sums<N> {
     }
 
     /// Removes the first `groups` groups, and returns their sums.
-    pub fn take(&mut self, groups: usize) -> Totals<N> {
+    pub fn take(&mut self, groups: usize, is_counted: bool) -> Totals<N> {
         let mut values = take_first(&mut self.totals, groups);
         values.resize(groups, N::ZERO);
         let has_overflowed = take_first(&mut self.carries, groups).iter().any(|&carry| carry != 0);
-        Totals { values, counts: self.counts.take(groups), has_overflowed }
+        Totals { values, counts: self.counts.take(if is_counted { groups } else { 0 }), has_overflowed }
     }
 }
 
@@ -195,12 +245,13 @@ impl Sums<i128> {
         if integers.span().checked_mul(integers.len() as u64).is_none() {
             return self.add(&integers.to_i64(), mask, targets);
         }
-        if targets.has_many_groups() {
+        if let Some(ids) = targets.of_many_groups() {
             let pending = entries(&mut self.pending, targets.groups);
             let mut excess = Vec::new();
             with_offsets!(&integers.offsets, offsets => {
                 let mut increment = self.counts.incrementer(targets.groups);
-                targets.reduce(offsets, mask, 0, |_, offset| base.wrapping_add_unsigned(offset.wide()), |group, value| {
+                for_each(ids, offsets, mask, |group, offset| {
+                    let value = base.wrapping_add_unsigned(offset.wide());
                     increment(group);
                     match pending[group].checked_add(value) {
                         Some(more) => pending[group] = more,
@@ -208,10 +259,12 @@ impl Sums<i128> {
                     }
                 });
             });
-            return excess.into_iter().for_each(|(group, value)| self.adder(targets.groups)(group, (value.into(), 0)));
+            return excess
+                .into_iter()
+                .for_each(|(group, value)| adder(&mut self.totals, &mut self.carries, targets.groups)(group, (value.into(), 0)));
         }
         self.counts.add(mask, targets);
-        let mut add = self.adder(targets.groups);
+        let mut add = adder(&mut self.totals, &mut self.carries, targets.groups);
         if integers.span() > 0 {
             with_offsets!(&integers.offsets, offsets => {
                 let add_offset = |sum: u64, offset| sum.wrapping_add(Offset::wide(offset));
@@ -224,8 +277,8 @@ impl Sums<i128> {
     /// Removes all `groups` groups, and returns their sums.
     pub fn take_integers(&mut self, groups: usize) -> Totals<i128> {
         let pending = std::mem::take(&mut self.pending);
-        let mut add = self.adder(groups);
+        let mut add = adder(&mut self.totals, &mut self.carries, groups);
         pending.into_iter().enumerate().for_each(move |(group, sum)| add(group, (sum.into(), 0)));
-        self.take(groups)
+        self.take(groups, true)
     }
 }

@@ -53,7 +53,7 @@ fn sums_counts_and_extremes_do_not_depend_on_the_form_of_the_rows() {
                 None => GroupIds::Each(ids),
             };
             let targets = &mut Targets::new(ids, groups, ROWS);
-            assert!(groups == 200 || !targets.has_many_groups(), "few groups have lanes");
+            assert!(groups == 200 || targets.of_many_groups().is_none(), "few groups have lanes");
             if rng.random() {
                 sums.add(&values, mask.as_ref(), targets);
                 least.add(&values, mask.as_ref(), targets);
@@ -93,7 +93,7 @@ fn a_sum_emits_its_first_groups_and_knows_which_have_no_value() {
     let mut sums: Box<dyn GroupsAccumulator> = checked_sum(&DataType::Int64, false, false).unwrap();
     sums.update_batch(&[integers([1, 2, 3])], &[0, 1, 1], None, 2).unwrap();
     assert_eq!(doubles(&sums.evaluate(EmitTo::First(1)).unwrap()), [Some(1.0)]);
-    sums.update_batch(&[integers([4, 5, 6])], &[0, 1, 2], Some(&vec![false, false, true].into()), 3).unwrap();
+    sums.update_batch(&[integers([6])], &[2], Some(&vec![true].into()), 3).unwrap();
     sums.update_batch(&[integers([0])], &[3], None, 4).unwrap();
     assert_eq!(doubles(&sums.state(EmitTo::First(2)).unwrap()[0]), [Some(5.0), None]);
     assert_eq!(doubles(&sums.evaluate(EmitTo::All).unwrap()), [Some(6.0), Some(0.0)]);

@@ -70,11 +70,11 @@ impl JoinTable {
         let steps = || (0..count).step_by(STEP_ROWS).map(|start| start..count.min(start + STEP_ROWS));
         let nulls = if join.nulls_match { None } else { any_null(&keys) };
         let mut numbers = Vec::with_capacity(count);
-        let (index, distinct) = if let Some(mut range) = narrow_range(&keys)? {
+        let (index, distinct) = if let Some(range) = narrow_range(&keys)? {
             let width = range.width();
             reservation.try_grow(width * size_of::<u32>())?;
             for step in steps() {
-                numbers.extend(range.slots(&slices(&keys, &step))?.unwrap_or_default());
+                numbers.extend(range.covered_slots(&keys[0].slice(step.start, step.len()))?);
             }
             (Index::Direct(range), width)
         } else {

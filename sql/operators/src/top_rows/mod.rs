@@ -9,7 +9,7 @@
 //!                                       rows
 //! ```
 //!
-//! In this example, the operator keeps the three smallest [words](crate::sort::words) of the first sort key for each partition. A
+//! In this example, the operator keeps the three smallest [words](flightcache_grouping::arrays::words) of the first sort key for each partition. A
 //! row with a greater word has at least three rows before it, and is dropped. All other rows pass, and the window and the filter
 //! still compute the exact result. So the operator may stop filtering at any time: it emits its buffered rows when its memory is
 //! full, and passes all further rows through when its table grows too large.
