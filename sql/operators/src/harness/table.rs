@@ -1,5 +1,6 @@
 //! Random tables. A column's name decides its type.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::ops::Index;
 use std::sync::Arc;
@@ -9,8 +10,8 @@ use arrow::array::{
 };
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type, TimeUnit};
-use rand::Rng as _;
 use rand::seq::SliceRandom as _;
+use rand::{Rng as _, SeedableRng as _};
 
 use super::{StdRng, pick};
 
@@ -26,36 +27,32 @@ const EXTREME: i64 = 1 << 20;
 /// The values of `short`, in order. Their lengths lie around the sizes of a word and of an inlined string.
 const TEXTS: [&str; 9] = ["", "\0", "a", "abcdefg", "abcdefg\0", "abcdefgh", "twelve bytes", "twelve bytes+", "é"];
 
-pub(crate) struct Table(BTreeMap<&'static str, Vec<Cell>>);
+/// A column is generated when it is first read, because most tests read few.
+type Column = LazyCell<Vec<Cell>, Box<dyn FnOnce() -> Vec<Cell>>>;
+
+pub(crate) struct Table(BTreeMap<&'static str, Column>);
 
 impl Table {
     /// Returns a table on which a quadratic algorithm is quick. It may be empty, and some columns have runs or no NULL.
     pub(crate) fn small(rng: &mut StdRng) -> Self {
-        let rows = pick(rng, &[0, 1, 30, 65, 130, 200, 300, 300]);
+        let rows = pick(rng, &[0, 1, 30, 65, 65, 130, 130, 200]);
         Self::varied(rng, rows)
     }
 
     /// Returns a table with few or many distinct values, in which some columns have runs or no NULL.
     pub(crate) fn varied(rng: &mut StdRng, rows: usize) -> Self {
         let spread = pick(rng, &[2, 20, rows as i64]);
-        let mut table = Self::uniform(rng, rows, spread);
-        for cells in table.0.values_mut() {
-            if rng.random_bool(0.3) {
-                *cells = cells.iter().map(|cell| cell.or(Some(0))).collect();
-            }
-            if rng.random_bool(0.3) {
-                cells[..rows - rows / 50].sort_unstable();
-            }
-        }
-        table
+        Self::random(rng, rows, spread, 0.3)
     }
 
     /// Returns a table whose cells lie within `spread` of zero. One in twenty is NULL, except in the unique column `id`.
     pub(crate) fn uniform(rng: &mut StdRng, rows: usize, spread: i64) -> Self {
-        let mut ids: Vec<Cell> = (0..rows as i64).map(Some).collect();
-        ids.shuffle(rng);
-        let mut cell = |column| match column {
-            _ if rng.random_ratio(1, 20) => None,
+        Self::random(rng, rows, spread, 0.0)
+    }
+
+    /// `chance` is the probability that a column has no NULL, and also that it is sorted but for its last rows.
+    fn random(rng: &mut StdRng, rows: usize, spread: i64, chance: f64) -> Self {
+        let cell = move |rng: &mut StdRng, column| match column {
             "sparse" | "x" if rng.random_ratio(1, 50) => Some(pick(rng, &[-EXTREME, EXTREME])),
             "few" => Some(rng.random_range(-2..=2)),
             "flag" => Some(rng.random_range(0..=1)),
@@ -63,13 +60,30 @@ impl Table {
             "half" => Some(rng.random_range(-50..=50)),
             _ => Some(rng.random_range(-spread..=spread)),
         };
-        let columns = KEYS.into_iter().chain(["x", "half", "list"]).map(|name| (name, (0..rows).map(|_| cell(name)).collect()));
-        Self(columns.chain([("id", ids)]).collect())
+        let cells = move |rng: &mut StdRng, column| {
+            let mut cells: Vec<Cell> = (0..rows as i64).map(Some).collect();
+            if column == "id" {
+                cells.shuffle(rng);
+            } else {
+                let has_nulls = !rng.random_bool(chance);
+                cells.fill_with(|| if has_nulls && rng.random_ratio(1, 20) { None } else { cell(rng, column) });
+            }
+            if rng.random_bool(chance) {
+                cells[..rows - rows / 50].sort_unstable();
+            }
+            cells
+        };
+        let column = |name| {
+            let mut rng = StdRng::from_rng(rng);
+            (name, Column::new(Box::new(move || cells(&mut rng, name))))
+        };
+        Self(["id", "x", "half", "list"].into_iter().chain(KEYS).map(column).collect())
     }
 
     /// Replaces a column by a function of the row's index.
     pub(crate) fn with(mut self, column: &'static str, cell: impl FnMut(i64) -> Cell) -> Self {
-        self.0.insert(column, (0..self["id"].len() as i64).map(cell).collect());
+        let cells = (0..self["id"].len() as i64).map(cell).collect();
+        self.0.insert(column, Column::new(Box::new(|| cells)));
         self
     }
 

@@ -1,5 +1,7 @@
 //! Hash joins have the rows of nested loops.
 
+use std::collections::BTreeSet;
+
 use datafusion::common::DataFusionError;
 use rand::Rng as _;
 
@@ -12,7 +14,8 @@ fn check(session: &Session, [t, u]: [&Table; 2], kind: &str, condition: &str, ma
     let pairs: Vec<_> = pairs.filter(|&[a, b]| matches(a, b)).collect();
     let rows_of = |side: usize, has_match: bool| -> Rows {
         let table = [t, u][side];
-        let rows = table.rows().into_iter().filter(|&row| pairs.iter().any(|pair| pair[side] == row) == has_match);
+        let matched: BTreeSet<_> = pairs.iter().map(|pair| pair[side]).collect();
+        let rows = table.rows().into_iter().filter(|row| matched.contains(row) == has_match);
         rows.map(|row| table.row(row, &COLUMNS)).collect()
     };
     let run = |columns| session.run(&[t, u], &format!("SELECT {columns} FROM t {kind} JOIN u ON {condition}"));

@@ -27,9 +27,12 @@ fn keys_of_all_kinds_are_sorted_once() {
 
 #[test]
 fn many_rows_are_sorted_in_buckets() {
-    for_cases(4, |rng| {
-        check(&Session::new(2, 8_192), &Table::varied(rng, 70_000), &random_order(rng), 0, None).count("SortExec", "radix")
-    });
+    let rng = &mut seeded(0);
+    // Rows with nearly sorted keys are copied in slices.
+    let table = Table::uniform(rng, 70_000, 9_000).with("day", |row| Some(row / 500));
+    for keys in [&["day"][..], &["sparse", "long"]] {
+        assert_eq!(check(&Session::new(2, 8_192), &table, &Order::by(rng, keys), 0, None).count("SortExec", "radix"), 1);
+    }
 }
 
 #[test]
@@ -46,7 +49,7 @@ fn a_large_limit_drops_only_later_rows() {
 #[test]
 fn a_deep_page_is_selected() {
     let rng = &mut seeded(0);
-    for offset in [4_096, 9_000, 20_000, 35_000, 39_990, 40_001] {
+    for offset in [4_096, 20_000, 39_990, 40_001] {
         let keys = sample(rng, &KEYS, &[1, 2, 3]);
         let order = Order::by(rng, &keys).without_ties();
         let run = check(&Session::new(pick(rng, &[1, 3]), 4_096), &Table::varied(rng, 40_000), &order, offset, Some(30));

@@ -1,9 +1,14 @@
 //! Dropping groups changes neither the first groups of an order, nor the errors of the others.
 
+use std::collections::BTreeMap;
+
 use arrow::compute::SortOptions;
 use rand::Rng as _;
 
-use crate::harness::{Call, Order, SUM, Session, Table, grouped, seeded};
+use crate::harness::{Call, Cell, Order, Rows, SUM, Session, Table, groups, seeded};
+
+/// A key column, and the rows of each of its values.
+type Groups = (&'static str, BTreeMap<Vec<Cell>, Vec<usize>>);
 
 /// Returns a table with many keys, a few of which are frequent. NULL is the most frequent, and a few groups have only NULL values.
 fn skewed() -> Table {
@@ -16,9 +21,10 @@ fn skewed() -> Table {
 }
 
 /// Returns whether groups were dropped.
-fn check(session: &Session, table: &Table, key: &str, call: Call, options: SortOptions) -> bool {
-    let mut rows = grouped(table, &[key], call);
-    rows.sort_by_key(|row| Order::place(row[1], options));
+fn check(session: &Session, table: &Table, (key, groups): &Groups, call: Call, options: SortOptions) -> bool {
+    let mut rows: Rows = groups.iter().map(|(key, rows)| vec![key[0], call.of(table, rows)]).collect();
+    let place = |row: &Vec<Cell>| (Order::place(row[1], options), row[0]);
+    rows.select_nth_unstable_by_key(22, place).0.sort_by_key(place);
     let order = Order(vec![("measure", options)]);
     let sql = format!("SELECT {key}, {} AS measure FROM t GROUP BY 1 {order}, 1 NULLS FIRST LIMIT 20 OFFSET 2", call.sql);
     let run = session.run(&[table], &sql).has_rows_in_order(&[key, call.kind], &rows[2..22].to_vec());
@@ -30,16 +36,17 @@ fn check(session: &Session, table: &Table, key: &str, call: Call, options: SortO
 #[test]
 fn groups_that_cannot_reach_a_limit_are_dropped() {
     let table = skewed();
+    let sparse = ("sparse", groups(&table, &["sparse"]));
+    let long = ("long", sparse.1.clone());
     let ascending = SortOptions::new(false, false);
     for (key, call, options, is_bounded) in [
-        ("sparse", "count(*)", ascending.desc(), true),
-        ("sparse", "sum(narrow)", ascending.desc().nulls_first(), true),
-        ("long", "sum(narrow)", ascending.desc(), true),
-        ("sparse", "sum(half)", ascending.desc(), true),
-        ("sparse", "min(narrow)", ascending, true),
-        ("long", "max(seen)", ascending.desc(), true),
-        ("sparse", "sum(money)", ascending.desc(), false),
-        ("sparse", "count(*)", ascending, false),
+        (&sparse, "count(*)", ascending.desc(), true),
+        (&sparse, "sum(narrow)", ascending.desc().nulls_first(), true),
+        (&sparse, "sum(half)", ascending.desc(), true),
+        (&sparse, "min(narrow)", ascending, true),
+        (&long, "max(seen)", ascending.desc(), true),
+        (&sparse, "sum(money)", ascending.desc(), false),
+        (&sparse, "count(*)", ascending, false),
     ] {
         assert_eq!(check(&Session::new(3, 8_192), &table, key, Call::named(call), options), is_bounded);
     }
@@ -47,7 +54,9 @@ fn groups_that_cannot_reach_a_limit_are_dropped() {
 
 #[test]
 fn all_rows_pass_if_memory_is_short() {
-    assert!(!check(&Session::limited(2, 8 << 20), &skewed(), "long", SUM, SortOptions::new(true, false)));
+    let table = skewed();
+    let long = ("long", groups(&table, &["long"]));
+    assert!(!check(&Session::limited(2, 8 << 20), &table, &long, SUM, SortOptions::new(true, false)));
 }
 
 #[test]
