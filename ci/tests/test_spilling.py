@@ -99,7 +99,8 @@ def test_windows_over_wide_rows_spill(tmp_path, rows, width, mebibytes):
 @pytest.mark.parametrize(("rows", "mebibytes"), [(150_000, 18), (600_000, 68)])
 def test_joined_strings_are_grouped_without_codes_that_do_not_fit(tmp_path, rows, mebibytes):
     with serve(tmp_path, rows, mebibytes, "--sql-spill", "0", width=64) as both:
-        both.duck.execute(f"COPY (SELECT i % 1000 * {rows // 1000} AS id, i FROM range({4 * rows}) AS sales(i)) TO '{tmp_path}/sales.parquet' (ROW_GROUP_SIZE 8192)")
+        sales = f"SELECT i % 1000 * {rows // 1000} AS id, i FROM range({4 * rows}) AS sales(i)"
+        both.duck.execute(f"COPY ({sales}) TO '{tmp_path}/sales.parquet' (ROW_GROUP_SIZE 8192)")
         both.check(f"SELECT wide, sum(i + t.id) FROM t JOIN 'file://{tmp_path}/sales.parquet' AS sales USING (id) GROUP BY wide")
         assert metric(both.servers[0], "statement_retries_total") > 0
 
