@@ -76,7 +76,10 @@ impl Workers {
             .worker_threads(count)
             .thread_name("sql")
             .thread_stack_size(STACK_BYTES)
-            .on_thread_start(move || lock(&started).extend(kernel::thread_id()))
+            .on_thread_start(move || {
+                register_for_parking();
+                lock(&started).extend(kernel::thread_id());
+            })
             .on_thread_stop(move || {
                 scheduler::release();
                 lock(&stopped).retain(|&id| Some(id) != kernel::thread_id());
@@ -104,6 +107,14 @@ impl Workers {
         let at = idle.iter().rposition(|(workers, _)| workers.count == count && !workers.is_demoted())?;
         Some(idle.remove(at).0)
     }
+}
+
+/// Makes the current thread known to `parking_lot`, before the thread runs a job.
+///
+/// A thread's first wait may grow that library's global table, which allocates while all buckets are locked. If the allocator
+/// preempted the thread there, waking the next thread would need one of these locks, and the whole process would hang.
+fn register_for_parking() {
+    parking_lot::Condvar::new().wait_for(&mut parking_lot::Mutex::new(()).lock(), Duration::ZERO);
 }
 
 impl Threads {
