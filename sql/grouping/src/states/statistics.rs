@@ -139,7 +139,8 @@ type Word = (u64, u32);
 fn comparable(values: &ArrayRef, order: SortOptions) -> Result<(Vec<Word>, impl Fn(&Word, &Word) -> Ordering)> {
     let keys = markers::canonical(Arc::clone(values));
     let words = if has_words(keys.data_type()) { ordered_words(&keys, order)? } else { vec![0; keys.len()] };
-    let of_rows = make_comparator(&keys, &keys, order)?;
+    // A NULL inside a list or a struct is greater than any value, as in `DuckDB` and `PostgreSQL`.
+    let of_rows = make_comparator(&keys, &keys, order.with_nulls_first(order.descending))?;
     let compare = move |a: &Word, b: &Word| a.0.cmp(&b.0).then_with(|| of_rows(a.1 as usize, b.1 as usize));
     Ok((words.into_iter().zip(0..).collect(), compare))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use arrow::array::{AsArray as _, Decimal128Array, Float64Array, Int64Array};
+use arrow::array::{AsArray as _, Decimal128Array, Float64Array, Int64Array, ListArray};
 use arrow::buffer::{BooleanBuffer, OffsetBuffer};
 use arrow::compute::{SortOptions, cast};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type, Schema, UInt64Type};
@@ -171,6 +171,17 @@ fn huge_and_infinite_neighbours_do_not_overflow() {
         let results = quantile.results(&OffsetBuffer::from_lengths([2; 4]), &ends, &[]).unwrap();
         assert_eq!(doubles(&results), [-inf, inf, 0.0, 1.35e308].map(Some));
     }
+}
+
+#[test]
+fn a_null_item_is_the_greatest() {
+    let lists: ArrayRef = Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>([Some([None]), Some([Some(1)])]));
+    let result = |statistic: Statistic| statistic.results(&OffsetBuffer::from_lengths([2]), &lists, &[1, 1]).unwrap();
+    for order in [false, true].into_iter().flat_map(|descending| [false, true].map(|first| SortOptions::new(descending, first))) {
+        let first = lists.slice(usize::from(!order.descending), 1);
+        assert_eq!([&result(Statistic::Mode(order)), &result(Statistic::Discrete(0.5, order))], [&first; 2]);
+    }
+    assert_eq!(&result(Statistic::Histogram).as_map().keys().slice(0, 1), &lists.slice(1, 1));
 }
 
 fn naive(function: &str, mut values: Vec<f64>) -> Option<f64> {
