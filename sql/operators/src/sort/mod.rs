@@ -154,7 +154,7 @@ impl Sort {
             3 => runs::sorted::<3>,
             _ => runs::sorted::<4>,
         };
-        sorted(kept.batches, records, limit, task.batch_rows(), task.compute_time.clone())
+        sorted(kept.batches, records, limit, task.clone())
     }
 
     /// Updates the dynamic filter, so that the scan can skip rows whose first sort key comes after that of `last`.

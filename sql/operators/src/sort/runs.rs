@@ -7,14 +7,13 @@
 use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::concat;
 use datafusion::common::Result;
-use datafusion::physical_plan::metrics::Time;
 use flightcache_grouping::arrays::{has_words, interleave, take};
 use futures::StreamExt as _;
 
 use super::radix;
 use super::records::Records;
 use crate::Batches;
-use crate::task::batch_of;
+use crate::task::{Task, batch_of};
 
 const BUCKET_BITS: u32 = 11;
 /// Minimum number of rows for which buckets are used. Fewer rows fit in the CPU caches, so the order of access does not matter.
@@ -23,23 +22,20 @@ const MIN_BUCKETED_ROWS: usize = 64 << 10;
 const MIN_SLICE_ROWS: usize = 64;
 
 /// Returns the first `wanted` rows of `batches`, in the order of their records. Each record has `N` words.
-pub(super) fn sorted<const N: usize>(
-    batches: Vec<RecordBatch>,
-    mut records: Records,
-    wanted: usize,
-    batch_rows: usize,
-    compute_time: Time,
-) -> Batches {
+pub(super) fn sorted<const N: usize>(batches: Vec<RecordBatch>, mut records: Records, wanted: usize, task: Task) -> Batches {
     let output = async_stream::try_stream! {
         let schema = batches[0].schema();
         let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
         let bits = if rows < MIN_BUCKETED_ROWS { 0 } else { BUCKET_BITS };
+        if bits > 0 {
+            task.count("bucketed");
+        }
         let bucket = move |record: &[u64; N]| (record[0] >> 1 >> (63 - bits)) as usize;
         let mut sizes = vec![0; 1 << bits];
         let mut runs = Vec::new();
         let mut columns: Vec<Vec<ArrayRef>> = vec![Vec::new(); schema.fields().len()];
         for (number, batch) in batches.into_iter().enumerate() {
-            let timer = compute_time.timer();
+            let timer = task.compute_time.timer();
             let (mut run, order) = by_bucket(&records.next_keys::<N>(batch.num_rows())?, bucket, &mut sizes);
             records.add_positions(&mut run, number);
             for (arrays, column) in columns.iter_mut().zip(batch.columns()) {
@@ -55,10 +51,10 @@ pub(super) fn sorted<const N: usize>(
         let mut end = 0;
         let mut collected = Vec::new();
         while left > 0 {
-            let timer = compute_time.timer();
+            let timer = task.compute_time.timer();
             // Each iteration visits all input batches, so take enough rows at a time to amortize that cost.
             let mut count = 0;
-            while end < sizes.len() && count < batch_rows.max(32 * rests.len()) {
+            while end < sizes.len() && count < task.batch_rows().max(32 * rests.len()) {
                 count += sizes[end];
                 end += 1;
             }
@@ -73,8 +69,8 @@ pub(super) fn sorted<const N: usize>(
             collected.truncate(left);
             left -= collected.len();
             drop(timer);
-            for step in collected.chunks(collected.len().div_ceil(collected.len().div_ceil(batch_rows))) {
-                let timer = compute_time.timer();
+            for step in collected.chunks(collected.len().div_ceil(collected.len().div_ceil(task.batch_rows()))) {
+                let timer = task.compute_time.timer();
                 let positions: Vec<(usize, usize)> = step.iter().map(|record| records.position(record)).collect();
                 let columns = fetch(&columns, &positions)?;
                 drop(timer);

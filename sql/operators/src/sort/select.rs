@@ -104,6 +104,7 @@ pub(super) async fn narrow(
         }
         let count: usize = outside.iter().map(BooleanBuffer::count_set_bits).sum();
         if count <= unwanted {
+            task.count("pivots");
             inside.iter_mut().zip(&outside).for_each(|(inside, outside)| *inside = &*inside & &!outside);
             match side {
                 Side::Before => *wanted = wanted.start - count..wanted.end - count,

@@ -31,7 +31,7 @@ fn many_rows_are_sorted_in_buckets() {
     // Rows with nearly sorted keys are copied in slices.
     let table = Table::uniform(rng, 70_000, 9_000).with("day", |row| Some(row / 500));
     for keys in [&["day"][..], &["sparse", "long"]] {
-        assert_eq!(check(&Session::new(2, 8_192), &table, &Order::by(rng, keys), 0, None).count("SortExec", "radix"), 1);
+        assert_eq!(check(&Session::new(2, 8_192), &table, &Order::by(rng, keys), 0, None).count("SortExec", "bucketed"), 1);
     }
 }
 
@@ -54,6 +54,7 @@ fn a_deep_page_is_selected() {
         let order = Order::by(rng, &keys).without_ties();
         let run = check(&Session::new(pick(rng, &[1, 3]), 4_096), &Table::varied(rng, 40_000), &order, offset, Some(30));
         assert_eq!(run.count("Limit", "selection"), 1);
+        assert!(offset > 40_000 || run.count("SortExec", "pivots") > 0);
     }
 }
 
