@@ -111,9 +111,10 @@ async fn only_the_join_that_will_not_fit_spills_and_the_statement_runs_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_try_takes_small_batches() {
     // A sort needs memory for two copies of a batch. For these rows, the two copies take 1 MiB unless the batches are small.
+    // A sort with a small limit cannot hand over, so it gets small batches only when the statement runs again.
     let few = Lake::with(Settings { sql_memory: bytesize::ByteSize::kb(900), ..settings() }).await;
     let enough = Lake::with(settings()).await;
-    let sort = "SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3";
+    let sort = "SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3 LIMIT 4000";
     let mut answers = Vec::new();
     for lake in [&few, &enough] {
         lake.cache.store.put("wide.parquet", file(0, 10_000, 10_000, 8)).await;
