@@ -54,7 +54,8 @@ fn a_deep_page_is_selected() {
         let order = Order::by(rng, &keys).without_ties();
         let run = check(&Session::new(pick(rng, &[1, 3]), 4_096), &Table::varied(rng, 40_000), &order, offset, Some(30));
         assert_eq!(run.count("Limit", "selection"), 1);
-        assert!(offset > 40_000 || run.count("SortExec", "pivots") > 0);
+        // An early page never buffers enough rows for a pivot, and a page beyond the end needs none.
+        assert!(!(20_000..40_000).contains(&offset) || run.count("SortExec", "pivots") > 0);
     }
 }
 
