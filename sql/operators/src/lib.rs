@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `sort/` | encodes keys as fixed-width integers, radix-sorts them, then copies the other columns | all rows |
 //! | `window/` | evaluates all partitions of a batch at once | the rows from the partition that did not fit |
-//! | `aggregate/` | finds groups with the hash table of `flightcache-grouping` | its partial states, and the remaining input rows |
+//! | `aggregate/` | uses the hash table of `flightcache-grouping` | its partial states, and the remaining input rows |
 //! | `join/` | probes that hash table, or a directly indexed table | nothing: the join fails, and the statement is replanned |
 //!
 //! Aggregates, joins and `row_by_row.rs` evaluate some expressions with the kernels of `shortcuts.rs`.

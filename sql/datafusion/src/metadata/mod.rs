@@ -1,4 +1,4 @@
-//! What a plan knows about a table: its schema, its objects and their statistics.
+//! This module holds the metadata from which a scan is planned: a table's schema, its objects and their statistics.
 
 pub(crate) mod file_statistics;
 mod prune;

@@ -1,4 +1,4 @@
-//! What a scan asks the cache to compute, in the form that travels on the wire.
+//! This module converts a scan's predicates, partial aggregates and orders to their wire formats, and back.
 
 pub(crate) mod aggregate;
 pub mod predicate;

@@ -1,4 +1,4 @@
-//! What the tests of all operators share: random tables, naive implementations, and a session that runs plans as a server does.
+//! The tests of all operators share these random tables, naive implementations, and a session that runs plans as a server does.
 //!
 //! A naive implementation sees only integers. Each column maps them to its type in a way that keeps their order (`table.rs`). So
 //! one implementation gives the right rows for keys of every type.

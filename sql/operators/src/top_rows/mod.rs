@@ -9,10 +9,10 @@
 //!                                       rows
 //! ```
 //!
-//! In this example, the operator keeps the three smallest [words](flightcache_grouping::arrays::words) of the first sort key for each partition. A
-//! row with a greater word has at least three rows before it, and is dropped. All other rows pass, and the window and the filter
-//! still compute the exact result. So the operator may stop filtering at any time: it emits its buffered rows when its memory is
-//! full, and passes all further rows through when its table grows too large.
+//! In this example, the operator keeps the three smallest [words](flightcache_grouping::arrays::words) of the first sort key for
+//! each partition. A row with a greater word has at least three rows before it, and is dropped. All other rows pass, and the
+//! window and the filter still compute the exact result. So the operator may stop filtering at any time: it emits its buffered
+//! rows when its memory is full, and passes all further rows through when its table grows too large.
 //!
 //! `rule.rs` puts the operator of `exec.rs` into a plan, and `leaders.rs` keeps the words.
 
