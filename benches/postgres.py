@@ -13,8 +13,10 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 
+import adbc_driver_flightsql.dbapi as adbc
 import duckdb
 import psycopg
+from nodes import Node, running
 
 TABLE = "flightcache_bench"
 COLUMNS = "id bigint, kind text, price numeric(9,2), ratio double precision, seen timestamp"
@@ -24,20 +26,12 @@ PANEL = f"SELECT kind, count(*), sum(price) FROM {TABLE} WHERE seen >= '2026-01-
 
 
 @contextlib.contextmanager
-def serving(program: str, folder: pathlib.Path, reuse: str) -> Iterator[tuple[str, int]]:
-    """Yields the URL of a new server, and its process id."""
+def serving(program: str, folder: pathlib.Path, reuse: str) -> Iterator[tuple[str, Node]]:
+    """Yields the URL of a new server's PostgreSQL port, and the server."""
     config = folder / "server.toml"
     config.write_text(f'[tables]\n{TABLE} = "file://{folder}/rows.parquet"\n')
-    ports = [word for port in ("listen", "admin", "postgres") for word in (f"--{port}", "127.0.0.1:0")]
-    command = [program, "--source", f"file://{folder}/", "--config", str(config), "--reuse", reuse, *ports]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:
-        try:
-            ready = re.search(r"postgres=(\S+)", server.stdout.readline() if server.stdout else "")
-            if not ready:
-                raise SystemExit(f"the server did not start: {' '.join(command)}")
-            yield ready[1], server.pid
-        finally:
-            server.terminate()
+    with running([program, "--source", f"file://{folder}/", "--config", str(config), "--reuse", reuse]) as [node]:
+        yield node.addresses["postgres"], node
 
 
 @contextlib.contextmanager
@@ -69,6 +63,36 @@ def fetch(is_binary: bool, url: str) -> float:
         began = time.perf_counter()
         connection.execute(f"SELECT * FROM {TABLE}", binary=is_binary)
         return (time.perf_counter() - began) * 1e3
+
+
+def extract_seconds(node: Node, statement: str, rounds: int) -> dict[str, float]:
+    """Returns the median CPU time that the server takes to send a statement's rows, for Flight SQL and for each format of this port."""
+    with (
+        adbc.connect(node.addresses["flight"], autocommit=True) as flight,
+        flight.cursor() as cursor,
+        psycopg.connect(node.addresses["postgres"], autocommit=True) as connection,
+    ):
+
+        def read_batches() -> None:
+            cursor.execute(statement)
+            cursor.fetch_arrow_table()
+
+        def copy(kind: str) -> None:
+            with connection.cursor().copy(f"COPY ({statement}) TO STDOUT (FORMAT {kind})") as rows:
+                while rows.read():
+                    pass
+
+        def cost(extract: Callable[[], object]) -> float:
+            began = node.cpu_seconds()
+            extract()
+            return node.cpu_seconds() - began
+
+        extracts: dict[str, Callable[[], object]] = {"Flight SQL": read_batches}
+        for kind in ("text", "binary"):
+            extracts[f"`SELECT`, {kind}"] = functools.partial(connection.execute, statement, binary=kind == "binary")
+        for kind in ("text", "csv", "binary"):
+            extracts[f"`COPY`, {kind}"] = functools.partial(copy, kind)
+        return {name: statistics.median(cost(extract) for _ in range(rounds)) for name, extract in extracts.items()}
 
 
 def answer(url: str, statement: str) -> list[tuple[object, ...]]:
@@ -104,19 +128,24 @@ def main() -> None:
 
     with tempfile.TemporaryDirectory() as name, loaded(options.postgres, folder := pathlib.Path(name), options.rows):
         print("| | Flightcache | PostgreSQL |\n|---|---|---|")
-        with serving(options.program, folder, "off") as (url, _):
+        with serving(options.program, folder, "off") as (url, node):
             for statement in (PANEL, f"SELECT * FROM {TABLE} ORDER BY id"):
                 if answer(url, statement) != answer(options.postgres, statement):
                     raise SystemExit(f"the rows differ: {statement}")
             for is_binary in (False, True):
                 compare(f"{options.rows:,} rows to psycopg, {'binary' if is_binary else 'text'}", functools.partial(fetch, is_binary), url)
-        with serving(options.program, folder, "on") as (url, process):
+            costs = extract_seconds(node, f"SELECT * FROM {TABLE}", options.rounds)
+        with serving(options.program, folder, "on") as (url, node):
             answer(url, PANEL)
-            idle = idle_mebibytes(url, process, options.idle)
+            idle = idle_mebibytes(url, node.pid, options.idle)
             for connections in (1, 50):
                 for title, statement in [("`SELECT 1`", "SELECT 1"), ("the panel", PANEL)]:
                     compare(f"{title}, {connections} at once", functools.partial(pgbench, statement, connections, options.seconds), url)
         print(f"\n{options.idle:,} idle connections take {idle:.0f} MiB.")
+        print(f"\n| {options.rows:,} rows by | the server's CPU time | against Flight SQL |\n|---|--:|--:|")
+        for way, seconds in costs.items():
+            # The kernel counts CPU time in hundredths of a second, so a small extract may seem to take none.
+            print(f"| {way} | {seconds:.2f} s | {seconds / max(costs['Flight SQL'], 0.01):.1f} |")
 
 
 if __name__ == "__main__":

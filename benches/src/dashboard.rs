@@ -9,6 +9,7 @@
 
 mod clicks;
 mod compare;
+mod first_viewer;
 mod headlines;
 mod lake;
 mod panels;
@@ -24,7 +25,7 @@ use bytesize::ByteSize;
 use clap::Args;
 use flightcache_server::object::Freshness;
 
-use self::clicks::{CLICK_PANELS, OPENING, SERIES};
+use self::clicks::{CLICK_PANELS, OPENING, SERIES, STAGES};
 use self::lake::Lake;
 use self::panels::{PANELS, PanelKind, Window};
 pub use self::phases::Phase;
@@ -33,7 +34,7 @@ pub use self::side::SideKind;
 use crate::output::{self, Output};
 use crate::peer::PeerOptions;
 use crate::place::Distance;
-use crate::report::{Dashboard, DashboardPanel, DashboardPhase};
+use crate::report::{Dashboard, DashboardPanel, DashboardPhase, Report, chart};
 use crate::server_program::ProgramOptions;
 
 /// Maximum number of result differences that the error message of a run lists.
@@ -54,6 +55,10 @@ pub struct Options {
     /// The phases to run. Their order is fixed.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "one-viewer,compaction,viewers,unrepeated,clicks")]
     pub phases: Vec<Phase>,
+    /// Instead of the phases, measure the first viewer after a rewrite of the table and after a restart, with --prefetch on and
+    /// off. The server has its default freshness.
+    #[arg(long, requires = "server_program", conflicts_with_all = ["sides", "phases", "nodes", "freshness"])]
+    pub first_viewer: bool,
     /// Number of dashboard refreshes in the `one-viewer` phase.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub refreshes: u16,
@@ -79,6 +84,9 @@ pub struct Options {
     /// refresh sees the file.
     #[arg(long, default_value = "ttl=1s")]
     pub freshness: Freshness,
+    /// Draw the phases and the later clicks as a bar chart, in this SVG file.
+    #[arg(long, value_name = "FILE", conflicts_with = "first_viewer")]
+    pub chart: Option<PathBuf>,
     #[command(flatten)]
     pub programs: ProgramOptions,
     #[command(flatten)]
@@ -98,6 +106,13 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     options.output.create()?;
     let temporary = tempfile::tempdir()?;
     let data = options.data.as_deref().unwrap_or(temporary.path());
+    if options.first_viewer {
+        let mut report = output::report("Flightcache: a dashboard's first viewer");
+        report.headlines = Box::pin(first_viewer::run(&options, data)).await?;
+        report.headlines.iter().for_each(|line| println!("{line}"));
+        options.output.write(&report)?;
+        return Ok(());
+    }
     let appends = u64::from(options.refreshes) + 2;
     let lake = tokio::task::block_in_place(|| Lake::create(data, options.rows, appends)).map_err(|error| error.to_string())?;
     let (sides, left_out) = side::start(&options, &lake).await?;
@@ -146,6 +161,9 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
         side.stop().await;
     }
     options.output.write(&report)?;
+    if let Some(path) = &options.chart {
+        std::fs::write(path, chart_of(&report)).map_err(|error| format!("cannot write to {}: {error}", path.display()))?;
+    }
     if run.differences.is_empty() {
         println!("every side had the same results");
         return Ok(());
@@ -172,6 +190,14 @@ async fn clicks(run: &mut Run, window: Window) -> Result<Dashboard, Box<dyn std:
     let medians = |stage: &DashboardPhase| (stage.name.clone(), stage.sides.iter().map(|side| Some(side.median_ms())).collect());
     print_table("all panels of a click", &clicks.phases[0], clicks.phases.iter().map(medians).collect());
     Ok(clicks)
+}
+
+/// Draws each phase of refreshes, and the last stage of the first series of clicks.
+fn chart_of(report: &Report) -> String {
+    let refreshes = report.dashboard.iter().flat_map(|dashboard| &dashboard.phases);
+    let clicks = report.clicks.iter().filter_map(|clicks| clicks.phases.get(STAGES.len() - 1));
+    let refreshes = refreshes.map(|phase| (format!("A refresh: {}", phase.name), phase));
+    chart::svg(&refreshes.chain(clicks.map(|stage| (format!("A click on {}", stage.name), stage))).collect::<Vec<_>>())
 }
 
 /// Prints the timings of `phase`, and adds the phase to `dashboard`.

@@ -29,8 +29,7 @@ const LARGE: std::ops::RangeInclusive<u64> = 10..=19;
 
 /// Number of rows that are generated in one batch.
 const BATCH_ROWS: u64 = 50_000;
-/// Number of rows in each row group of a suite's table.
-const ROW_GROUP_ROWS: u64 = 125_000;
+/// Maximum number of rows in each file of a suite's table.
 const FILE_ROWS: u64 = 1_000_000;
 
 /// Arguments of `generate`.
@@ -46,6 +45,9 @@ pub struct Options {
     /// Number of rows in the query suite's largest tables.
     #[arg(long, requires = "suite", default_value_t = 6_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     rows: u64,
+    /// Number of rows in each row group of the query suite's tables.
+    #[arg(long, requires = "suite", default_value_t = 125_000, value_parser = clap::value_parser!(u64).range(100..=FILE_ROWS))]
+    row_group_rows: u64,
 }
 
 /// The query suites whose tables can be generated.
@@ -57,6 +59,8 @@ enum Suite {
     H2o,
     /// A sales table with keys of many types, its dimension tables, and device readings in three different row orders.
     Sweep,
+    /// Two tables of log records, with few and with many distinct values. Each has a third of --rows.
+    Functions,
 }
 
 /// Row counts and random seed of the generated Parquet files.
@@ -94,9 +98,12 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     };
     match options.suite {
         None => write(&store, options.files, written).await?,
-        Some(Suite::Events) => write_tables(&store, tables::events(options.rows), options.files.seed, &mut written).await?,
-        Some(Suite::H2o) => write_tables(&store, tables::h2o(options.rows), options.files.seed, &mut written).await?,
-        Some(Suite::Sweep) => write_tables(&store, tables::sweep::tables(options.rows), options.files.seed, &mut written).await?,
+        Some(Suite::Events) => write_tables(&store, tables::events(options.rows), &options, &mut written).await?,
+        Some(Suite::H2o) => write_tables(&store, tables::h2o(options.rows), &options, &mut written).await?,
+        Some(Suite::Functions) => {
+            write_tables(&store, tables::functions::tables(options.rows.div_ceil(3)), &options, &mut written).await?;
+        }
+        Some(Suite::Sweep) => write_tables(&store, tables::sweep::tables(options.rows), &options, &mut written).await?,
     }
     println!("{} in {}", ByteSize(total).display().si(), options.target);
     Ok(())
@@ -129,17 +136,19 @@ pub async fn write(
 async fn write_tables(
     store: &Arc<dyn ObjectStore>,
     tables: Vec<Table>,
-    seed: u64,
+    options: &Options,
     written: &mut dyn FnMut(&WrittenFile),
 ) -> Result<(), Box<dyn std::error::Error>> {
+    let seed = options.files.seed;
+    let row_group_rows = options.row_group_rows;
     let parts = |table: Arc<Table>| (0..table.rows).step_by(FILE_ROWS as usize).map(move |first| (Arc::clone(&table), first));
     let make = |(table, first): (Arc<Table>, u64)| {
         tokio::task::spawn_blocking(move || {
             let end = table.rows.min(first + FILE_ROWS);
             let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
             let mut writer = ArrowWriter::try_new(Vec::new(), table.batch(0..0, seed)?.schema(), Some(properties))?;
-            for start in (first..end).step_by(ROW_GROUP_ROWS as usize) {
-                writer.write(&table.batch(start..end.min(start + ROW_GROUP_ROWS), seed)?)?;
+            for start in (first..end).step_by(row_group_rows as usize) {
+                writer.write(&table.batch(start..end.min(start + row_group_rows), seed)?)?;
                 writer.flush()?;
             }
             Ok::<_, ParquetError>((format!("{}/{:04}.parquet", table.name, first / FILE_ROWS), end - first, writer.into_inner()?))

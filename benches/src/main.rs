@@ -25,6 +25,9 @@ enum Command {
     Generate(generate::Options),
     /// Replay access traces against Flightcache, a cache of whole files, and no cache.
     Replay(replay::Options),
+    /// Run one node of the cache of whole files that `replay` measures.
+    #[command(hide = true)]
+    WholeFileNode(replay::whole_file::NodeOptions),
     /// Send requests to a server at constant rates, and report their latencies.
     Load(load::Options),
     /// Send repeated requests to running servers from one long-lived client, check the rows, and print a JSON line for each
@@ -81,6 +84,7 @@ async fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
         Command::Quickstart(options) => quickstart::run(options).await,
         Command::Generate(options) => generate::run(options).await,
         Command::Replay(options) => replay::run(options).await,
+        Command::WholeFileNode(options) => replay::whole_file::run_node(options).await,
         Command::Load(options) => load::run(&options).await,
         Command::Ask(options) => ask::run(options).await,
         Command::Simulate(options) => simulate::run(&options),

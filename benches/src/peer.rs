@@ -30,8 +30,8 @@ pub struct PeerOptions {
     /// `duckdb` or `chdb`. The default is `$FLIGHTCACHE_VENV/bin/python`, or else python3.
     #[arg(long, value_name = "PATH")]
     pub python: Option<PathBuf>,
-    /// A separate Python interpreter for `DuckDB` over S3. Use it if the package duckdb-extension-httpfs is not available for
-    /// the `DuckDB` version in --python.
+    /// A separate Python interpreter for `DuckDB` over S3, and for its server. Use it if the package duckdb-extension-httpfs is
+    /// not available for the `DuckDB` version in --python.
     #[arg(long, value_name = "PATH")]
     pub httpfs_python: Option<PathBuf>,
     /// How long `DuckDB`, `ClickHouse` or a server program may take for one statement.
@@ -50,6 +50,9 @@ pub(crate) enum PeerKind {
     /// `DuckDB`, with the local files loaded into its own in-memory tables.
     #[serde(rename = "duckdb-tables")]
     DuckDbTables,
+    /// `DuckDB`'s server on its own tables, with its clients in the same process.
+    #[serde(rename = "duckdb-server")]
+    DuckDbServer,
     #[serde(rename = "clickhouse")]
     ClickHouse,
 }
@@ -60,6 +63,7 @@ impl PeerKind {
             Self::DuckDbS3 => "DuckDB over S3",
             Self::DuckDbFiles => "DuckDB, local Parquet",
             Self::DuckDbTables => "DuckDB, own tables",
+            Self::DuckDbServer => "DuckDB's server",
             Self::ClickHouse => "ClickHouse, local Parquet",
         }
     }
@@ -92,11 +96,12 @@ struct Header {
 impl Peer {
     /// Starts an engine for tables of `format`: `parquet`, `iceberg` or `delta`. Fails if the Python lacks a package.
     pub(crate) fn start(kind: PeerKind, format: &str, options: &PeerOptions) -> Result<Self> {
-        let for_s3 = options.httpfs_python.as_deref().filter(|_| kind == PeerKind::DuckDbS3);
+        let with_httpfs =
+            options.httpfs_python.as_deref().filter(|_| matches!(kind, PeerKind::DuckDbS3 | PeerKind::DuckDbServer));
         let spill = tempfile::tempdir()?;
         let timeout = options.timeout;
         let settings = json!({ "engine": kind, "format": format, "timeout_s": timeout.as_secs_f64(), "spill": spill.path() });
-        let mut command = Command::new(process::python(for_s3.or(options.python.as_deref())));
+        let mut command = Command::new(process::python(with_httpfs.or(options.python.as_deref())));
         command.args(["-c", SCRIPT, &settings.to_string()]);
         let process = Process::start(command)?;
         let mut peer = Self { kind, version: String::new(), process, timeout, endpoint: None, _spill: spill };
@@ -110,6 +115,11 @@ impl Peer {
         self.request(&json!({ "endpoint": endpoint.address.to_string() }))?;
         self.endpoint = Some(endpoint);
         Ok(())
+    }
+
+    /// Sets the number of threads with which `DuckDB` runs a statement.
+    pub(crate) fn set_threads(&mut self, threads: u16) -> Result<()> {
+        self.request(&json!({ "threads": threads }))
     }
 
     /// Creates or replaces the table `name` over `urls`, which are either Parquet files or the directory of an Iceberg or
@@ -147,6 +157,10 @@ impl Peer {
             }
             Ok(SessionResults { results, elapsed: Duration::try_from_secs_f64(self.receive()?.0.seconds)? })
         })
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.pid()
     }
 
     /// Returns the CPU time that the engine's process has used so far.

@@ -39,6 +39,12 @@ impl Process {
         Ok(Self { child, stdin, stdout })
     }
 
+    /// Sends SIGTERM, and waits until the process has ended.
+    pub(crate) fn terminate(&mut self) -> Result<()> {
+        Command::new("sh").args(["-c", &format!("kill {}", self.pid())]).status()?;
+        Ok(self.child.wait().map(drop)?)
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }

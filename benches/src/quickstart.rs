@@ -134,6 +134,7 @@ async fn replay_traces(options: &Options, files: Files) -> Result<(), Box<dyn st
         traces: TRACES.map(ToOwned::to_owned).to_vec(),
         servers: Servers::Own(vec![1]),
         server_program: None,
+        whole_file_nodes: Vec::new(),
         url_prefix: None,
         sides: Vec::new(),
         clients: Clients::PerRequest,

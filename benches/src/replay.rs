@@ -25,6 +25,7 @@ pub mod tables;
 mod tests;
 pub mod whole_file;
 
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,11 +68,14 @@ pub struct Options {
     /// data through an S3 endpoint that the benchmark serves.
     #[arg(long, value_name = "PATH", conflicts_with = "servers")]
     pub server_program: Option<ServerProgram>,
+    /// Addresses of running `whole-file-node` processes, which replace the whole-file cache in this process.
+    #[arg(long, hide = true, value_delimiter = ',')]
+    pub whole_file_nodes: Vec<SocketAddr>,
     /// URL prefix under which running servers read the data. In traces that name URLs, this prefix is mapped to --data. The
     /// default is the URL of --data.
     #[arg(long, value_name = "URL")]
     pub url_prefix: Option<String>,
-    /// The systems to compare. The default is all. With running servers, the default omits the whole-file cache, which always
+    /// The systems to compare. The default is all. With running servers, the default omits the whole-file cache, which
     /// runs in this process.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub sides: Vec<SideKind>,
@@ -175,6 +179,9 @@ impl Options {
             }
             sides.push(match (kind, &self.servers) {
                 (SideKind::Direct, _) => Arc::new(DirectSide::new(store)),
+                (SideKind::WholeFile, _) if !self.whole_file_nodes.is_empty() => {
+                    Arc::new(WholeFileSide::connect(&self.whole_file_nodes, clients)?)
+                }
                 (SideKind::WholeFile, _) => Arc::new(WholeFileSide::start(store, count, capacity, clients).await?),
                 (SideKind::Flightcache, Servers::Own(_)) => {
                     Arc::new(FlightcacheSide::start(store, count, capacity, clients).await?)

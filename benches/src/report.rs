@@ -12,6 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 mod axis;
+pub(crate) mod chart;
 mod cost;
 mod curves;
 mod dashboard;
@@ -28,7 +29,7 @@ pub use cost::ResourceUsage;
 pub(crate) use cost::{gib_per_dollar, statements_per_dollar};
 pub use dashboard::{Dashboard, DashboardPanel, DashboardPhase, DashboardSide};
 pub(crate) use sql::{ANOTHER_RESULT, TIMED_OUT};
-pub use sql::{Sql, SqlQuery, SqlSide};
+pub use sql::{Sql, SqlQuery, SqlScaling, SqlSide};
 pub use units::servers_text;
 pub use wire::{Wire, WireMemory, WirePoint, WireRate};
 

@@ -39,6 +39,8 @@ pub struct ProgramOptions {
 pub struct ServerProgram {
     pub label: String,
     pub path: PathBuf,
+    /// A shared library to preload into the program.
+    pub preload: Option<PathBuf>,
 }
 
 impl FromStr for ServerProgram {
@@ -50,7 +52,7 @@ impl FromStr for ServerProgram {
         if label.is_empty() || path.is_empty() {
             return Err("expected PATH or LABEL=PATH".to_owned());
         }
-        Ok(Self { label: label.to_owned(), path: path.into() })
+        Ok(Self { label: label.to_owned(), path: path.into(), preload: None })
     }
 }
 
@@ -180,6 +182,7 @@ impl ServerProgram {
     /// or its store.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
+        command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("FLIGHTCACHE_") || name.starts_with("AWS_")) {
                 command.env_remove(name);
@@ -199,6 +202,15 @@ impl ServerProgram {
 }
 
 impl RunningProgram {
+    /// Shuts the server down in an orderly way.
+    pub(crate) fn terminate(&mut self) -> Result<()> {
+        self.process.terminate()
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.process.pid()
+    }
+
     /// Returns the CPU time that the server process has used so far.
     pub(crate) fn cpu(&self) -> Duration {
         self.process.cpu()
@@ -221,7 +233,7 @@ mod tests {
             ("old=/opt/a=b/flightcache", "old", "/opt/a=b/flightcache"),
             ("/opt/a=b/flightcache", "Flightcache", "/opt/a=b/flightcache"),
         ] {
-            assert_eq!(text.parse(), Ok(ServerProgram { label: label.to_owned(), path: path.into() }));
+            assert_eq!(text.parse(), Ok(ServerProgram { label: label.to_owned(), path: path.into(), preload: None }));
         }
         assert!("old=".parse::<ServerProgram>().is_err());
     }

@@ -8,6 +8,7 @@ mod connections;
 mod kill;
 mod layout;
 mod rounds;
+mod scaling;
 mod script;
 mod show;
 mod side;
@@ -34,6 +35,7 @@ use crate::table_writer::TableFormat;
 use connections::Throughput;
 use kill::ask_and_kill;
 use rounds::Rounds;
+use scaling::{Probe, summary};
 use side::{QueryPath, Side};
 use suite::{QuerySet, Suite};
 use sweep::ranking::Ranking;
@@ -62,10 +64,10 @@ pub struct Options {
     /// Run only the queries with these numbers, counted from 1.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub queries: Vec<usize>,
-    /// With --suite sweep, run only the statements of these kinds.
+    /// With --suite sweep or functions, run only the statements of these kinds.
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     pub kinds: Vec<String>,
-    /// Random seed from which --suite sweep generates its statements. The default is 7.
+    /// Random seed from which the suites sweep and functions generate their statements. The default is 7.
     #[arg(long)]
     pub seed: Option<u64>,
     /// The table format. With iceberg or delta, the files are copied to memory, and metadata of that format is added. Each
@@ -101,6 +103,16 @@ pub struct Options {
     /// Number of servers in each Flightcache cluster. Flight SQL queries are sent to the servers in turn.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub servers: u16,
+    /// Run each server program as clusters of these sizes, such as 1,3,6, and report the CPU time of each node for each query.
+    /// Needs Linux and Python.
+    #[arg(long, value_name = "COUNT", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..=16))]
+    #[arg(requires = "server_program", conflicts_with = "connections")]
+    pub nodes: Vec<u16>,
+    /// Estimate the time of the server programs and `DuckDB` on this many cores, from the number of their threads that are ready
+    /// to run. Needs Linux, Python and a C compiler.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=256))]
+    #[arg(requires = "server_program", conflicts_with_all = ["nodes", "connections"])]
+    pub estimate_cores: Option<u16>,
     /// Capacity of each server's cache.
     #[arg(long, default_value = "6GiB")]
     pub capacity: ByteSize,
@@ -140,8 +152,12 @@ pub struct Options {
 }
 
 impl Options {
+    fn measures_scaling(&self) -> bool {
+        !self.nodes.is_empty() || self.estimate_cores.is_some()
+    }
+
     fn is_sweep(&self) -> bool {
-        self.suite == Suite::Sweep && self.query_file.is_none()
+        matches!(self.suite, Suite::Sweep | Suite::Functions) && self.query_file.is_none()
     }
 }
 
@@ -204,30 +220,39 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
     report.notes.iter().for_each(|note| println!("{note}"));
     report.notes.extend(left_out);
 
+    rounds.probe = options.measures_scaling().then(|| Probe::start(&options)).transpose()?;
+    rounds.settling_runs = if options.nodes.is_empty() { 0 } else { scaling::SETTLING_RUNS };
     rounds.run(options.rounds.into()).await?;
     let numbers = queries.iter().map(|query| query.number as u64).collect();
     let measured = Sql { suite: name, queries: numbers, sides: rounds.figures() };
     let Rounds { mut sides, known, measured: turns, mut differences, .. } = rounds;
     let compared = contenders(&sides, &measured).filter(|_| options.rounds > 0 && table_format.is_none());
-    if !options.is_sweep() || compared.is_none() {
+    if options.measures_scaling() {
+        println!("{}", summary::statements(&measured));
+    } else if !options.is_sweep() || compared.is_none() {
         println!("{}", show::figures(&measured));
     }
     println!("{}", measured.last_store_requests());
     if table_format.is_some() {
         report.headlines = table_sides::ratios(&measured);
+    } else if let Some(cores) = options.estimate_cores {
+        report.headlines = summary::of_cores(&measured, cores);
+    } else if let Some(first) = sides.iter().position(Side::is_program).filter(|_| !options.nodes.is_empty()) {
+        report.headlines = summary::of_nodes(&measured.sides[first..], options.nodes.len());
     } else if let Some((ours, others)) = compared {
         if options.is_sweep() {
             for other in others {
                 let ranking = Ranking::new(&queries, ours, other);
                 println!("{}\n{}", ranking.statements(), ranking.kinds());
                 report.headlines.push(ranking.headline());
+                report.headlines.extend(ranking.common_headline());
             }
         } else {
             println!("{}", show::ratios(&measured, ours, &others));
             report.headlines = others.iter().map(|other| show::headline(ours, other)).collect();
         }
     }
-    if options.rounds > 0 && sides.iter().any(Side::is_program) {
+    if options.rounds > 0 && !options.measures_scaling() && sides.iter().any(Side::is_program) {
         let priced = measured.sides.iter().zip(&sides).filter_map(|(results, side)| Some((results, side.priced_memory_bytes()?)));
         for note in statements_per_dollar(&priced.collect::<Vec<_>>()) {
             println!("{note}");
@@ -275,7 +300,13 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
 /// Rejects combinations of options that are incompatible.
 fn check(options: &Options) -> Result<(), String> {
     if !options.is_sweep() && (options.seed.is_some() || !options.kinds.is_empty()) {
-        return Err("--seed and --kinds need --suite sweep, without a --query-file".to_owned());
+        return Err("--seed and --kinds need --suite sweep or functions, without a --query-file".to_owned());
+    }
+    if options.nodes.first().is_some_and(|first| *first != 1) || !options.nodes.is_sorted_by(|a, b| a < b) {
+        return Err("--nodes must begin with 1 and ascend, as in 1,3,6".to_owned());
+    }
+    if options.measures_scaling() && options.rounds == 0 {
+        return Err("--nodes and --estimate-cores measure warm runs, so --rounds must be at least 1".to_owned());
     }
     if options.kill && options.servers == 1 {
         return Err("--kill needs several --servers: one must survive".to_owned());
@@ -291,7 +322,10 @@ fn check(options: &Options) -> Result<(), String> {
         return Err("--connections needs a server: a --server-program, or flight-sql among --doors".to_owned());
     }
     if !options.programs.server_program.is_empty() && (options.servers > 1 || options.disk.is_some()) {
-        return Err("a --server-program runs alone and without a disk: leave out --servers and --disk".to_owned());
+        return Err(
+            "a --server-program runs alone and without a disk: leave out --servers and --disk, or use --nodes for clusters"
+                .to_owned(),
+        );
     }
     options.programs.check()
 }
@@ -332,12 +366,17 @@ fn notes(options: &Options, name: &str, queries: usize) -> Vec<String> {
         Reuse::On => "Servers reuse results, so their warm times are no measure of computing.",
         Reuse::Off => "Servers reuse no results: they compute each query each time.",
     };
-    vec![
+    let servers = match (options.nodes.last(), options.servers) {
+        (Some(most), _) => format!("up to {most} servers"),
+        (None, 1) => "one server".to_owned(),
+        (None, count) => format!("{count} servers"),
+    };
+    let mut notes = vec![
         format!(
             "{name}: {queries} queries over {}; {}. Each cache has {} of {} of memory{}, and {} for SQL.{}",
             options.data,
             options.distance.describe(),
-            if options.servers == 1 { "one server".to_owned() } else { format!("{} servers", options.servers) },
+            servers,
             options.capacity.display().iec(),
             options.disk_capacity.map_or(String::new(), |disk| format!(" over {} of disk", disk.display().iec())),
             sql_memory,
@@ -353,5 +392,12 @@ fn notes(options: &Options, name: &str, queries: usize) -> Vec<String> {
              chunks. Bytes moved are those that an engine reads of the store, or that the server sends.",
             options.rounds,
         ),
-    ]
+    ];
+    notes.extend(options.estimate_cores.map(|cores| {
+        format!(
+            "The engines share one core with a probe, so their warm times are no measure of speed. A gain is the CPU time divided \
+             by the estimated time on {cores} cores."
+        )
+    }));
+    notes
 }

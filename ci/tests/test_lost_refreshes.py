@@ -37,6 +37,8 @@ class Relayed(Nodes):
 
     def start(self, at: int, env: dict[str, str] | None = None) -> None:
         flags = ["--config", self.directory / "server.toml", "--disk", self.directory / f"disk{at}", "--disk-capacity", "64MiB"]
+        # The tests count the requests that their own reads cause. After a refresh, a prefetch would race with those reads.
+        flags += ["--prefetch", "off"]
         if self.size > 1:
             seeds = [f"127.0.0.1:{self.port + other}" for other in range(self.size)]
             flags += ["--cluster", f"lost-{self.port}", "--gossip", seeds[at], "--seed", *seeds, "--gossip-interval", "100ms"]

@@ -167,6 +167,11 @@ def test_they_are_used_in_stages(served):
     assert all(word in shown for word in ["Stage", "TopRowsExec", "radix=", "whole_batches="]), shown
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_faster_kernels_are_used_above_a_join(served, nodes: int) -> None:
+    assert "kernel_shortcut=" in analyzed(served(nodes), "SELECT (t.narrow + u.narrow) / 7 FROM t JOIN u USING (id)")
+
+
 def test_a_value_that_a_window_repeats_is_not_held_for_all_rows(tmp_path):
     wide = "SELECT id, CASE WHEN id = 0 THEN repeat('x', 6000) ELSE '' END AS w FROM n"
     with pair(tmp_path, {"n": {"id": np.arange(120_000)[::-1]}}, 1, ("--sql-memory", "64MiB"), row_group_rows=40_000) as both:

@@ -177,7 +177,7 @@ enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Show a table's schema, row groups and sizes, and how much is cached. For Iceberg and Delta, also show the snapshot.
+    /// Show a table's schema, row groups and sizes, and how much is cached. If the table has a snapshot, also show that.
     Info {
         #[command(flatten)]
         table: TableArgs,
@@ -201,7 +201,7 @@ enum Command {
         /// A table's name, or the URL of a table, a partition or an object.
         url: String,
     },
-    /// Remove a table, an object, a prefix or a glob from the cache. Iceberg and Delta tables are removed in all versions.
+    /// Remove a table, an object, a prefix or a glob from the cache. A table with snapshots is removed in all versions.
     Evict {
         #[command(flatten)]
         table: TableArgs,
@@ -287,10 +287,10 @@ impl OutputArgs {
 struct TableArgs {
     /// A URL, or a table's name.
     url: String,
-    /// A Delta version, or an Iceberg snapshot id, tag or branch.
+    /// The number of a version or a snapshot, or an Iceberg tag or branch.
     #[arg(long, allow_negative_numbers = true)]
     version: Option<String>,
-    /// Use an Iceberg or Delta table as it was at this time, such as "2026-12-01 00:00:00". The default time zone is UTC.
+    /// Use a table with snapshots as it was at this time, such as "2026-12-01 00:00:00". The default time zone is UTC.
     #[arg(long, conflicts_with = "version")]
     timestamp: Option<String>,
 }

@@ -151,7 +151,7 @@ fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
         ("footers", format!("{} in {}", bytes(stats.footer_bytes), stats.resident_footers)),
         ("chunks hit", stats.chunks_hit.to_string()),
         ("chunks missed", format!("{} ({} joined a load)", stats.chunks_missed, stats.chunks_joined)),
-        ("hit rate", percent(stats.saved_share(stats.store_bytes))),
+        ("hit rate", percent(stats.saved_share(stats.store_bytes.saturating_sub(stats.prefetch.map_or(0, |it| it.store_bytes))))),
         ("saved", saved.map_or("–".to_owned(), |(saved, requests)| format!("{}, and {requests} requests net", bytes(saved)))),
         ("chunks encoded", stats.chunks_encoded.to_string()),
         ("evictions", stats.evictions.to_string()),
@@ -170,6 +170,16 @@ fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
         ),
         ("indexes", format!("{}, used {} times", bytes(stats.index_bytes.unwrap_or(0)), stats.indexes_used.unwrap_or(0))),
     ];
+    if let Some(it) = stats.prefetch.filter(|it| it.scans + it.row_groups > 0) {
+        let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        let [scans, tables, checks] = [counted(it.scans, "scan"), counted(it.tables, "table"), counted(it.checks, "check")];
+        figures.push(("remembered", format!("{scans} of {tables}, with {checks} for new files")));
+        let read = bytes(it.store_bytes);
+        figures.push((
+            "prefetched",
+            format!("{} row groups, of which {} were used; {read} read", it.row_groups, it.used_row_groups),
+        ));
+    }
     if stats.disk_capacity_bytes > 0 {
         let off = if stats.disk_directories_off > 0 {
             format!(", {} directories are off", stats.disk_directories_off)

@@ -1,4 +1,4 @@
-//! Formats the output of `flightcache info` for an Iceberg or Delta table.
+//! Formats the output of `flightcache info` for an Iceberg, Delta or `DuckLake` table.
 
 use arrow::temporal_conversions::timestamp_ms_to_datetime;
 use bytesize::ByteSize;
@@ -12,6 +12,7 @@ pub(crate) fn render(summary: &TableSummary) -> String {
     let format = match summary.format.as_str() {
         "iceberg" => "Iceberg",
         "delta" => "Delta",
+        "ducklake" => "DuckLake",
         other => other,
     };
     let committed = summary.committed_at_ms.and_then(timestamp_ms_to_datetime).map(|at| format!(", committed {at} UTC"));

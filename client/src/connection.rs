@@ -21,6 +21,10 @@ const LOAD_REPORT_TTL: Duration = Duration::from_secs(2);
 /// One connection keeps at most one core busy at either end. Its bytes in flight are also limited by the kernel's buffers,
 /// usually to 4 MiB, which allows only 30 MB/s at a round-trip time of 100 ms.
 const LANES: usize = 4;
+/// Number of planned bytes that weigh as much as one more response when a lane is chosen.
+const BYTES_PER_WEIGHT: u64 = 1 << 20;
+/// Maximum number of planned bytes that count towards a response's weight. Flow control allows no more to be in flight by default.
+const MAX_WEIGHED_BYTES: u64 = 16 << 20;
 
 /// A small pool of TCP connections to one server, and the server's known load.
 #[derive(Clone, Debug)]
@@ -39,6 +43,8 @@ struct Lane {
     channel: AuthorizedChannel,
     /// Number of responses that are being received over this TCP connection.
     answers: AtomicUsize,
+    /// The sum of the weights of those responses.
+    weight: AtomicUsize,
 }
 
 /// A guard that counts one response as in flight on a pooled TCP connection (a lane) until the guard is dropped.
@@ -46,12 +52,14 @@ struct Lane {
 pub(crate) struct LaneGuard {
     lanes: Arc<[Lane]>,
     index: usize,
+    /// The response's weight: 1, plus 1 for each [`BYTES_PER_WEIGHT`] of its plan.
+    weight: usize,
 }
 
 impl Connection {
     /// Creates a connection pool for `location`. Each connection is opened when it is first used.
     pub(crate) fn new(location: &Location, options: &ConnectOptions, timeout: Duration) -> Result<Self> {
-        let lane = |_| Ok(Lane { channel: options.channel(location, timeout)?, answers: AtomicUsize::new(0) });
+        let lane = |_| Ok(Lane { channel: options.channel(location, timeout)?, answers: 0.into(), weight: 0.into() });
         let lanes = (0..LANES).map(lane).collect::<Result<_>>()?;
         let memory = options.memory.clone();
         Ok(Self { location: Arc::new(location.clone()), lanes, reported_load: Arc::default(), memory })
@@ -89,23 +97,32 @@ impl Connection {
         Arc::ptr_eq(&self.lanes, &other.lanes)
     }
 
-    /// Takes the pooled connection (lane) with the fewest responses in flight. Ties go to the first lane, so sequential
-    /// requests open only one connection.
+    /// Takes the pooled connection (lane) whose responses in flight weigh least, so that a small response does not queue behind
+    /// the bytes of a large response. Ties go to the first lane, so sequential requests open only one connection.
     pub(crate) fn take_lane(&self) -> LaneGuard {
         loop {
-            let answers = self.lanes.iter().map(|lane| lane.answers.load(Ordering::Relaxed));
-            let (index, fewest) = answers.enumerate().min_by_key(|&(_, answers)| answers).unwrap_or((0, 0));
-            let taken = &self.lanes[index].answers;
-            // Another thread may have changed this connection's response count meanwhile. In that case, search for the least
+            let weights = self.lanes.iter().map(|lane| lane.weight.load(Ordering::Relaxed));
+            let (index, least) = weights.enumerate().min_by_key(|&(_, weight)| weight).unwrap_or((0, 0));
+            let lane = &self.lanes[index];
+            // Another thread may have changed this connection's weight meanwhile. In that case, search for the least
             // busy connection again.
-            if taken.compare_exchange(fewest, fewest + 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
-                return LaneGuard { lanes: Arc::clone(&self.lanes), index };
+            if lane.weight.compare_exchange(least, least + 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+                lane.answers.fetch_add(1, Ordering::Relaxed);
+                return LaneGuard { lanes: Arc::clone(&self.lanes), index, weight: 1 };
             }
         }
     }
 }
 
 impl LaneGuard {
+    /// Adds the response's planned bytes to its weight.
+    pub(crate) fn carrying(mut self, planned_bytes: u64) -> Self {
+        let weight = (planned_bytes.min(MAX_WEIGHED_BYTES) / BYTES_PER_WEIGHT) as usize;
+        self.lanes[self.index].weight.fetch_add(weight, Ordering::Relaxed);
+        self.weight += weight;
+        self
+    }
+
     pub(crate) fn channel(&self) -> AuthorizedChannel {
         self.lanes[self.index].channel.clone()
     }
@@ -114,6 +131,7 @@ impl LaneGuard {
 impl Drop for LaneGuard {
     fn drop(&mut self) {
         self.lanes[self.index].answers.fetch_sub(1, Ordering::Relaxed);
+        self.lanes[self.index].weight.fetch_sub(self.weight, Ordering::Relaxed);
     }
 }
 
@@ -146,6 +164,18 @@ mod tests {
         taken.retain(|lane| lane.index != 2);
         assert_eq!(connection.take_lane().index, 2);
         drop(taken);
+        assert_eq!(connection.take_lane().index, 0);
+    }
+
+    #[tokio::test]
+    async fn small_responses_avoid_the_lanes_of_large_responses() {
+        let location = Location::parse("grpc://127.0.0.1:50051").unwrap();
+        let connection = Connection::new(&location, &ConnectOptions::default(), CONNECT_TIMEOUT).unwrap();
+        let large = [100 << 20, u64::MAX].map(|bytes| connection.take_lane().carrying(bytes));
+        let small = [1_000; 6].map(|bytes| connection.take_lane().carrying(bytes));
+        assert_eq!(small.each_ref().map(|lane| lane.index), [2, 3, 2, 3, 2, 3]);
+        assert_eq!(connection.load(), 8);
+        drop(large);
         assert_eq!(connection.take_lane().index, 0);
     }
 }

@@ -12,6 +12,10 @@ pub const CHUNKS: &str = "chunks=2";
 /// cannot decode these chunks.
 pub const FIELD_CHUNKS: &str = "field-chunks";
 
+/// A value of the accept header for version 3 of chunk sets, which adds encoded lists and maps. A reader sends [`CHUNKS`] too,
+/// because servers up to 0.1.5 know only that version.
+pub const LIST_CHUNKS: &str = "chunks=3";
+
 /// A value of the accept header for `GetFlightInfo` or `GetSchema` of a SQL statement. The server then returns the exact Arrow
 /// types instead of converting them for Flight SQL drivers, and omits the metadata meant for drivers.
 pub const EXACT_TYPES: &str = "exact-types";

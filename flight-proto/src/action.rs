@@ -26,7 +26,7 @@ pub use self::peer::{CachedRequest, MAX_RENEWED, NamedTable, ObjectChunks, Overw
 #[doc(hidden)]
 pub use self::probe::{PROBE_BYTES, ProbeRequest, ProbeResponse, Sickness};
 #[doc(hidden)]
-pub use self::savings::{NodeScanStats, StoreReads, UsageReport, WithSavings};
+pub use self::savings::{NodeScanStats, PrefetchStats, StoreReads, UsageReport, WithSavings};
 pub use self::sizing::{Sizing, SizingPoint, SizingTier};
 pub use self::sources::{SourcesInfo, SourcesRequest, SourcesWithGaps};
 pub use self::statements::{PassedOn, StatementInfo, StatementsRequest};

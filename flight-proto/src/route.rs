@@ -14,6 +14,9 @@ pub const NO_EPOCH: u64 = 0;
 /// Response header of a `DoGet` in a cluster: the number of other responses that the server is sending. A client should prefer
 /// the owner with the lower number.
 pub const ANSWERS_HEADER: &str = "flightcache-answers";
+/// Response header of a `DoGet`: the estimated bytes of the response, if its plan determines them. A client should send further
+/// requests over its other connections.
+pub const PLANNED_BYTES_HEADER: &str = "flightcache-planned-bytes";
 
 /// Request header with which a server fetches column chunks from a peer in their cached encoding. Its value is a
 /// [`PeerRequestKind`], and the response has the format of [`crate::chunks`].

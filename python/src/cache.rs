@@ -531,7 +531,10 @@ impl Cache {
 
     /// The server's figures: capacity, what is resident, hits and misses, requests to the store.
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        objects(py, &wait(py, self.client(py)?.stats_with_savings())?)
+        let mut stats = wait(py, self.client(py)?.stats_with_savings())?;
+        // Programs expect every figure but `scratch` to be a number.
+        stats.prefetch = None;
+        objects(py, &stats)
     }
 
     /// Has all nodes see what was written to a table, a partition or an object, whatever their ``freshness``.

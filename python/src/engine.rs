@@ -284,7 +284,7 @@ pub(crate) async fn execute(query: DataFrame) -> Result<SendableRecordBatchStrea
 /// polled. Dropping the stream cancels the task and its joins.
 pub(crate) fn execute_plan(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
     let ended = CancellationToken::new();
-    let plan = flightcache_pipeline::end_joins_with(&ended, plan)?;
+    let plan = flightcache_pipeline::end_joins_with(&ended, flightcache_pipeline::replay_held_rows(plan)?)?;
     let schema = plan.schema();
     let start = futures::future::lazy(move |_| {
         let mut task = RecordBatchReceiverStreamBuilder::new(plan.schema(), 1);

@@ -120,7 +120,7 @@ async fn serve(flags: &Flags, settings: &Settings, lines: &LogWriter) -> ExitCod
             );
         }
         let names = server.engine().planner().tables().names();
-        if !names.discovers() && settings.catalogs.is_empty() && names.names(&Caller::everybody()).is_empty() {
+        if !names.discovers() && settings.catalog_names().is_empty() && names.names(&Caller::everybody()).is_empty() {
             tracing::info!("this server has no tables: --discover finds those in its sources. Until then, query URLs");
         }
         println!("flightcache-server ready {addresses}");

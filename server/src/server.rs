@@ -169,12 +169,9 @@ impl Server {
         engine.writer().configure(writing, tokio::runtime::Handle::current())?;
         let scratch = engine.scratch().map(|scratch| AbortOnDropHandle::new(tokio::spawn(Arc::clone(scratch).run())));
         let planner = engine.planner();
-        planner.tables().catalogs().configure(
-            &settings.catalogs,
-            planner.sources(),
-            settings.freshness,
-            settings.store_timeout,
-        )?;
+        let catalogs = planner.tables().catalogs();
+        catalogs.configure(&settings.catalogs, planner.sources(), settings.freshness, settings.store_timeout)?;
+        catalogs.configure_ducklakes(&settings.ducklakes, planner.sources(), settings.freshness, settings.store_timeout)?;
         planner.tables().discover(&settings.discovery_roots(true), &settings.discovery_roots(false), engine.ledger());
         // This setting is process-wide. Only ever turn it off, so that a server with default settings does not re-enable it for
         // another server in the same process.
@@ -187,6 +184,7 @@ impl Server {
         }
 
         engine.warmer().configure(&settings.warm);
+        engine.prefetcher().open(settings.prefetch && settings.reuse, settings.data_directory.clone()).await;
 
         let (health, health_service) = tonic_health::server::health_reporter();
         let readiness = Readiness::start(Arc::clone(&sql), health, checks_sources).await;
@@ -357,7 +355,7 @@ impl Server {
         let is_drained = |node: &Node| node.id == self.engine.cluster().node_id() && node.state == NodeState::Draining;
         let is_restart = self.keeps_cache && !before.nodes().iter().any(is_drained);
         drop(self.mover);
-        self.engine.cluster().hand_over().await;
+        tokio::join!(self.engine.prefetcher().close(), self.engine.cluster().hand_over());
         // Move data to other nodes while this node still serves requests. Shards of scratch datasets go first, because they
         // cannot be reloaded from an object store. The deadlines leave part of the drain time for requests in flight.
         let chunks_deadline = tokio::time::Instant::now() + self.drain / 2;
@@ -504,6 +502,7 @@ fn shared_settings(settings: &Settings) -> Vec<(String, String)> {
     });
     let tables = settings.tables.iter().map(|(name, url)| (format!("table {name}"), url.clone()));
     let catalogs = settings.catalogs.iter().map(|catalog| (format!("catalog {}", catalog.name()), catalog.summary()));
+    let catalogs = catalogs.chain(settings.ducklakes.iter().map(|lake| (format!("catalog {}", lake.name()), lake.summary())));
     let rest = [("replicas", settings.replicas.to_string()), ("access", settings.access.is_some().to_string())];
     let writable = settings.writable.iter().map(|prefix| (format!("writable {prefix}"), true.to_string()));
     let max_ttl = humantime::format_duration(settings.scratch_max_ttl);

@@ -40,6 +40,7 @@ use flightcache_base::memory_limit::memory_limit_bytes;
 use flightcache_engine::warm::WarmLimits;
 use flightcache_proto::action::WarmRule;
 use flightcache_proto::{Error, Result};
+pub use flightcache_table::DuckLakeSettings;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::AccessSettings;
@@ -154,7 +155,7 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_DISK_PIN_SHARE", value_name = "0..0.5", value_parser = values::share)]
     #[serde(with = "keys::share")]
     pub disk_pin_share: f64,
-    /// Maximum bytes per second that this node loads for all warm rules together.
+    /// Maximum bytes per second that this node loads for all warm rules and prefetching together.
     #[arg(long, env = "FLIGHTCACHE_WARM_RATE", value_name = "BYTES", value_parser = values::rate)]
     #[serde(with = "keys::rate")]
     pub warm_rate: ByteSize,
@@ -162,6 +163,10 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_REUSE", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub reuse: bool,
+    /// Repeat the scans that recur on a table's new files, and check such tables for changes. This needs --reuse.
+    #[arg(long, env = "FLIGHTCACHE_PREFETCH", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
+    #[serde(with = "keys::switch")]
+    pub prefetch: bool,
     /// How stale cached data may be: a time such as 60s, `always` to check the store on each request, or `immutable`. A source's
     /// own `freshness` setting overrides this flag.
     #[arg(long, env = "FLIGHTCACHE_FRESHNESS", value_name = "BOUND")]
@@ -212,7 +217,7 @@ pub struct Settings {
     pub sql_memory: ByteSize,
     /// In a cluster, a statement runs on all nodes if one of its scans is expected to return more than this many bytes of Arrow
     /// data, after filters and partial aggregates. Otherwise it runs on one node. If set to 1B, every statement runs on all
-    /// nodes.
+    /// nodes. With the default value, the CPU time of earlier runs decides instead.
     #[arg(long, env = "FLIGHTCACHE_SQL_ONE_NODE", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
     pub sql_one_node: ByteSize,
@@ -347,6 +352,10 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(rename = "catalog", skip_serializing_if = "Vec::is_empty")]
     pub catalogs: Vec<CatalogSettings>,
+    /// The catalogs of the kind `ducklake`. The configuration file has them among the others, as `[[catalog]]`.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub ducklakes: Vec<DuckLakeSettings>,
     /// The object store's prices, used for the cost estimates on the admin web page.
     #[arg(skip)]
     pub prices: Prices,
@@ -431,6 +440,7 @@ impl Default for Settings {
             disk_pin_share: warm.disk_pin_share,
             warm_rate: ByteSize(warm.bytes_per_second),
             reuse: engine.reuse,
+            prefetch: true,
             freshness: Freshness::default(),
             store_requests: engine.store_requests,
             store_timeout: Duration::from_secs(30),
@@ -442,7 +452,7 @@ impl Default for Settings {
             sql_unwind: true,
             sql_timeout: Duration::from_hours(1),
             sql_memory: sql_memory::default_beside(engine.capacity_bytes + engine.reserve_bytes),
-            sql_one_node: ByteSize::mib(128),
+            sql_one_node: ByteSize(flightcache_statements::DEFAULT_ONE_NODE_BYTES),
             sql_spill: ByteSize::gib(8),
             sql_spill_directory: None,
             drain: Duration::from_secs(30),
@@ -476,6 +486,7 @@ impl Default for Settings {
             tables: BTreeMap::new(),
             warm: Vec::new(),
             catalogs: Vec::new(),
+            ducklakes: Vec::new(),
             prices: Prices::default(),
             open: false,
             access: None,
@@ -556,6 +567,11 @@ impl Settings {
         obsolete.into_iter().filter_map(|(is_set, warning)| is_set.then_some(warning)).chain(self.default_host_warning())
     }
 
+    /// Returns the names of the catalogs of all kinds.
+    pub(crate) fn catalog_names(&self) -> Vec<&str> {
+        self.catalogs.iter().map(CatalogSettings::name).chain(self.ducklakes.iter().map(DuckLakeSettings::name)).collect()
+    }
+
     /// Formats the settings as TOML. It masks the secrets in source options and catalogs, and the OTLP headers.
     pub fn to_toml(&self) -> Result<String> {
         let mut shown = self.clone();
@@ -572,6 +588,10 @@ impl Settings {
         let views = shown.take_views();
         let failed = |e| Error::internal(format!("settings: {e}"));
         let mut text = toml::to_string_pretty(&shown).map_err(failed)?;
+        if !self.ducklakes.is_empty() {
+            text.push('\n');
+            text += &toml::to_string_pretty(&BTreeMap::from([("catalog", &self.ducklakes)])).map_err(failed)?;
+        }
         if !views.is_empty() {
             text.push('\n');
             text += &toml::to_string_pretty(&BTreeMap::from([(views::SECTION, views)])).map_err(failed)?;

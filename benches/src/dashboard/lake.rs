@@ -114,6 +114,22 @@ impl Lake {
         Ok(())
     }
 
+    /// Appends a file, and gives all files new names, as a job does that rewrites the table. [`Self::keys`] no longer applies.
+    pub(super) fn rewrite(&mut self) -> Result<()> {
+        self.append()?;
+        std::fs::remove_dir_all(self.directory().join("events"))?;
+        self.copy_to("events")
+    }
+
+    pub(super) fn copy_to(&self, table: &str) -> Result<()> {
+        let directory = self.directory().join(table);
+        std::fs::create_dir(&directory)?;
+        for name in self.files.iter().map(file_name) {
+            std::fs::hard_link(self.generated.join(&name), directory.join(format!("{}-{name}", self.files.len())))?;
+        }
+        Ok(())
+    }
+
     fn end(&self) -> u64 {
         self.files.last().map_or(0, |ids| ids.end)
     }

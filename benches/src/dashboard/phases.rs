@@ -14,6 +14,7 @@ use super::panels::{EXACT, PANELS, Tolerance, Window};
 use super::side::{Side, SideKind};
 use crate::cpu::until_idle;
 use crate::query_result::{QueryResult, SessionResults};
+use crate::replay::statistics::percentile;
 use crate::report::{DashboardPhase, DashboardSide};
 use crate::wire::median;
 
@@ -50,6 +51,14 @@ struct Times {
     panels_ms: Vec<Vec<f64>>,
     turns_ms: Vec<f64>,
     cpu: Duration,
+}
+
+impl Times {
+    fn p99_ms(&self) -> Option<f64> {
+        let mut all = self.panels_ms.concat();
+        all.sort_by(f64::total_cmp);
+        (!all.is_empty()).then(|| percentile(&all, 0.99))
+    }
 }
 
 pub(super) struct Run {
@@ -278,6 +287,8 @@ impl Run {
             panels_ms: times.panels_ms.iter().map(|ms| (!ms.is_empty()).then(|| median(ms.iter().copied()))).collect(),
             refreshes_ms: times.turns_ms.clone(),
             cpu_ms: times.cpu.as_secs_f64() * 1e3 / times.turns_ms.len() as f64,
+            p99_ms: times.p99_ms(),
+            peak_memory_bytes: side.peak_memory_bytes(),
         };
         let sides = self.sides.iter().zip(times).filter(|(_, times)| !times.turns_ms.is_empty());
         DashboardPhase { name: name.to_owned(), sides: sides.map(figures).collect() }

@@ -49,6 +49,9 @@ pub enum SideKind {
     DuckdbTables,
     /// `DataFusion` over the local files.
     Plain,
+    /// `DuckDB`'s server, on its own tables in memory. It is left out if the Python of --httpfs-python lacks duckdb,
+    /// duckdb-extension-httpfs, duckdb-extension-quack or pyarrow.
+    DuckdbServer,
 }
 
 pub(super) struct Side {
@@ -106,8 +109,12 @@ pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, 
                     }
                 }
             }
-            SideKind::Duckdb | SideKind::DuckdbTables => {
-                let peer_kind = if kind == SideKind::Duckdb { PeerKind::DuckDbS3 } else { PeerKind::DuckDbTables };
+            SideKind::Duckdb | SideKind::DuckdbTables | SideKind::DuckdbServer => {
+                let peer_kind = match kind {
+                    SideKind::Duckdb => PeerKind::DuckDbS3,
+                    SideKind::DuckdbTables => PeerKind::DuckDbTables,
+                    _ => PeerKind::DuckDbServer,
+                };
                 match Peer::start(peer_kind, "parquet", &options.peers) {
                     Ok(mut peer) if kind == SideKind::Duckdb => {
                         peer.read_from(store()).await?;
@@ -193,6 +200,15 @@ impl Side {
         }
     }
 
+    /// Returns the sum of the peak resident memory of this engine's own processes, if it has any.
+    pub(super) fn peak_memory_bytes(&self) -> Option<u64> {
+        match &self.engine {
+            Engine::Program(programs) => programs.iter().map(RunningProgram::peak_memory_bytes).sum(),
+            Engine::Peer(peer) => peer.peak_memory_bytes(),
+            Engine::Server(..) | Engine::Plain(_) => None,
+        }
+    }
+
     async fn create_tables(&mut self, lake: &Lake) -> Result<()> {
         let Some(client) = self.client() else {
             self.register("tenants", lake, vec![TENANTS_FILE.to_owned()]).await?;
@@ -235,7 +251,7 @@ impl Side {
     /// itself.
     pub(super) async fn follow(&mut self, lake: &Lake, appended: &Path) -> Result<()> {
         match &mut self.engine {
-            Engine::Peer(peer) if peer.kind == PeerKind::DuckDbTables => peer.insert("events", appended),
+            Engine::Peer(peer) if peer.kind != PeerKind::DuckDbS3 => peer.insert("events", appended),
             _ => self.register("events", lake, lake.keys().collect()).await,
         }
     }

@@ -15,7 +15,6 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use super::compare::difference;
 use super::*;
 use crate::query_result::QueryResult;
-use crate::report::Report;
 
 fn events(lake: &Lake) -> RecordBatch {
     let read = |key| ParquetRecordBatchReaderBuilder::try_new(File::open(lake.directory().join(key)).unwrap()).unwrap().build();

@@ -30,7 +30,8 @@ pub(super) struct Cluster {
 impl Node {
     pub(super) async fn start(options: &Options, flags: &[&str]) -> Result<Self> {
         let beside = std::env::current_exe()?.with_file_name("flightcache-server");
-        let program = ServerProgram { label: String::new(), path: options.server_program.clone().unwrap_or(beside) };
+        let program =
+            ServerProgram { label: String::new(), path: options.server_program.clone().unwrap_or(beside), preload: None };
         let directory = tempfile::tempdir()?;
         let mut command = program.loopback_command(Reuse::Off)?;
         command.args(["--scratch-capacity", "1TiB", "--data-directory"]).arg(directory.path());

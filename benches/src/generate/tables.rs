@@ -1,6 +1,7 @@
 //! The tables of the generated suites. Each value is a function of its row number, so any range of a table can be
 //! generated independently.
 
+pub(super) mod functions;
 pub(super) mod sweep;
 
 use std::ops::Range;

@@ -6,6 +6,8 @@ holds the engine's version, or says why the engine could not be loaded.
 
 import json
 import os
+import secrets
+import socket
 import sys
 import threading
 import time
@@ -43,7 +45,7 @@ def read_parquet(urls: list[str]) -> str:
 
 
 class DuckDb:
-    def __init__(self, settings: dict[str, Any]) -> None:
+    def __init__(self, settings: dict[str, Any], extensions: list[str]) -> None:
         # Imported here, so that a missing package is reported to the benchmark as an error response.
         import duckdb
 
@@ -52,11 +54,11 @@ class DuckDb:
         self.has_fast_relations = not duckdb.__version__.startswith("1.")
         self.format = settings["format"]
         self.timeout_s = settings["timeout_s"]
-        self.has_own_tables = settings["engine"] == "duckdb-tables"
+        self.has_own_tables = settings["engine"] in ("duckdb-tables", "duckdb-server")
         # Extensions are loaded from installed Python wheels, so DuckDB's automatic downloads are turned off.
         config = {"autoinstall_known_extensions": False, "autoload_known_extensions": False, "temp_directory": settings["spill"]}
         self.connection = duckdb.connect(config=config)
-        for name in EXTENSIONS[self.format] if settings["engine"] == "duckdb-s3" else []:
+        for name in extensions:
             path = files(f"duckdb_extension_{name}") / "extensions" / f"v{duckdb.__version__}" / f"{name}.duckdb_extension"
             self.connection.execute(f"LOAD {literal(str(path))}")
         for name, value in CACHING.items():
@@ -69,6 +71,9 @@ class DuckDb:
         # The progress bar would go to standard output, between the responses.
         cursor.execute("SET enable_progress_bar = false")
         return cursor
+
+    def sessions(self, count: int) -> list[Any]:
+        return [self.session() for _ in range(count)]
 
     def use_endpoint(self, address: str) -> None:
         """Configures the S3 endpoint, which checks no signatures. Keys are set anyway, because the Delta extension would otherwise look for the host's
@@ -108,6 +113,36 @@ class DuckDb:
             timer.cancel()
 
 
+class DuckDbServer(DuckDb):
+    """DuckDB's server, which speaks the protocol Quack on loopback. A second DuckDB in this process is the client.
+
+    The client has its best settings. It keeps its HTTP connections, and attaches the server once for each session, because the statements of
+    one attachment wait for each other. It sends each statement whole, so the server computes all of it.
+    """
+
+    def __init__(self, settings: dict[str, Any]) -> None:
+        super().__init__(settings, ["httpfs", "quack"])
+        self.client = DuckDb(settings, ["httpfs", "quack"])
+        self.client.connection.execute("SET GLOBAL httpfs_connection_caching = true")
+        self.attached: list[tuple[Any, str]] = []
+        # The server does not accept port 0.
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.address = literal(f"quack:127.0.0.1:{free.getsockname()[1]}")
+        self.token = literal(secrets.token_hex())
+        self.connection.execute(f"CALL quack_serve({self.address}, token = {self.token})")
+
+    def sessions(self, count: int) -> list[Any]:
+        for at in range(len(self.attached), count):
+            cursor = self.client.session()
+            cursor.execute(f"ATTACH {self.address} AS server_{at} (TOKEN {self.token})")
+            self.attached.append((cursor, f"server_{at}"))
+        return self.attached[:count]
+
+    def query(self, session: Any, sql: str) -> Response:
+        cursor, server = session
+        return super().query(cursor, f"FROM {server}.query({literal(sql)})")
+
+
 class ClickHouse:
     def __init__(self, settings: dict[str, Any]) -> None:
         import chdb
@@ -119,8 +154,8 @@ class ClickHouse:
         self.connection.query("SET join_use_nulls = 1")
         self.connection.query(f"SET max_execution_time = {settings['timeout_s']}")
 
-    def session(self) -> Any:
-        return self.connection
+    def sessions(self, count: int) -> list[Any]:
+        return [self.connection] * count
 
     def register(self, name: str, urls: list[str]) -> None:
         # Put the common directory before the `{a,b}` pattern, because ClickHouse treats a pattern that begins with a brace as a relative path.
@@ -149,13 +184,15 @@ def handle(engine: Any, request: dict[str, Any]) -> list[Response]:
     time.
     """
     if "sessions" in request:
-        sessions = [engine.session() for _ in request["sessions"]]
+        sessions = engine.sessions(len(request["sessions"]))
         started = time.perf_counter()
         with ThreadPoolExecutor(max(len(sessions), 1)) as threads:
             done = list(threads.map(lambda session, texts: [query(engine, session, sql) for sql in texts], sessions, request["sessions"]))
         return [*(response for responses in done for response in responses), Response(seconds=time.perf_counter() - started)]
     if "endpoint" in request:
         engine.use_endpoint(request["endpoint"])
+    elif "threads" in request:
+        engine.connection.execute(f"SET GLOBAL threads = {request['threads']}")
     elif "insert" in request:
         engine.insert(request["insert"], request["urls"])
     else:
@@ -178,12 +215,20 @@ def respond(response: Response) -> None:
     sys.stdout.buffer.flush()
 
 
+def start(settings: dict[str, Any]) -> DuckDb | ClickHouse:
+    if settings["engine"] == "clickhouse":
+        return ClickHouse(settings)
+    if settings["engine"] == "duckdb-server":
+        return DuckDbServer(settings)
+    return DuckDb(settings, EXTENSIONS[settings["format"]] if settings["engine"] == "duckdb-s3" else [])
+
+
 def main() -> None:
     settings = json.loads(sys.argv[1])
     try:
         import pyarrow  # noqa: F401
 
-        engine = ClickHouse(settings) if settings["engine"] == "clickhouse" else DuckDb(settings)
+        engine = start(settings)
     except Exception as error:
         respond(Response(error=error))
         return

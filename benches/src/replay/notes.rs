@@ -19,6 +19,7 @@ impl Options {
                 "All sides share this machine's cores, and read the data through an S3 endpoint in this process."
             }
             Servers::Own(_) => "All sides share this machine's cores.",
+            Servers::Running(_) if !self.whole_file_nodes.is_empty() => "The servers of both caches are processes of their own.",
             Servers::Running(_) => {
                 "Flightcache's servers are processes of their own, wherever they run; everything else is in this process."
             }
@@ -56,6 +57,7 @@ impl Options {
             (SideKind::Direct, _) => "direct: DataFusion in the client, a new session for each request.".to_owned(),
             (SideKind::WholeFile, servers) => {
                 let place = match servers {
+                    _ if !self.whole_file_nodes.is_empty() => " They are processes of their own.",
                     Servers::Own(_) => "",
                     Servers::Running(_) => {
                         " They are in this process and reached over the loopback, so that no network lies between them and the \

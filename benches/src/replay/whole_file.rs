@@ -10,6 +10,7 @@ mod cache;
 mod on_disk;
 mod server;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,8 @@ use reqwest::{Client, Response};
 use url::Url;
 
 pub use self::on_disk::WholeFilesOnDisk;
-use self::server::{FETCH_HEADER, HIT_HEADER, Nodes};
+use self::server::{FETCH_HEADER, HIT_HEADER, Nodes, urls};
+pub use self::server::{NodeOptions, run_node};
 use super::side::{AskError, Clients, ObjectRead, Read, RoundRobin, Side, SideAnswer, StoreCounts};
 use crate::slow_store::SlowStore;
 
@@ -35,8 +37,10 @@ const BATCH_ROWS: usize = 8_192;
 pub struct WholeFileSide {
     /// The long-lived clients that requests share, or `None` if each request creates its own client.
     kept: Option<RoundRobin<Client>>,
-    nodes: Nodes,
-    store: Arc<SlowStore>,
+    /// The URLs of the nodes. Clients request routes from the first node.
+    urls: Arc<[String]>,
+    /// The nodes, if they run in this process.
+    own: Option<Nodes>,
 }
 
 impl WholeFileSide {
@@ -47,16 +51,32 @@ impl WholeFileSide {
         capacity: ByteSize,
         connecting: Clients,
     ) -> Result<Self, Box<dyn std::error::Error>> {
+        let nodes = Nodes::start(&store, count, capacity.as_u64()).await?;
+        let side = Self::connect(&nodes.addresses, connecting)?;
+        Ok(Self { own: Some(nodes), ..side })
+    }
+
+    /// Uses nodes that are already running. `nodes` must not be empty.
+    pub fn connect(nodes: &[SocketAddr], connecting: Clients) -> Result<Self, AskError> {
         let kept = match connecting {
             Clients::PerRequest => None,
             Clients::Kept(count) => Some(RoundRobin::new((0..count.get()).map(|_| client()).collect::<Result<_, _>>()?)),
         };
-        Ok(Self { kept, nodes: Nodes::start(&store, count, capacity.as_u64()).await?, store })
+        Ok(Self { kept, urls: urls(nodes), own: None })
+    }
+
+    /// Posts to `path` on each node, and returns the bodies of the responses.
+    async fn post_to_all(&self, path: &str) -> Result<Vec<Bytes>, AskError> {
+        let mut bodies = Vec::new();
+        for node in &*self.urls {
+            bodies.push(client()?.post(format!("{node}/{path}")).send().await?.error_for_status()?.bytes().await?);
+        }
+        Ok(bodies)
     }
 }
 
 /// Creates an HTTP client without a proxy and without root certificates. Loading the certificates takes milliseconds, and
-/// the loopback uses no TLS.
+/// the nodes use no TLS.
 fn client() -> reqwest::Result<Client> {
     Client::builder().no_proxy().tls_built_in_root_certs(false).build()
 }
@@ -72,7 +92,7 @@ impl Side for WholeFileSide {
         let client = self.kept.as_ref().map_or_else(client, |kept| Ok(kept.next().clone()))?;
         for object in &read.objects {
             let started = Instant::now();
-            let owner = get(&client, url(self.nodes.seed(), "route", &object.name)?).await?.text().await?;
+            let owner = get(&client, url(&self.urls[0], "route", &object.name)?).await?.text().await?;
             let response = get(&client, url(&owner, "objects", &object.name)?).await?;
             let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()?.parse().ok());
             let fetch = Duration::from_micros(header(FETCH_HEADER).unwrap_or_default());
@@ -87,16 +107,21 @@ impl Side for WholeFileSide {
     }
 
     async fn empty(&self, _objects: &[String]) -> Result<(), AskError> {
-        self.nodes.clear();
-        Ok(())
+        self.post_to_all("clear").await.map(drop)
     }
 
     async fn take_counts(&self) -> Result<StoreCounts, AskError> {
-        Ok(self.store.take_counts().into())
+        let mut sum = StoreCounts::default();
+        for body in self.post_to_all("take-counts").await? {
+            let (requests, bytes): (u64, u64) = serde_json::from_slice(&body).map_err(std::io::Error::from)?;
+            sum.requests += requests;
+            sum.bytes += bytes;
+        }
+        Ok(sum)
     }
 
     async fn stop(&self) {
-        self.nodes.stop();
+        self.own.iter().for_each(Nodes::stop);
     }
 }
 

@@ -40,12 +40,24 @@ pub struct DashboardSide {
     pub refreshes_ms: Vec<f64>,
     /// The mean CPU time of a refresh in milliseconds.
     pub cpu_ms: f64,
+    /// The 99th percentile of the response times of all statements, in milliseconds.
+    #[serde(default)]
+    pub p99_ms: Option<f64>,
+    /// The peak resident memory of the engine's processes since they started. It is unknown for an engine in the benchmark's
+    /// process.
+    #[serde(default)]
+    pub peak_memory_bytes: Option<u64>,
 }
 
 impl DashboardSide {
     /// Returns the median duration of a refresh in milliseconds.
     pub fn median_ms(&self) -> f64 {
         median(self.refreshes_ms.iter().copied())
+    }
+
+    /// Returns the mean duration of a refresh in milliseconds.
+    pub fn mean_ms(&self) -> f64 {
+        self.refreshes_ms.iter().sum::<f64>() / self.refreshes_ms.len() as f64
     }
 }
 
@@ -61,15 +73,19 @@ impl Dashboard {
         of_kind.map(|(_, ms)| *ms).sum()
     }
 
-    /// Returns the rows of a phase's table, each with a time for every engine: the panels, the sums by category, and whole
+    /// Returns the rows of a phase's table, each with a figure for every engine: the panels, the sums by category, and whole
     /// refreshes.
     pub fn rows(&self, phase: &DashboardPhase) -> Vec<(String, Vec<Option<f64>>)> {
         let row = |name: String, ms: &dyn Fn(&DashboardSide) -> Option<f64>| (name, phase.sides.iter().map(ms).collect());
         let panels =
             self.panels.iter().enumerate().map(|(at, panel)| row(panel.name.clone(), &|side| *side.panels_ms.get(at)?));
         let kinds = self.kinds().into_iter().map(|kind| row(format!("sum: {kind}"), &|side| self.sum_ms(side, Some(kind))));
-        let mean_ms = |side: &DashboardSide| Some(side.refreshes_ms.iter().sum::<f64>() / side.refreshes_ms.len() as f64);
-        let totals = [row("a refresh".to_owned(), &mean_ms), row("its CPU time".to_owned(), &|side| Some(side.cpu_ms))];
+        let totals = [
+            row("a refresh".to_owned(), &|side| Some(side.mean_ms())),
+            row("its CPU time".to_owned(), &|side| Some(side.cpu_ms)),
+            row("99th percentile of statements".to_owned(), &|side| side.p99_ms),
+            row("peak memory, MiB".to_owned(), &|side| Some(side.peak_memory_bytes? as f64 / f64::from(1 << 20))),
+        ];
         panels.chain(kinds).chain(totals).collect()
     }
 }

@@ -46,9 +46,32 @@ pub struct SqlQuery {
     /// Number of requests to the object store in the last round.
     #[serde(default)]
     pub last_store_requests: u64,
+    /// The measurements of `--nodes` or `--estimate-cores`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<SqlScaling>,
     /// The reason why there are no measurements: the query failed, timed out, or returned a different result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+}
+
+/// How the work of one execution of a query was spread over nodes or cores.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SqlScaling {
+    /// CPU time of each node in milliseconds. The first node received the query.
+    pub node_cpu_ms: Vec<f64>,
+    /// Estimated time on the cores of `--estimate-cores`, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub estimated_ms: Option<f64>,
+}
+
+impl SqlScaling {
+    pub(crate) fn sum_ms(&self) -> f64 {
+        self.node_cpu_ms.iter().sum()
+    }
+
+    pub(crate) fn busiest_ms(&self) -> f64 {
+        self.node_cpu_ms.iter().copied().fold(0.0, f64::max)
+    }
 }
 
 impl SqlQuery {
@@ -66,6 +89,7 @@ impl SqlQuery {
             warm_cpu_ms: sum.warm_cpu_ms + query.warm_cpu_ms,
             warm_bytes: sum.warm_bytes + query.warm_bytes,
             last_store_requests: sum.last_store_requests + query.last_store_requests,
+            scaling: None,
             failure: None,
         })
     }

@@ -22,8 +22,8 @@ pub(super) struct Throughput {
 impl Throughput {
     /// Measures the throughput of each engine that supports concurrent sessions.
     ///
-    /// Each connection runs all queries that no engine has failed, starting at a different query. For comparison, a single
-    /// connection runs the same total number of queries.
+    /// Each connection runs all queries that have one spelling and that no engine has failed, starting at a different query.
+    /// For comparison, a single connection runs the same total number of queries.
     pub(super) async fn measure(
         sides: &mut [Side],
         queries: &[Query],
@@ -33,7 +33,8 @@ impl Throughput {
         let takes_part = |at: &usize| sides[*at].takes_sessions();
         let measured: Vec<usize> = (0..sides.len()).filter(takes_part).collect();
         let is_answered = |query: usize| measured.iter().all(|&side| turns[side][query].failure.is_none());
-        let texts: Vec<&String> = (0..queries.len()).filter(|&at| is_answered(at)).map(|at| &queries[at].sql).collect();
+        let is_shared = |query: &usize| is_answered(*query) && queries[*query].duckdb_sql.is_none();
+        let texts: Vec<&String> = (0..queries.len()).filter(is_shared).map(|at| &queries[at].sql).collect();
         let session = |number: usize| {
             texts.iter().cycle().skip(number * texts.len() / connections).take(texts.len()).map(|&text| text.clone()).collect()
         };

@@ -2,7 +2,7 @@
 //!
 //! 1. The cold round. The reference engine runs first, and provides the expected results.
 //! 2. The warm-up, which is not timed. Each cache repeats the queries that loaded chunks, since a chunk is encoded on its
-//!    second use.
+//!    second use. With `--nodes`, it repeats all queries until the clusters have settled where each query runs.
 //! 3. The warm rounds. The engine that runs first rotates from round to round.
 //!
 //! All queries run before any query is repeated, because an immediate repeat would give a small cache an unrealistic hit
@@ -14,11 +14,12 @@ use datafusion::prelude::SessionContext;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::answer::QueryAnswer;
+use super::scaling::{Probe, median_run};
 use super::side::{Side, sorted_by};
 use super::suite::Query;
 use crate::cpu::until_idle;
 use crate::peer::PeerKind;
-use crate::report::{ANOTHER_RESULT, SqlQuery, SqlSide};
+use crate::report::{ANOTHER_RESULT, SqlQuery, SqlScaling, SqlSide};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -46,6 +47,8 @@ pub(super) struct Turn {
 #[derive(Clone, Debug, Default)]
 pub(super) struct QueryTurns {
     pub(super) turns: Vec<Turn>,
+    /// The probe's measurements of the warm executions.
+    probed: Vec<SqlScaling>,
     /// The error, if the query failed on this engine. A failed query is not run again.
     pub(super) failure: Option<String>,
 }
@@ -62,6 +65,10 @@ pub(super) struct Rounds<'a> {
     pub(super) measured: Vec<Vec<QueryTurns>>,
     /// Descriptions of failed queries and of differing results. If there are any, the run fails at its end.
     pub(super) differences: Vec<String>,
+    /// The probe that measures the warm rounds, with `--nodes` or `--estimate-cores`.
+    pub(super) probe: Option<Probe>,
+    /// Minimum number of times that the warm-up repeats each query.
+    pub(super) settling_runs: usize,
 }
 
 impl<'a> Rounds<'a> {
@@ -72,7 +79,7 @@ impl<'a> Rounds<'a> {
         planner: Option<SessionContext>,
     ) -> Self {
         let measured = vec![vec![QueryTurns::default(); queries.len()]; sides.len()];
-        Self { sides, queries, known, planner, measured, differences: Vec::new() }
+        Self { sides, queries, known, planner, measured, differences: Vec::new(), probe: None, settling_runs: 0 }
     }
 
     pub(super) async fn run(&mut self, warm_rounds: usize) -> Result<()> {
@@ -81,7 +88,9 @@ impl<'a> Rounds<'a> {
         for round in 0..=warm_rounds {
             if round == 1 {
                 progress.set_message("the caches encode their chunks");
-                self.warm_up().await?;
+                for _ in 0..self.settling_runs.max(1) {
+                    self.warm_up().await?;
+                }
             }
             for at in 0..self.queries.len() {
                 for turn in 0..self.sides.len() {
@@ -98,8 +107,8 @@ impl<'a> Rounds<'a> {
 
     async fn warm_up(&mut self) -> Result<()> {
         for (side, measured) in self.sides.iter_mut().zip(&self.measured).filter(|(side, _)| side.is_cache()) {
-            for (query, QueryTurns { turns, failure }) in self.queries.iter().zip(measured) {
-                if failure.is_none() && turns.iter().any(|turn| turn.store_requests > 0) {
+            for (query, QueryTurns { turns, failure, .. }) in self.queries.iter().zip(measured) {
+                if failure.is_none() && (self.settling_runs > 0 || turns.iter().any(|turn| turn.store_requests > 0)) {
                     let repeated = side.repeat(&query.sql).await;
                     repeated.map_err(|error| format!("query {}, {}, warm-up: {error}", query.number, side.name))?;
                 }
@@ -120,9 +129,14 @@ impl<'a> Rounds<'a> {
         let is_cold = measured.turns.is_empty();
         let place = format!("query {}, {}, {}", query.number, side.name, if is_cold { "cold" } else { "warm" });
         let is_reference = self.known[usize::from(side.has_deletes)].len() <= at;
+        let mut probe = self.probe.as_mut().filter(|_| !is_cold && !side.pids().is_empty());
+        if let Some(probe) = &mut probe {
+            probe.begin(side)?;
+        }
         let cpu = side.cpu();
-        let result = side.run(&query.sql).await;
+        let result = side.run(query.sql_for(side.peer())).await;
         let cpu = side.cpu().saturating_sub(cpu);
+        measured.probed.extend(probe.map(Probe::end).transpose()?);
         if side.is_program() && (is_cold || result.is_err()) {
             until_idle(|| side.cpu()).await;
         }
@@ -237,6 +251,7 @@ impl QueryTurns {
             warm_cpu_ms: median(|turn| turn.cpu.as_secs_f64() * 1e3),
             warm_bytes: median(|turn| turn.moved_bytes as f64) as u64,
             last_store_requests: self.turns.last().map_or(0, |turn| turn.store_requests),
+            scaling: median_run(&self.probed),
             failure: None,
         }
     }

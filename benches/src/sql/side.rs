@@ -23,7 +23,7 @@ use tempfile::TempDir;
 use url::Url;
 
 use super::answer::QueryAnswer;
-use super::{Options, SQL_MEMORY, connections};
+use super::{Options, SQL_MEMORY, connections, scaling};
 use crate::cpu::cpu_time;
 use crate::peer::{Peer, PeerKind, timed_out};
 use crate::place::{self, LocalServer, Reuse, SOURCE};
@@ -101,7 +101,12 @@ enum Engine {
     Here(SessionContext),
     Server,
     Python(Process),
-    Program { program: RunningProgram, timeout: Duration, served_bytes: u64 },
+    /// The first node gets all queries, because a node learns from its own earlier runs where to run a query.
+    Program {
+        nodes: Vec<RunningProgram>,
+        timeout: Duration,
+        served_bytes: u64,
+    },
     Peer(Peer),
 }
 
@@ -125,7 +130,13 @@ pub(super) async fn start(options: &Options) -> Result<Vec<Side>> {
         }
     }
     for server in &options.programs.server_program {
-        sides.push(program(options, server, distant()).await?);
+        if options.nodes.is_empty() {
+            sides.push(program(options, server, 1, distant()).await?);
+        }
+        for &count in &options.nodes {
+            let name = format!("{}, {count} {}", server.label, if count == 1 { "node" } else { "nodes" });
+            sides.push(Side { name, ..program(options, server, count.into(), distant()).await? });
+        }
     }
     if options.reuse == Reuse::On {
         for side in sides.iter_mut().filter(|side| side.is_cache()) {
@@ -269,13 +280,21 @@ async fn flight_sql(options: &Options, store: Arc<SlowStore>) -> Result<Side> {
     Ok(Side::new("Flight SQL", Engine::Server, Some(store), Some(cache)))
 }
 
-async fn program(options: &Options, server: &ServerProgram, store: Arc<SlowStore>) -> Result<Side> {
+async fn program(options: &Options, server: &ServerProgram, count: usize, store: Arc<SlowStore>) -> Result<Side> {
     let mut flags = vec![format!("--capacity={}B", options.capacity.as_u64()), format!("--freshness={}", options.freshness)];
     flags.extend(options.sql_memory.map(|bytes| format!("--sql-memory={}B", bytes.as_u64())));
+    if count > 1 {
+        // The nodes compete for this machine's cores, and a node that waits for a core must not be declared dead.
+        flags.push("--detection-bound=1m".to_owned());
+        flags.push(format!("--sql-one-node={}B", options.sql_one_node.as_u64()));
+    }
     let flags = options.programs.flags_of(&server.label, flags);
-    let program = server.start(Arc::clone(&store) as Arc<dyn ObjectStore>, options.reuse, &flags).await?;
-    create_tables(options, &program.client, &store).await?;
-    Ok(Side::new(&server.label, Engine::Program { program, timeout: options.peers.timeout, served_bytes: 0 }, Some(store), None))
+    let directory = tempfile::tempdir()?;
+    let preload = options.estimate_cores.map(|cores| scaling::affinity_library(directory.path(), cores)).transpose()?;
+    let server = ServerProgram { preload, ..server.clone() };
+    let nodes = server.start_cluster(Arc::clone(&store) as Arc<dyn ObjectStore>, options.reuse, &flags, count).await?;
+    create_tables(options, &nodes[0].client, &store).await?;
+    Ok(Side::new(&server.label, Engine::Program { nodes, timeout: options.peers.timeout, served_bytes: 0 }, Some(store), None))
 }
 
 async fn create_tables(options: &Options, client: &Client, store: &SlowStore) -> Result<()> {
@@ -376,7 +395,7 @@ impl Side {
     /// Returns the version of a server program or an external engine, and `None` for all other engines.
     pub(super) fn version(&self) -> Option<&str> {
         match &self.engine {
-            Engine::Program { program, .. } => Some(&program.version),
+            Engine::Program { nodes, .. } => Some(&nodes[0].version),
             Engine::Peer(peer) => Some(&peer.version),
             Engine::Here(_) | Engine::Server | Engine::Python(_) => None,
         }
@@ -393,8 +412,8 @@ impl Side {
                 let stream = in_python(process, &serde_json::json!({ "sql": sql }))?;
                 QueryResult::of_stream(stream, started.elapsed())
             }
-            (Engine::Program { program, timeout, .. }, _) => {
-                let running = QueryResult::of_server(&program.client, sql);
+            (Engine::Program { nodes, timeout, .. }, _) => {
+                let running = QueryResult::of_server(&nodes[0].client, sql);
                 tokio::time::timeout(*timeout, running).await.map_err(|_| timed_out(*timeout))?
             }
             (Engine::Peer(peer), _) => peer.query(sql),
@@ -414,7 +433,7 @@ impl Side {
                 let SessionResults { results, elapsed } = peer.run_sessions(sessions)?;
                 return results.into_iter().find_map(std::result::Result::err).map_or(Ok(elapsed), |error| Err(error.into()));
             }
-            Engine::Program { program, .. } => vec![program.location.clone()],
+            Engine::Program { nodes, .. } => vec![nodes[0].location.clone()],
             _ => self
                 .cache
                 .iter()
@@ -459,11 +478,20 @@ impl Side {
         servers.map(|(server, _)| server.engine().metrics().stage_tasks.get()).collect()
     }
 
+    /// Returns the process ids of a server program's nodes or of `DuckDB`, and none for all other engines.
+    pub(super) fn pids(&self) -> Vec<u32> {
+        match &self.engine {
+            Engine::Program { nodes, .. } => nodes.iter().map(RunningProgram::pid).collect(),
+            Engine::Peer(peer) if peer.kind != PeerKind::ClickHouse => vec![peer.pid()],
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the CPU time used so far by the benchmark process, plus that of the engine's process if it runs separately.
     pub(super) fn cpu(&self) -> Duration {
         let elsewhere = match &self.engine {
             Engine::Python(process) => process.cpu(),
-            Engine::Program { program, .. } => program.cpu(),
+            Engine::Program { nodes, .. } => nodes.iter().map(RunningProgram::cpu).sum(),
             Engine::Peer(peer) => peer.cpu(),
             Engine::Here(_) | Engine::Server => Duration::ZERO,
         };
@@ -476,7 +504,7 @@ impl Side {
     /// Returns `None` if the engine cannot be priced: it reads no object store, or its cache shares this process's memory.
     pub(super) fn priced_memory_bytes(&self) -> Option<u64> {
         match &self.engine {
-            Engine::Program { program, .. } => program.peak_memory_bytes(),
+            Engine::Program { nodes, .. } => nodes.iter().map(RunningProgram::peak_memory_bytes).sum(),
             Engine::Peer(peer) if self.store.is_some() => peer.peak_memory_bytes(),
             Engine::Here(_) if self.store.is_some() && self.cache.is_none() => Some(0),
             _ => None,
@@ -489,8 +517,11 @@ impl Side {
         if let Some(cache) = &mut self.cache {
             bytes = cache.take_served();
         }
-        if let Engine::Program { program, served_bytes, .. } = &mut self.engine {
-            let served = program.client.stats().await?.served_bytes;
+        if let Engine::Program { nodes, served_bytes, .. } = &mut self.engine {
+            let mut served = 0_u64;
+            for node in nodes {
+                served += node.client.stats().await?.served_bytes;
+            }
             bytes = served.saturating_sub(std::mem::replace(served_bytes, served));
         }
         Ok((bytes, requests))

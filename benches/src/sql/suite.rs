@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use datafusion::sql::parser::DFParser;
 
 use super::script::{self, Statement};
+use crate::peer::PeerKind;
 
 /// A suite of benchmark queries, and the tables that they read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -20,6 +21,8 @@ pub enum Suite {
     H2o,
     /// Statements of many kinds, generated at random from --seed, over the tables of `generate --suite sweep`.
     Sweep,
+    /// A call of each scalar function and cast, with constants from --seed, over the tables of `generate --suite functions`.
+    Functions,
 }
 
 /// The queries of one run.
@@ -36,7 +39,9 @@ pub(super) struct Query {
     /// The query's position in its suite, counted from 1.
     pub(super) number: usize,
     pub(super) sql: String,
-    /// The query's category in the generated `sweep` suite. `None` in other suites.
+    /// The statement that `DuckDB` runs instead, if it lacks a function of `sql` or gives it another meaning.
+    pub(super) duckdb_sql: Option<String>,
+    /// The query's category in a generated suite. `None` in other suites.
     pub(super) kind: Option<String>,
 }
 
@@ -47,6 +52,7 @@ impl Suite {
             Self::Clickbench => &["hits"],
             Self::Events => &["days", "pages", "views", "visitors"],
             Self::H2o => &["facts", "large", "measures", "medium", "small"],
+            Self::Functions => &["few_values", "many_values"],
             Self::Sweep => &[
                 "customers",
                 "invoices",
@@ -73,13 +79,14 @@ impl Suite {
             (None, Self::Tpch) => ("TPC-H".to_owned(), script::statements(include_str!("tpch.sql"))?),
             (None, Self::Events) => ("Events".to_owned(), script::statements(include_str!("events.sql"))?),
             (None, Self::H2o) => ("Group-by and join tasks".to_owned(), script::statements(include_str!("h2o.sql"))?),
-            (None, Self::Sweep) => return Err("the sweep has no fixed statements".to_owned()),
+            (None, Self::Sweep | Self::Functions) => return Err("the sweep has no fixed statements".to_owned()),
             (None, Self::Clickbench) => (
                 "Web analytics (Flightcache's own queries, not ClickBench's)".to_owned(),
                 script::statements(include_str!("web_analytics.sql"))?,
             ),
         };
-        let all = (1..).zip(statements).map(|(number, Statement { sql, .. })| Query { number, sql, kind: None });
+        let all =
+            (1..).zip(statements).map(|(number, Statement { sql, .. })| Query { number, sql, duckdb_sql: None, kind: None });
         QuerySet { name, queries: all.collect() }.only(numbers)
     }
 }
@@ -111,6 +118,12 @@ fn read(path: &Path) -> Result<Vec<Statement>, String> {
 }
 
 impl Query {
+    /// Returns the query's text for an external engine, or for Flightcache and `DataFusion` if `peer` is `None`.
+    pub(super) fn sql_for(&self, peer: Option<PeerKind>) -> &str {
+        let is_duckdb = peer.is_some_and(|kind| kind != PeerKind::ClickHouse);
+        self.duckdb_sql.as_ref().filter(|_| is_duckdb).unwrap_or(&self.sql)
+    }
+
     /// Returns the query's text without its final `LIMIT` clause, or `None` if it has none.
     pub(super) fn unlimited(&self) -> Option<String> {
         let lower = self.sql.to_ascii_lowercase();

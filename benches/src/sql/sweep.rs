@@ -3,6 +3,7 @@
 //! The alternatives of each placeholder are drawn without replacement. So every seed uses every function, and has about the
 //! same mix of sizes and types. The seed decides how they are combined.
 
+mod functions;
 pub(super) mod ranking;
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::suite::{Query, QuerySet};
+use super::suite::{Query, QuerySet, Suite};
 use super::{Options, side};
 
 /// The kinds of statement and the lists of alternatives. The file's header describes its syntax.
@@ -25,10 +26,14 @@ type Lists = HashMap<String, Vec<String>>;
 
 /// Returns the statements that `options` select, for the size of the tables in `options.data`.
 pub(super) async fn queries(options: &Options) -> Result<QuerySet, Box<dyn std::error::Error>> {
-    let planner = side::planner(options, crate::place::open(&options.data)?).await?;
-    let rows = planner.table("sales").await?.count().await?;
     let seed = options.seed.unwrap_or(DEFAULT_SEED);
-    let all = QuerySet { name: format!("Sweep with seed {seed}"), queries: generate(seed, rows)? };
+    let all = if options.suite == Suite::Functions {
+        QuerySet { name: format!("Functions with seed {seed}"), queries: functions::generate(seed)? }
+    } else {
+        let planner = side::planner(options, crate::place::open(&options.data)?).await?;
+        let rows = planner.table("sales").await?.count().await?;
+        QuerySet { name: format!("Sweep with seed {seed}"), queries: generate(seed, rows)? }
+    };
     Ok(select(all, &options.kinds, &options.queries)?)
 }
 
@@ -77,7 +82,7 @@ fn generate(seed: u64, rows: usize) -> Result<Vec<Query>, String> {
         let mut sampler = Sampler { lists: &lists, unused: Lists::new(), random: StdRng::seed_from_u64(seeds.random()) };
         for _ in 0..count {
             let sql = sampler.expand(&kind, &mut HashMap::new())?;
-            queries.push(Query { number: queries.len() + 1, sql, kind: Some(kind.clone()) });
+            queries.push(Query { number: queries.len() + 1, sql, duckdb_sql: None, kind: Some(kind.clone()) });
         }
     }
     Ok(queries)
@@ -99,6 +104,13 @@ impl Sampler<'_> {
             return Ok(text.clone());
         }
         let template = self.draw(name).ok_or_else(|| format!("the sweep has no list {name}"))?;
+        let text = self.fill(&template, bound)?;
+        bound.insert(name.to_owned(), text.clone());
+        Ok(text)
+    }
+
+    /// Replaces each placeholder in `template` with its text.
+    fn fill(&mut self, template: &str, bound: &mut HashMap<String, String>) -> Result<String, String> {
         let mut text = String::new();
         // Literal text and the names of placeholders alternate between the braces.
         for (part, is_name) in template.split(['{', '}']).zip([false, true].into_iter().cycle()) {
@@ -108,7 +120,6 @@ impl Sampler<'_> {
                 text.push_str(part);
             }
         }
-        bound.insert(name.to_owned(), text.clone());
         Ok(text)
     }
 

@@ -80,7 +80,7 @@ fn a_bad_query_file_is_named_with_its_fault() {
 
 #[test]
 fn the_last_limit_is_the_querys_own() {
-    let unlimited = |sql: &str| Query { number: 1, sql: sql.to_owned(), kind: None }.unlimited();
+    let unlimited = |sql: &str| Query { number: 1, sql: sql.to_owned(), duckdb_sql: None, kind: None }.unlimited();
     assert_eq!(unlimited("select a from t order by a\nlimit 10"), Some("select a from t order by a".to_owned()));
     assert_eq!(unlimited("SELECT a FROM t LIMIT 10 OFFSET 5"), Some("SELECT a FROM t".to_owned()));
     assert_eq!(unlimited("select * from (select a from t limit 10)"), None);
@@ -153,6 +153,8 @@ async fn every_side_answers_and_leaves_its_figures() {
         reference: QueryPath::Plain,
         programs: ProgramOptions::default(),
         reuse: Reuse::Off,
+        nodes: Vec::new(),
+        estimate_cores: None,
         peers: PeerOptions { python: None, httpfs_python: None, timeout: Duration::from_mins(1) },
         servers: 2,
         capacity: ByteSize::mib(64),

@@ -20,12 +20,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use bytes::{BufMut as _, Bytes};
-use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, FIELD_CHUNKS, MAX_SET_HEADER};
+use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, FIELD_CHUNKS, LIST_CHUNKS, MAX_SET_HEADER};
 use flightcache_proto::action::{NodeScanStats, StoreReads};
 use flightcache_proto::cause::{CAUSE_METADATA, Cause, CausedError};
 use flightcache_proto::chunks::ChunkSetPart;
 use flightcache_proto::relay::{NOTE_HEADER, Note};
-use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, PEER_HEADER, PeerRequestKind};
+use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, PEER_HEADER, PLANNED_BYTES_HEADER, PeerRequestKind};
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
 use flightcache_proto::{Error, ErrorKind, Result, ScanStats};
 use http::header::{CONTENT_TYPE, TE};
@@ -96,6 +96,8 @@ struct MessageStream {
     lane: Option<LaneGuard>,
     /// Number of other responses that the server is sending, if the server reports it.
     beside: Option<u64>,
+    /// Estimated bytes of the response, if the server reports them.
+    planned_bytes: Option<u64>,
     /// Receives the server's report of how much it would have read from the object store without a cache. See
     /// [`CallContext::demand`].
     demand: Option<Arc<Mutex<StoreReads>>>,
@@ -163,7 +165,7 @@ pub(crate) async fn get(
 ) -> Result<AnswerStream> {
     let lane = connection.take_lane();
     let mut answer = get_with(lane.channel().within(context), ticket, epoch, transfer, connection.memory.clone()).await?;
-    answer.messages.lane = Some(lane);
+    answer.messages.lane = Some(lane.carrying(answer.messages.planned_bytes.unwrap_or(0)));
     if let Some(beside) = answer.messages.beside {
         connection.report_load(beside);
     }
@@ -186,6 +188,7 @@ where
     let takes_chunks = cfg!(feature = "encoded") && transfer == Transfer::Chunks;
     if takes_chunks {
         request.headers_mut().insert(ACCEPT_HEADER, HeaderValue::from_static(CHUNKS));
+        request.headers_mut().append(ACCEPT_HEADER, HeaderValue::from_static(LIST_CHUNKS));
         request.headers_mut().append(ACCEPT_HEADER, HeaderValue::from_static(FIELD_CHUNKS));
         if let Some(memory) = &memory {
             request.headers_mut().insert(MAX_SET_HEADER, HeaderValue::from(memory.max_set_bytes()));
@@ -206,6 +209,7 @@ pub(crate) async fn pull(
 ) -> Result<PeerChunkStream> {
     let mut request = request(DO_GET_PATH, of_ticket(ticket)?);
     request.headers_mut().insert(ACCEPT_HEADER, HeaderValue::from_static(CHUNKS));
+    request.headers_mut().append(ACCEPT_HEADER, HeaderValue::from_static(LIST_CHUNKS));
     request.headers_mut().insert(PEER_HEADER, HeaderValue::from_static(kind.as_str()));
     let lane = connection.take_lane();
     let mut answer = call(lane.channel().within(context), request).await?;
@@ -236,6 +240,7 @@ where
         }
         _ => {}
     }
+    let number = |name: &str| head.headers.get(name)?.to_str().ok()?.parse().ok();
     let messages = MessageStream {
         body: Some(body),
         assembler: Assembler::new(MAX_MESSAGE_BYTES),
@@ -243,7 +248,8 @@ where
         lane: None,
         cause: None,
         demand: None,
-        beside: head.headers.get(ANSWERS_HEADER).and_then(|answers| answers.to_str().ok()?.parse().ok()),
+        beside: number(ANSWERS_HEADER),
+        planned_bytes: number(PLANNED_BYTES_HEADER),
     };
     Ok(AnswerStream {
         messages,

@@ -11,8 +11,9 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_size::{compact, copied_bytes};
 
 use crate::assembly::Assembly;
-use crate::decoder::DecodedValues;
+use crate::decoder::{DecodedValues, MAX_ROWS};
 use crate::encoded::Comparison;
+use crate::nested::{has_items, most_values};
 use crate::parquet::{ParquetChunk, ParquetReader};
 use crate::piece::Piece;
 use crate::rows::Rows;
@@ -89,11 +90,7 @@ impl PieceList {
 
     /// Returns the size in bytes that the pieces have as Arrow arrays.
     fn plain_bytes(&self) -> usize {
-        let plain = |piece: &Piece| match piece {
-            Piece::Encoded(encoded) => encoded.plain_bytes(),
-            Piece::Arrow(_) => piece.weight_bytes(),
-        };
-        self.pieces.iter().map(plain).sum()
+        self.pieces.iter().map(Piece::plain_bytes).sum()
     }
 
     /// Returns the bytes of memory that the pieces occupy.
@@ -231,14 +228,14 @@ impl Chunk {
     pub fn into_own_memory(self) -> Result<Self> {
         match self {
             Self::Parquet(chunk) => Ok(Self::Parquet(chunk.into_own_memory())),
-            Self::Pieces(pieces) => {
-                let own = |piece: &Piece| match piece {
-                    Piece::Encoded(encoded) => encoded.to_own_memory().map(Piece::Encoded),
-                    Piece::Arrow(array) => Ok(Piece::Arrow(compact(Arc::clone(array)))),
-                };
-                Ok(Self::Pieces(pieces.pieces.iter().map(own).collect::<Result<Vec<_>>>()?.into_iter().collect()))
-            }
+            Self::Pieces(pieces) => pieces.pieces.iter().map(Piece::to_own_memory).collect::<Result<_>>().map(Self::Pieces),
         }
+    }
+
+    /// Returns whether [`Piece::is_encoded_list`] is true for any piece.
+    #[doc(hidden)]
+    pub fn has_encoded_lists(&self) -> bool {
+        matches!(self, Self::Pieces(pieces) if pieces.pieces.iter().any(Piece::is_encoded_list))
     }
 
     /// Returns whether the chunk is dictionary-encoded. A caller that only inspects its strings should then read them as a
@@ -331,7 +328,8 @@ impl Encoding {
 
     fn push(&mut self, array: ArrayRef) {
         let bytes = copied_bytes(&array);
-        if bytes > MAX_PIECE_BYTES && array.len() > MIN_PIECE_ROWS {
+        let has_too_many_items = has_items(array.data_type()) && most_values(&array) > MAX_ROWS;
+        if (bytes > MAX_PIECE_BYTES || has_too_many_items) && array.len() > MIN_PIECE_ROWS {
             let half = array.len() / 2;
             self.push(array.slice(0, half));
             return self.push(array.slice(half, array.len() - half));

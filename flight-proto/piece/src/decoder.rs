@@ -34,9 +34,9 @@ use crate::error::failed;
 use crate::rows::Rows;
 use crate::session::SESSION;
 
-/// Maximum number of rows that our kernels read, so that positions fit in 32 bits. Vortex decodes longer arrays, but the cache
-/// never creates such arrays.
-const MAX_ROWS: usize = 1 << 20;
+/// Maximum number of rows that our kernels read, so that positions fit in 32 bits. Vortex decodes longer arrays, which the
+/// cache creates only for the items of very long lists.
+pub(crate) const MAX_ROWS: usize = 2 << 20;
 /// A read counts as sparse if it selects fewer than `1 / SPARSE_SHARE` of the rows. For sparse reads of FSST-compressed
 /// strings, this crate's decoder is used instead of the Vortex library's, even if its output needs a cast.
 const SPARSE_SHARE: usize = 4;

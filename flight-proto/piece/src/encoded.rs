@@ -1,26 +1,31 @@
 //! Arrays in Vortex's encodings: bit-packing, frame of reference, dictionaries, run ends, ALP, FSST.
 //!
-//! An encoded array consists of one buffer, whose bytes are the same in memory, on disk and on the wire, and a Vortex array that
-//! reads this buffer in place.
+//! A flat array consists of one buffer, whose bytes are the same in memory, on disk and on the wire, and a Vortex array that
+//! reads this buffer in place. Lists and maps consist of several flat arrays (`nested.rs`).
 
 mod compress;
+mod noise;
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, UInt32Array};
+use arrow::array::{Array as _, ArrayRef, UInt16Array, UInt32Array};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::datatypes::{DataType, Field};
 use flightcache_proto::Result;
 use flightcache_size::copied_bytes;
-use vortex_array::arrays::Dict;
+use vortex_array::IntoArray as _;
+use vortex_array::arrays::{Dict, DictArray};
 use vortex_array::serde::SerializedArray;
 use vortex_arrow::ArrowSessionExt as _;
 use vortex_buffer::{Alignment, ByteBuffer, ByteBufferMut};
 
-use self::compress::compress;
-use crate::decoder::Decoder;
+use self::compress::{compress, serialize};
+use self::noise::is_noise;
+use crate::assembly::Assembly;
+use crate::decoder::{DecodedValues, Decoder};
 use crate::error::failed;
+use crate::nested::{Nested, has_items};
 use crate::rows::Rows;
 use crate::session::{READ_CONTEXT, SESSION};
 
@@ -62,14 +67,29 @@ pub enum Comparison {
 /// Rows of one column in a compressed encoding, which can be read and filtered in place.
 #[derive(Clone)]
 pub struct EncodedArray {
-    decoder: Arc<Decoder>,
-    bytes: ByteBuffer,
+    body: Body,
     plain_bytes: usize,
+}
+
+#[derive(Clone)]
+enum Body {
+    /// A decoder, and the buffer that it reads.
+    Flat(Arc<Decoder>, ByteBuffer),
+    Nested(Arc<Nested>),
 }
 
 impl std::fmt::Debug for EncodedArray {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} rows in {} bytes as {}", self.rows(), self.bytes.len(), self.decoder)
+        match &self.body {
+            Body::Flat(decoder, bytes) => write!(f, "{} rows in {} bytes as {decoder}", self.rows(), bytes.len()),
+            Body::Nested(nested) => nested.fmt(f),
+        }
+    }
+}
+
+impl From<Nested> for EncodedArray {
+    fn from(nested: Nested) -> Self {
+        Self { plain_bytes: nested.plain_bytes(), body: Body::Nested(Arc::new(nested)) }
     }
 }
 
@@ -79,63 +99,100 @@ impl EncodedArray {
     /// This function is CPU-bound, and encodes about 0.5 GB/s.
     pub fn encode(array: &ArrayRef) -> Option<Self> {
         let plain_bytes = copied_bytes(array);
-        if !is_encodable(array.data_type()) || plain_bytes < MIN_BYTES {
+        let is_list = has_items(array.data_type());
+        if !(is_list || is_encodable(array.data_type())) || plain_bytes < MIN_BYTES {
             return None;
+        }
+        let max_bytes = plain_bytes - plain_bytes / MIN_SAVED_SHARE - OVERHEAD_BYTES;
+        if is_list {
+            // The Parquet reader accepts lists that Arrow's checks refuse, such as maps with NULL keys. Those stay as they are.
+            let is_readable = |lists: &Self| lists.read(0..array.len(), None, array.data_type()).is_ok();
+            return Nested::encode(array).map(Self::from).filter(|lists| lists.weight_bytes() < max_bytes && is_readable(lists));
         }
         // Floats seldom compress, and an attempt is costly because it hashes every value. So compress a sample first, and give
         // up if the sample does not shrink enough.
         if let Some(rows) = SAMPLE_ROWS.into_iter().find(|rows| array.data_type().is_floating() && array.len() >= 4 * rows) {
             let sample = array.slice(array.len() / 2, rows);
+            if is_noise(&sample) {
+                return None;
+            }
             let bytes = copied_bytes(&sample);
             compress(&sample, bytes - bytes / (2 * MIN_SAVED_SHARE))?;
         }
-        let (parts, len) = compress(array, plain_bytes - plain_bytes / MIN_SAVED_SHARE - OVERHEAD_BYTES)?;
-        let mut bytes = ByteBufferMut::with_capacity_aligned(len, Alignment::new(ALIGNMENT));
-        for part in &parts {
-            bytes.extend_from_slice(part);
-        }
-        Self::open(bytes.freeze(), array.len(), array.data_type(), plain_bytes).ok()
+        Self::open(joined(&compress(array, max_bytes)?), array.len(), array.data_type(), plain_bytes).ok()
+    }
+
+    /// Creates an array from codes and an encoded dictionary. The codes are not compressed.
+    pub(crate) fn of_codes(codes: UInt16Array, values: &Decoder, plain_bytes: usize) -> Result<Self> {
+        let codes = SESSION.arrow().from_arrow_array(Arc::new(codes) as ArrayRef, true).map_err(|e| failed(&e))?;
+        let array = DictArray::try_new(codes, values.array.clone()).map_err(|e| failed(&e))?.into_array();
+        let parts = serialize(&array).ok_or_else(|| failed(&"a dictionary cannot be serialized"))?;
+        Self::open(joined(&parts), array.len(), &values.data_type, plain_bytes)
     }
 
     /// Opens bytes that [`EncodedArray::bytes`] returned for an array of `rows` rows, which take `plain_bytes` as Arrow.
     ///
     /// The bytes must be exactly those that were written. A caller that receives them from outside the process must verify them.
     pub fn from_bytes(bytes: Buffer, rows: usize, data_type: &DataType, plain_bytes: usize) -> Result<Self> {
+        if data_type.is_nested() {
+            return Nested::from_bytes(&bytes, rows, data_type).map(Self::from);
+        }
         let bytes = ByteBuffer::from_arrow_buffer(bytes, Alignment::none()).aligned(Alignment::new(ALIGNMENT));
         Self::open(bytes, rows, data_type, plain_bytes)
     }
 
     /// Returns a copy of the array in a buffer of its own.
     pub(crate) fn to_own_memory(&self) -> Result<Self> {
-        let mut bytes = ByteBufferMut::with_capacity_aligned(self.bytes.len(), Alignment::new(ALIGNMENT));
-        bytes.extend_from_slice(&self.bytes);
-        Self::open(bytes.freeze(), self.rows(), &self.decoder.data_type, self.plain_bytes)
+        match &self.body {
+            Body::Flat(decoder, bytes) => {
+                Self::open(joined(std::slice::from_ref(bytes)), self.rows(), &decoder.data_type, self.plain_bytes)
+            }
+            Body::Nested(nested) => nested.to_own_memory().map(Self::from),
+        }
     }
 
     fn open(bytes: ByteBuffer, rows: usize, data_type: &DataType, plain_bytes: usize) -> Result<Self> {
         let dtype = SESSION.arrow().from_arrow_field(&Field::new("", data_type.clone(), true)).map_err(|e| failed(&e))?;
         let array = SerializedArray::try_from(bytes.clone()).map_err(|e| failed(&e))?;
         let array = array.decode(&dtype, rows, &READ_CONTEXT, &SESSION).map_err(|e| failed(&e))?;
-        Ok(Self { decoder: Arc::new(Decoder::new(array, data_type)), bytes, plain_bytes })
+        Ok(Self { body: Body::Flat(Arc::new(Decoder::new(array, data_type)), bytes), plain_bytes })
     }
 
-    pub(crate) fn decoder(&self) -> &Decoder {
-        &self.decoder
+    pub(crate) fn decoder(&self) -> Option<&Decoder> {
+        if let Body::Flat(decoder, _) = &self.body { Some(decoder) } else { None }
     }
 
-    /// Returns the encoded bytes, without copying them.
+    pub(crate) fn nested(&self) -> Option<&Nested> {
+        if let Body::Nested(nested) = &self.body { Some(nested) } else { None }
+    }
+
+    /// Returns the encoded bytes. Those of a flat array are not copied. The result is empty for lists whose items Arrow IPC
+    /// cannot write.
     pub fn bytes(&self) -> Buffer {
-        self.bytes.clone().into_arrow_buffer()
+        self.try_bytes().unwrap_or_default()
+    }
+
+    pub(crate) fn try_bytes(&self) -> Result<Buffer> {
+        match &self.body {
+            Body::Flat(_, bytes) => Ok(bytes.clone().into_arrow_buffer()),
+            Body::Nested(nested) => nested.to_bytes(),
+        }
     }
 
     /// Returns the number of rows.
     pub fn rows(&self) -> usize {
-        self.decoder.rows()
+        match &self.body {
+            Body::Flat(decoder, _) => decoder.rows(),
+            Body::Nested(nested) => nested.rows,
+        }
     }
 
     /// Returns the bytes of memory that the array occupies.
     pub fn weight_bytes(&self) -> usize {
-        self.bytes.len() + self.decoder.weight_bytes() + OVERHEAD_BYTES
+        match &self.body {
+            Body::Flat(decoder, bytes) => bytes.len() + decoder.weight_bytes() + OVERHEAD_BYTES,
+            Body::Nested(nested) => nested.weight_bytes(),
+        }
     }
 
     /// Returns the approximate size in bytes that the rows have as Arrow.
@@ -145,18 +202,40 @@ impl EncodedArray {
 
     /// Returns whether the array is dictionary-encoded, and can therefore be read as a dictionary.
     pub fn is_dictionary(&self) -> bool {
-        self.decoder.array.is::<Dict>()
+        self.decoder().is_some_and(|decoder| decoder.array.is::<Dict>())
     }
 
     /// Returns the rows in `rows` for which `mask` is true, as an array. The first bit of `mask` stands for `rows.start`.
     pub fn read(&self, rows: Range<usize>, mask: Option<&BooleanBuffer>, data_type: &DataType) -> Result<ArrayRef> {
-        self.decoder.read(&Rows::new(rows, mask), data_type)
+        self.decode(&Rows::new(rows, mask), data_type)
     }
 
     /// Returns the rows at the given positions, which may be in any order and may repeat.
     pub fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
-        self.decoder.read(&Rows::Listed(rows.values().to_vec()), data_type)
+        self.decode(&Rows::Listed(rows.values().to_vec()), data_type)
     }
+
+    fn decode(&self, rows: &Rows, data_type: &DataType) -> Result<ArrayRef> {
+        let mut assembly = Assembly::new(data_type, rows.len());
+        self.append(rows, &mut DecodedValues::default(), &mut assembly)?;
+        assembly.finish()
+    }
+
+    pub(crate) fn append(&self, rows: &Rows, decoded: &mut DecodedValues, assembly: &mut Assembly<'_>) -> Result<()> {
+        match &self.body {
+            Body::Flat(decoder, _) => decoder.append(rows, decoded, assembly),
+            Body::Nested(nested) => assembly.push(nested.read(rows, decoded, assembly.data_type())?),
+        }
+    }
+}
+
+/// Copies buffers into one aligned buffer.
+fn joined(parts: &[ByteBuffer]) -> ByteBuffer {
+    let mut bytes = ByteBufferMut::with_capacity_aligned(parts.iter().map(ByteBuffer::len).sum(), Alignment::new(ALIGNMENT));
+    for part in parts {
+        bytes.extend_from_slice(part);
+    }
+    bytes.freeze()
 }
 
 /// Returns whether values of this type survive encoding and decoding unchanged. A test checks the round trip of each listed type.

@@ -22,7 +22,7 @@ use arrow::datatypes::DataType;
 use flightcache_proto::Result;
 
 use self::keys::{KeyTest, narrow_by_pairs};
-use self::like::Pattern;
+pub use self::like::LikePattern;
 use self::list::{MAX_COMPARED_VALUES, SortedList};
 use self::values::{Test, by_rows};
 use crate::assembly::{Assembly, bytes_type, text_parts};
@@ -213,7 +213,7 @@ impl PieceList {
 
     fn rows_like(&self, comparison: Comparison, value: &ArrayRef, within: Option<&BooleanBuffer>) -> Result<BooleanBuffer> {
         let text = value.data_type().is_string().then(|| cast(value, &DataType::Utf8)).transpose().map_err(|e| failed(&e))?;
-        let pattern = text.as_ref().and_then(|text| Pattern::parse(text.as_string::<i32>().value(0)));
+        let pattern = text.as_ref().and_then(|text| LikePattern::parse(text.as_string::<i32>().value(0), false));
         let mut test = |array: &ArrayRef| match pattern.as_ref().and_then(|pattern| pattern.matching(array)) {
             Some(found) => Ok(without_nulls(found, comparison == Comparison::NotLike, array)),
             None => compare(array, comparison, &Scalar::new(value)),

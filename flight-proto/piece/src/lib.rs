@@ -11,7 +11,7 @@
 //! rows without being decoded first.
 //!
 //! Reading order: [`Selection`] (which rows), [`Chunk`], [`ParquetChunk`], [`EncodedArray`], `decoder.rs` (kernels for the encodings),
-//! `filter.rs`, [`PieceReader`] and [`Form`] (what aggregation computes on).
+//! `filter.rs`, [`PieceReader`] and [`Form`] (what aggregation computes on), `nested.rs` (lists and maps).
 
 // This crate needs `#[inline(always)]`. The function `vectorized` compiles hot loops a second time with AVX2 enabled, which
 // works only for code that is inlined into it.
@@ -32,6 +32,7 @@ mod key_set;
 mod keys;
 mod lane;
 mod leaves;
+mod nested;
 mod offsets;
 mod parquet;
 mod piece;
@@ -44,6 +45,8 @@ mod wire;
 pub use bits::expand_mask;
 pub use chunk::{Chunk, ColumnReader, Encoding, PIECE_ROWS, PieceList};
 pub use encoded::{Comparison, EncodedArray};
+#[doc(hidden)]
+pub use filter::LikePattern;
 pub use flightcache_proto::ByteSegments;
 pub use flightcache_size::{compact, copied_bytes, copied_bytes_with, copy, held_bytes};
 pub use float::canonical_float;
@@ -53,6 +56,7 @@ pub use instructions::{instruction_set, use_baseline_instructions, vectorized};
 pub use key_set::{KeySet, KeySetBuilder};
 pub use keys::is_integer_like;
 pub use leaves::{children, field_type, field_values, leaf_types, map_children, map_leaves};
+pub use nested::ListCall;
 pub use offsets::Offsets;
 pub use parquet::ParquetChunk;
 pub use piece::Piece;

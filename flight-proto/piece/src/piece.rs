@@ -1,10 +1,12 @@
 //! Defines a piece: a range of consecutive rows of a column chunk that is encoded on its own.
 
 use arrow::array::{Array as _, ArrayRef};
+use flightcache_proto::Result;
 use flightcache_size::{compact, held_bytes};
 
 use crate::decoder::{Decoder, ParsedEncoding};
 use crate::encoded::EncodedArray;
+use crate::nested::Nested;
 
 /// Consecutive rows of a column chunk.
 #[derive(Clone, Debug)]
@@ -37,8 +39,24 @@ impl Piece {
         }
     }
 
+    /// Returns the size in bytes that the rows have as Arrow.
+    pub(crate) fn plain_bytes(&self) -> usize {
+        if let Self::Encoded(encoded) = self { encoded.plain_bytes() } else { self.weight_bytes() }
+    }
+
+    pub(crate) fn to_own_memory(&self) -> Result<Self> {
+        match self {
+            Self::Encoded(encoded) => encoded.to_own_memory().map(Self::Encoded),
+            Self::Arrow(array) => Ok(Self::Arrow(compact(ArrayRef::clone(array)))),
+        }
+    }
+
+    pub(crate) fn nested(&self) -> Option<&Nested> {
+        if let Self::Encoded(encoded) = self { encoded.nested() } else { None }
+    }
+
     pub(crate) fn decoder(&self) -> Option<&Decoder> {
-        if let Self::Encoded(encoded) = self { Some(encoded.decoder()) } else { None }
+        if let Self::Encoded(encoded) = self { encoded.decoder() } else { None }
     }
 
     pub(crate) fn layout(&self) -> Option<&ParsedEncoding> {

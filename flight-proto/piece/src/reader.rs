@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use arrow::array::{Array as _, ArrayRef, BooleanArray, UInt32Array};
-use arrow::buffer::BooleanBuffer;
+use arrow::buffer::{BooleanBuffer, OffsetBuffer};
 use arrow::compute::{cast, filter, take};
 use arrow::datatypes::DataType;
 use flightcache_proto::Result;
@@ -14,6 +14,7 @@ use crate::decoder::{DecodedValues, ParsedEncoding};
 use crate::error::failed;
 use crate::form::{Form, Integers};
 use crate::keys::is_integer_like;
+use crate::nested::Nested;
 use crate::piece::Piece;
 use crate::rows::Rows;
 
@@ -31,12 +32,14 @@ pub struct PieceReader {
     piece: Piece,
     data_type: DataType,
     decoded: DecodedValues,
+    /// The reader of the items of encoded lists, which is created on first use.
+    items: Option<Box<Self>>,
 }
 
 impl PieceReader {
     /// Creates a reader of a piece whose type is `data_type`.
     pub fn new(piece: &Piece, data_type: &DataType) -> Self {
-        Self { piece: piece.clone(), data_type: data_type.clone(), decoded: DecodedValues::default() }
+        Self { piece: piece.clone(), data_type: data_type.clone(), decoded: DecodedValues::default(), items: None }
     }
 
     /// Returns the selected rows as an array.
@@ -61,10 +64,28 @@ impl PieceReader {
     /// Returns the selected rows in the representation that is cheapest to compute on, such as a constant, runs or a
     /// dictionary. Arrays in the result may share the piece's memory.
     pub fn form(&mut self, rows: Range<usize>, mask: Option<&BooleanBuffer>) -> Result<Form> {
-        let rows = self.checked(rows, mask)?;
-        match self.encoded_form(&rows)? {
+        self.form_of(&self.checked(rows, mask)?)
+    }
+
+    /// Returns the offsets of the selected lists, and their items as [`PieceReader::form`] would. Returns `None` unless the piece
+    /// holds encoded lists. A NULL list that was read from Parquet has no items.
+    #[doc(hidden)]
+    pub fn read_items(
+        &mut self,
+        rows: Range<usize>,
+        mask: Option<&BooleanBuffer>,
+        item_type: &DataType,
+    ) -> Result<Option<(OffsetBuffer<i32>, Form)>> {
+        let Some((lengths, items)) = self.piece.nested().and_then(Nested::items) else { return Ok(None) };
+        let (offsets, rows) = lengths.select(&self.checked(rows, mask)?)?;
+        let items = self.items.get_or_insert_with(|| Box::new(Self::new(items, item_type)));
+        Ok(Some((OffsetBuffer::new(offsets.into()), items.form_of(&rows)?)))
+    }
+
+    fn form_of(&mut self, rows: &Rows) -> Result<Form> {
+        match self.encoded_form(rows)? {
             Some(form) => Ok(form),
-            None => self.view(&rows).map(Form::of_array),
+            None => self.view(rows).map(Form::of_array),
         }
     }
 
@@ -88,7 +109,7 @@ impl PieceReader {
         if base == max && !has_nulls {
             return constant();
         }
-        let Some(runs) = numbers.tree.as_runs().filter(|_| !has_nulls) else {
+        let Some(runs) = numbers.tree.as_runs().filter(|_| !has_nulls && !matches!(rows, Rows::Listed(_))) else {
             return Ok(Some(Form::Integers(numbers.integers(rows, (base, max))?)));
         };
         let (kept, ends) = match rows {
@@ -122,13 +143,17 @@ impl PieceReader {
 }
 
 impl Piece {
+    pub(crate) fn read_all(&self, data_type: &DataType) -> Result<ArrayRef> {
+        PieceReader::new(self, data_type).array(&Rows::Range(0..self.rows()))
+    }
+
     pub(crate) fn take(&self, rows: Vec<u32>, data_type: &DataType) -> Result<ArrayRef> {
         PieceReader::new(self, data_type).array(&Rows::Listed(rows))
     }
 
     pub(crate) fn append(&self, rows: &Rows, decoded: &mut DecodedValues, assembly: &mut Assembly<'_>) -> Result<()> {
         let array = match self {
-            Self::Encoded(encoded) => return encoded.decoder().append(rows, decoded, assembly),
+            Self::Encoded(encoded) => return encoded.append(rows, decoded, assembly),
             Self::Arrow(array) => array,
         };
         if !rows.are_within(array.len()) {

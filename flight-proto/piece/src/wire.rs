@@ -73,7 +73,7 @@ fn write_parquet(chunk: &ParquetChunk, buffers: &mut Vec<Buffer>) -> PieceHead {
 
 fn write_piece(piece: &Piece, buffers: &mut Vec<Buffer>) -> Result<PieceHead> {
     let (form, buffer, plain_bytes) = match piece {
-        Piece::Encoded(encoded) => (PieceFormat::Encoded, encoded.bytes(), encoded.plain_bytes() as u64),
+        Piece::Encoded(encoded) => (PieceFormat::Encoded, encoded.try_bytes()?, encoded.plain_bytes() as u64),
         Piece::Arrow(array) => (PieceFormat::Arrow, to_ipc(array)?, 0),
     };
     let heads = vec![BufferHead { bytes: buffer.len() as u64, offset: 0 }];
@@ -102,6 +102,11 @@ fn of_ipc(bytes: &[u8]) -> Result<ArrayRef> {
 /// The decoders trust the encoded bytes. Accept chunk sets only from your own servers, and call this function where panics are
 /// caught.
 pub fn read_chunks(set: &Buffer, rows: usize, types: &[DataType]) -> Result<Vec<Chunk>> {
+    read_set(set, Some(rows), types)
+}
+
+/// Like [`read_chunks`]. If `rows` is `None`, the chunks may differ in their number of rows.
+pub(crate) fn read_set(set: &Buffer, rows: Option<usize>, types: &[DataType]) -> Result<Vec<Chunk>> {
     let head_len = set.first_chunk().map(|length| u32::from_le_bytes(*length) as usize);
     let head = head_len.and_then(|len| set.get(4..4_usize.checked_add(len)?)).ok_or_else(|| malformed("its head is cut off"))?;
     let body = (4 + head.len()).next_multiple_of(ALIGNMENT_BYTES).min(set.len());
@@ -122,7 +127,7 @@ pub fn read_chunks(set: &Buffer, rows: usize, types: &[DataType]) -> Result<Vec<
     };
     let mut chunk = |(pieces, data_type): (Vec<PieceHead>, &DataType)| {
         let total = pieces.iter().map(|piece| piece.rows).fold(0, u64::saturating_add);
-        if total != rows as u64 {
+        if rows.is_some_and(|rows| total != rows as u64) {
             return Err(malformed("other rows than were announced"));
         }
         if let [piece] = &pieces[..]

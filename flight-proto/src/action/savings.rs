@@ -62,6 +62,25 @@ pub struct WithSavings<T> {
     /// Bytes of the result cache that are taken by indexes. Set only in a server's statistics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index_bytes: Option<u64>,
+    /// Set only in the statistics of a server that prefetches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefetch: Option<PrefetchStats>,
+}
+
+/// What a node has done to repeat recent scans on new files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PrefetchStats {
+    /// Numbers of remembered tables, of their scans, and of the tables whose work is waiting or running.
+    pub tables: u64,
+    pub scans: u64,
+    pub pending: u64,
+    /// Number of checks for new files.
+    pub checks: u64,
+    pub store_bytes: u64,
+    /// Number of prefetched row groups, counted once for each scan, and of those whose scan a user has run since.
+    pub row_groups: u64,
+    pub used_row_groups: u64,
 }
 
 impl<T> WithSavings<T> {
@@ -75,6 +94,7 @@ impl<T> WithSavings<T> {
             values_reused: None,
             indexes_used: None,
             index_bytes: None,
+            prefetch: None,
         }
     }
 
@@ -92,6 +112,7 @@ impl<T> WithSavings<T> {
             values_reused,
             indexes_used,
             index_bytes,
+            prefetch,
             ..
         } = *self;
         WithSavings {
@@ -103,6 +124,7 @@ impl<T> WithSavings<T> {
             values_reused,
             indexes_used,
             index_bytes,
+            prefetch,
         }
     }
 
@@ -121,6 +143,16 @@ impl<T> WithSavings<T> {
         self.values_reused = sum(self.values_reused, other.values_reused);
         self.indexes_used = sum(self.indexes_used, other.indexes_used);
         self.index_bytes = sum(self.index_bytes, other.index_bytes);
+        // All nodes remember the same tables and scans.
+        self.prefetch = self.prefetch.into_iter().chain(other.prefetch).reduce(|a, b| PrefetchStats {
+            tables: a.tables.max(b.tables),
+            scans: a.scans.max(b.scans),
+            pending: a.pending.max(b.pending),
+            checks: a.checks.saturating_add(b.checks),
+            store_bytes: a.store_bytes.saturating_add(b.store_bytes),
+            row_groups: a.row_groups.saturating_add(b.row_groups),
+            used_row_groups: a.used_row_groups.saturating_add(b.used_row_groups),
+        });
     }
 
     /// Returns the fraction of the requested bytes that the cache saved, given that `store_bytes` came from the store. Returns

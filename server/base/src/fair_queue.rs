@@ -3,6 +3,9 @@
 //! The next permit goes to the waiting user who holds the fewest permits relative to their weight. Tied users take turns. There
 //! are also spare permits, an eighth of the regular number and at least one, which only users who hold few permits can get. So
 //! one user cannot make all the others wait.
+//!
+//! One user's waiters are served in order of arrival, except that [`FairQueue::acquire_ranked`] lets short requests pass long
+//! requests a bounded number of times.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,6 +14,8 @@ use flightcache_guard::{Share, exempt};
 use tokio::sync::oneshot;
 
 const SPARE_SHARE: usize = 8;
+/// Maximum number of later waiters that may pass a waiter, for each step of its request's rank.
+const PASSES_PER_RANK: u64 = 256;
 
 /// A semaphore that shares its permits between users by weight.
 ///
@@ -38,7 +43,10 @@ struct User {
     limit: usize,
     /// The queue's sequence number when the user joined or last returned a permit. The lower number wins a tie.
     sequence: u64,
-    waiting: VecDeque<oneshot::Sender<FairPermit>>,
+    /// Number of waiters that have joined `waiting` so far.
+    arrivals: u64,
+    /// The waiters, sorted by their place. A place is the number of the arrival plus the number of waiters that may pass.
+    waiting: VecDeque<(u64, oneshot::Sender<FairPermit>)>,
 }
 
 /// A permit from a `FairQueue`. Dropping it returns it to the queue.
@@ -66,15 +74,26 @@ impl FairQueue {
     /// Waits for a permit for the user of `share`, who may hold at most `limit` permits. Dropping the future gives up its place
     /// in the queue.
     pub async fn acquire(self: &Arc<Self>, share: &Share, limit: Option<usize>) -> FairPermit {
+        self.wait(share, limit, 0).await
+    }
+
+    /// Like [`Self::acquire`] without a limit, but the user's short requests go ahead of their long requests.
+    pub async fn acquire_ranked(self: &Arc<Self>, share: &Share) -> FairPermit {
+        self.wait(share, None, share.rank() as u64 * PASSES_PER_RANK).await
+    }
+
+    async fn wait(self: &Arc<Self>, share: &Share, limit: Option<usize>, max_passes: u64) -> FairPermit {
         let (sender, permit) = oneshot::channel();
         self.change(|Queue { users, sequence, .. }| {
             let user = users.entry(Arc::clone(&share.user)).or_insert_with(|| User { sequence: *sequence, ..User::default() });
             user.weight = share.weight;
             user.limit = limit.unwrap_or(usize::MAX);
             if user.waiting.len() == user.waiting.capacity() {
-                user.waiting.retain(|waiting| !waiting.is_closed());
+                user.waiting.retain(|(_, waiting)| !waiting.is_closed());
             }
-            user.waiting.push_back(sender);
+            user.arrivals += 1;
+            let place = user.arrivals + max_passes;
+            user.waiting.insert(user.waiting.partition_point(|(other, _)| *other <= place), (place, sender));
         });
         match permit.await {
             Ok(permit) => permit,
@@ -100,7 +119,7 @@ impl FairQueue {
 
     fn grant(&self, Queue { held, users, .. }: &mut Queue) -> Option<(Arc<str>, oneshot::Sender<FairPermit>)> {
         users.retain(|_, user| {
-            while user.waiting.pop_front_if(|waiting| waiting.is_closed()).is_some() {}
+            while user.waiting.pop_front_if(|(_, waiting)| waiting.is_closed()).is_some() {}
             user.held > 0 || !user.waiting.is_empty()
         });
         let has_room = |user: &User| {
@@ -110,7 +129,7 @@ impl FairQueue {
         let load = |user: &User| user.held as f64 / user.weight;
         let ready = users.iter_mut().filter(|(_, user)| !user.waiting.is_empty() && has_room(user));
         let (name, user) = ready.min_by(|(_, a), (_, b)| load(a).total_cmp(&load(b)).then(a.sequence.cmp(&b.sequence)))?;
-        let sender = user.waiting.pop_front()?;
+        let (_, sender) = user.waiting.pop_front()?;
         user.held += 1;
         *held += 1;
         Some((Arc::clone(name), sender))
@@ -193,5 +212,22 @@ mod tests {
         let _waiting = users.map(|(user, weight, limit)| (0..10).map(|_| ask(&queue, user, weight, limit)).collect::<Vec<_>>());
         drop(all);
         assert_eq!(users.map(|(user, ..)| queue.held_by(user)), [2, 6, 2]);
+    }
+
+    #[test]
+    fn small_requests_pass_a_large_one_a_bounded_number_of_times() {
+        let queue = FairQueue::new(1, 0);
+        let [small, large] = [(); 2].map(|()| Share::new("etl", 1.0, None));
+        large.expect_bytes(100 << 20);
+        let mut held = take(&queue, "etl");
+        let mut of_large = queue.acquire_ranked(&large).boxed();
+        for _ in 0..2 * PASSES_PER_RANK {
+            assert!((&mut of_large).now_or_never().is_none());
+            let mut of_small = queue.acquire_ranked(&small).boxed();
+            assert!((&mut of_small).now_or_never().is_none());
+            drop(held);
+            held = of_small.now_or_never();
+        }
+        assert!(held.is_none() && of_large.now_or_never().is_some());
     }
 }

@@ -15,6 +15,8 @@ mod info;
 mod invalidate;
 #[cfg(test)]
 mod outage_tests;
+#[cfg(test)]
+mod prefetch_tests;
 mod refresh;
 #[cfg(test)]
 mod refresh_tests;
@@ -63,7 +65,7 @@ use crate::reuse::ResultCache;
 use crate::scan::Scanner;
 use crate::store::peers::{FooterAnswer, MESSAGE_BYTES, PeerAnswer, PeerPool, footer_answer, resident_footer};
 use crate::store::{RowGroupRef, Store};
-use crate::warm::Warmer;
+use crate::warm::{Prefetcher, Warmer};
 use crate::write::Writer;
 
 /// Maximum time to wait for another node to acknowledge a drain request.
@@ -181,7 +183,7 @@ impl Engine {
         let slow_requests = Arc::new(SlowRequests::default());
         let writer = Writer::new(&planner, &store, &peers, &metrics);
         let ledger = Arc::default();
-        let warmer = Warmer::new(&planner, &store, &ledger);
+        let warmer = Warmer::new(&planner, &store, &ledger, Prefetcher::new(&planner, &store, &scanner, &ledger));
         let stored = store.disk().refreshed_before();
         let log = stored.log.as_deref().unwrap_or_default();
         let shared_changes = shared_log::SharedLog::restore(&stored.applied, log, catch_up::before_start());
@@ -241,6 +243,11 @@ impl Engine {
     /// Returns the warmer, which preloads the tables that warm rules select, and keeps them cached.
     pub fn warmer(&self) -> &Arc<Warmer> {
         &self.warmer
+    }
+
+    #[doc(hidden)]
+    pub fn prefetcher(&self) -> &Prefetcher {
+        &self.warmer.prefetcher
     }
 
     /// Returns the pool of connections to other servers.

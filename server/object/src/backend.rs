@@ -1,5 +1,6 @@
 //! Opens the store of a source, by the scheme of its URL.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use flightcache_base::telemetry::metrics::Metrics;
@@ -20,6 +21,10 @@ use super::{azure, gcs};
 pub(super) enum Backend {
     Remote(Remote),
     Files(Arc<LocalFiles>),
+    /// One object in memory, whose bytes count towards the memory budget while `_charge` exists.
+    Generated {
+        _charge: Arc<dyn Any + Send + Sync>,
+    },
     Other,
 }
 

@@ -58,7 +58,11 @@ impl ObjectRef {
         meter: &ScanMeter,
         read: impl FnOnce(GetResult) -> F,
     ) -> object_store::Result<(ObjectMeta, T)> {
-        let permit = limits.requests.acquire(meter.as_ref(), None).await;
+        if matches!(self.source.backend, Backend::Generated { .. }) {
+            let response = self.source.store.get_opts(&self.path, options).await?;
+            return Ok((response.meta.clone(), read(response).await?));
+        }
+        let permit = limits.requests.acquire_ranked(meter.as_ref()).await;
         let started = Instant::now();
         let progress = Progress::default();
         let _permit = progress.hold(permit);

@@ -97,7 +97,7 @@ impl Source {
                 let read = tokio::task::spawn_blocking(move || std::fs::read_dir(directory).map(drop)).await?;
                 read.map_err(|error| object_store::Error::Generic { store: "file", source: error.into() })
             }
-            Backend::Other => metas_beginning(self, prefix, None, None).try_next().await.map(drop),
+            Backend::Generated { .. } | Backend::Other => metas_beginning(self, prefix, None, None).try_next().await.map(drop),
         }
     }
 }

@@ -7,6 +7,7 @@
 //! `backend.rs` opens a source's store: `aws/`, `gcs.rs`, `azure.rs`, or `local.rs` for `file://`. Remote stores are reached through
 //! `transport/`. `revalidation.rs` decides what may be served from caches. `browse.rs` lists one directory for `flightcache ls`.
 //! `upload.rs` and `delete.rs` change a store, for `write/`. Catalogs use the transport through [`api`].
+//! `generated.rs` has the objects that exist only in memory.
 
 pub mod aws;
 mod azure;
@@ -16,6 +17,7 @@ mod delete;
 mod fetch;
 mod freshness;
 mod gcs;
+mod generated;
 mod health;
 mod hive;
 mod listing;
@@ -40,6 +42,7 @@ pub use browse::EntryPages;
 pub use fetch::reads_of;
 pub use fetch::{FetchLimits, Suffix, read_bytes};
 pub use freshness::Freshness;
+pub use generated::is_generated;
 pub use hive::HiveColumns;
 pub use hive::{directories as hive_directories, directory as hive_directory};
 pub use listing::Listing;

@@ -252,7 +252,7 @@ pub(super) fn metas_beginning<'a>(
         }
         (Backend::Remote(remote), _) => pages(&*remote.pages, beginning, after, first_page_keys),
         (Backend::Files(files), Ok(directory)) => files.list_beginning(&directory, name),
-        (Backend::Other, Ok(path)) => source.store.list((!directory.is_empty()).then_some(&path)),
+        (Backend::Generated { .. } | Backend::Other, Ok(path)) => source.store.list((!directory.is_empty()).then_some(&path)),
     }
 }
 

@@ -256,6 +256,12 @@ impl SourceRegistry {
 
     fn literal(&self, url: &str, caller: &Caller) -> Result<ObjectRef> {
         let source = self.source_of(url, caller)?;
+        if super::is_generated(url) {
+            return Err(Error::new(
+                ErrorKind::Denied,
+                format!("{url:?} is no file, but rows in a catalog: read its table by name"),
+            ));
+        }
         let path = Path::parse(&url[source.base.len()..]);
         Ok(source.object(path.map_err(|e| Error::invalid(format!("{url:?} is not a valid object key: {e}")))?))
     }

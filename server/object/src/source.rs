@@ -74,6 +74,12 @@ impl Source {
         self.freshness
     }
 
+    /// Returns whether the store is S3, GCS or Azure, where each request takes a round trip and has a price.
+    #[doc(hidden)]
+    pub fn is_remote(&self) -> bool {
+        matches!(self.backend, Backend::Remote(_))
+    }
+
     /// Returns whether the store can list keys in order, starting from a given key. Other stores have to read the whole
     /// directory for any listing.
     #[doc(hidden)]

@@ -33,7 +33,7 @@ pub(super) async fn check(settings: &Settings) -> Findings {
             findings.problems.push(format!("role {:?}: {prefix} lies in no source; the sources are {sources}", role.name));
         }
         for catalog in role.tables.iter().filter_map(|grant| CatalogTableName::catalog_of_grant(grant)) {
-            if settings.catalogs.iter().all(|known| !known.name().eq_ignore_ascii_case(&catalog)) {
+            if settings.catalog_names().iter().all(|known| !known.eq_ignore_ascii_case(&catalog)) {
                 findings
                     .problems
                     .push(format!("role {:?}: its tables name the catalog {catalog:?}, which is not declared", role.name));

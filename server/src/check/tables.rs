@@ -43,13 +43,25 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
             }
         }
     }
-    if !settings.catalogs.is_empty() {
-        findings.summary.push(format!("catalogs: {} listed", settings.catalogs.len()));
+    let mut ducklakes = Vec::new();
+    for lake in &settings.ducklakes {
+        match within(CATALOG_TIMEOUT, Catalogs::check_ducklake(lake, &sources.registry, timeout)).await {
+            Ok(()) => ducklakes.push(lake.clone()),
+            Err(error) => {
+                findings.problems.push(format!("catalog {}: {error}", lake.name()));
+                failing.push(lake.name());
+            }
+        }
+    }
+    if !settings.catalog_names().is_empty() {
+        findings.summary.push(format!("catalogs: {} listed", settings.catalog_names().len()));
     }
     if settings.tables.is_empty() && settings.warm.is_empty() {
         return Ok(findings);
     }
     let engine = engine(settings, sources, &working, metrics)?;
+    let catalogs = engine.planner().tables().catalogs();
+    catalogs.configure_ducklakes(&ducklakes, engine.planner().sources(), settings.freshness, settings.store_timeout)?;
     let is_reported = |url: &str| {
         let catalog = url.split_once('.').map_or("", |(catalog, _)| catalog.trim_matches('"'));
         sources.has_failed(url) || failing.iter().any(|name| name.eq_ignore_ascii_case(catalog))
@@ -74,7 +86,7 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
         }
         // Check only tables that are given as a URL or are in an external catalog. Any other name may refer to a table that was
         // created with SQL, which this check cannot see.
-        let is_known = |url: &str| url.contains("://") || engine.planner().tables().catalogs().parse(url).is_some();
+        let is_known = |url: &str| url.contains("://") || catalogs.parse(url).is_some();
         if TableDefinition::parse(text).is_ok_and(|table| is_known(table.url()) && !is_skipped(table.url())) {
             let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(text) };
             findings.problems.extend(plan(&engine, format!("warm rule {}", rule.name), scan).await);

@@ -61,7 +61,7 @@ impl ChunkSetFrames {
             return Ok(Self::Window(frames, Arc::new(memory.charge(next.total_bytes))));
         }
         let lease = memory.lease();
-        lease.put((frames, Arc::new((set.held, memory.charge(arrow_piece_bytes(&set.chunks)))) as MemoryGuard));
+        lease.put((frames, Arc::new((set.held, memory.charge(copied_piece_bytes(&set.chunks)))) as MemoryGuard));
         Ok(Self::Leased(LeasedFrames { memory: Arc::clone(memory), lease, next, is_abandoned: set.is_abandoned }))
     }
 
@@ -98,13 +98,16 @@ impl LeasedFrames {
     }
 }
 
-/// Returns the size of the Arrow arrays in `chunks`. Only these are copied for sending; all other data is shared.
-fn arrow_piece_bytes(chunks: &[Chunk]) -> u64 {
+/// Returns the size of the Arrow arrays and lists in `chunks`. Only these are copied for sending; all other data is shared.
+fn copied_piece_bytes(chunks: &[Chunk]) -> u64 {
     let pieces = chunks.iter().flat_map(|chunk| match chunk {
         Chunk::Pieces(pieces) => pieces.as_slice(),
         Chunk::Parquet(_) => &[],
     });
-    pieces.filter(|piece| matches!(piece, Piece::Arrow(_))).map(|piece| piece.weight_bytes() as u64).sum()
+    pieces
+        .filter(|piece| matches!(piece, Piece::Arrow(_)) || piece.is_encoded_list())
+        .map(|piece| piece.weight_bytes() as u64)
+        .sum()
 }
 
 /// Splits buffers into frames of bounded size. Each frame's header has its offset in the chunk set.

@@ -8,11 +8,11 @@ use arrow::buffer::Buffer;
 use arrow_flight::Ticket as FlightTicket;
 use bytes::{Buf as _, Bytes};
 use flightcache_engine::scan::{AcceptedChunks, ResponsePart};
-use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, FIELD_CHUNKS, MAX_SET_HEADER};
+use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, FIELD_CHUNKS, LIST_CHUNKS, MAX_SET_HEADER};
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::chunks::MAX_SET_BYTES;
 use flightcache_proto::relay::{NOTE_HEADER, Note, ShareOptions};
-use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, NO_EPOCH, PEER_HEADER};
+use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER, NO_EPOCH, PEER_HEADER, PLANNED_BYTES_HEADER};
 use flightcache_proto::{Error, ErrorKind, PeerRequestKind, Result, ScanRequest, Ticket};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
@@ -77,7 +77,7 @@ pub(super) async fn respond(
         }
         match peer_request {
             Some(peer_request) if chunks.max_set_bytes > 0 || peer_request == PeerRequestKind::Warm => {
-                open_for_peer(engine, &ticket, peer_request, caller, &meter).await
+                open_for_peer(engine, &ticket, peer_request, chunks, caller, &meter).await
             }
             Some(_) => Err(Error::new(ErrorKind::Unsupported, "this server uses another version of the chunk transfer format")),
             None => {
@@ -94,7 +94,11 @@ pub(super) async fn respond(
             futures::stream::iter([Err(error.into())]).boxed()
         }
     };
+    let planned_bytes = (*meter).as_ref().expected_bytes();
     let mut response = response_of(readers.watch(messages), meter);
+    if planned_bytes > 0 {
+        response.headers_mut().insert(PLANNED_BYTES_HEADER, HeaderValue::from(planned_bytes));
+    }
     if engine.slot_map().nodes().len() > 1 {
         response.headers_mut().insert(ANSWERS_HEADER, HeaderValue::from(engine.metrics().active_scans.get().max(1) - 1));
     }
@@ -119,7 +123,7 @@ fn accepted_chunks(headers: &HeaderMap) -> AcceptedChunks {
     }
     let stated = headers.get(MAX_SET_HEADER).and_then(|bytes| bytes.to_str().ok()?.parse::<u64>().ok());
     let max_set_bytes = stated.map_or(MAX_SET_BYTES, |bytes| bytes.min(MAX_SET_BYTES));
-    AcceptedChunks { max_set_bytes, has_fields: accepts(FIELD_CHUNKS) }
+    AcceptedChunks { max_set_bytes, has_fields: accepts(FIELD_CHUNKS), has_lists: accepts(LIST_CHUNKS) }
 }
 
 /// Returns the version (epoch) of the routing table that the client used to choose this server.
@@ -169,6 +173,7 @@ async fn open_for_peer(
     engine: &Arc<Engine>,
     ticket: &Ticket,
     peer_request: PeerRequestKind,
+    chunks: AcceptedChunks,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<Message, CausedError>>> {
@@ -176,7 +181,7 @@ async fn open_for_peer(
     let sent = engine.answer_peer(ticket, peer_request, caller, meter).await?;
     let (plan, store) = (Arc::clone(&sent.plan), Arc::clone(engine.store()));
     let parts = async_stream::try_stream! {
-        let sets = sent.chunk_sets(&store).await?.into_iter();
+        let sets = sent.accepted_sets(&store, chunks.has_lists).await?.into_iter();
         // The memory manager may reclaim chunks that are waiting to be sent. The response then ends early, and the peer reads
         // the rest from the object store.
         let lease = store.memory().lease();
@@ -206,7 +211,17 @@ async fn open(
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<Message, CausedError>>> {
     let started_at = Instant::now();
+    // Only our clients accept chunks. They skip `GetFlightInfo` if their caller wants to save a small scan its round trip.
+    if let Ticket::Scan(request) = ticket
+        && chunks.max_set_bytes > 0
+    {
+        engine.planner().expect_small(request, caller);
+    }
     let plan = engine.plan_to_read(Purpose::Read, ticket, caller, meter).await?;
+    // Any other scan may be short however large its plan is, because it can stop early or reuse cached results.
+    if plan.returns_all_rows() && options.is_none() {
+        (**meter).as_ref().expect_bytes(plan.estimated_bytes());
+    }
     // Column chunks are not compressed even if the request asks for it, as they are small already.
     let parts = engine.scanner().respond(Arc::clone(&plan), (ticket, options), caller, Arc::clone(meter), chunks, read_at)?;
     answer(engine, &plan, caller, meter, started_at, parts)

@@ -1,9 +1,6 @@
-//! The formats of `COPY … TO STDOUT`: text, CSV and binary.
+//! The options of `COPY … TO STDOUT`, which choose text, CSV or binary.
 
-use std::io::Write as _;
-
-use flightcache_postgres::Type;
-use flightcache_postgres::values::Value;
+use flightcache_postgres::values::rows::Lines;
 
 use super::command::syntax_error;
 use super::failure::{Failure, NOT_SUPPORTED, Result};
@@ -15,17 +12,7 @@ pub(super) const BINARY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 #[derive(Debug)]
 pub(super) enum CopyFormat {
     Binary,
-    Lines(Lines),
-}
-
-#[derive(Debug)]
-pub(super) struct Lines {
-    pub(super) has_header: bool,
-    delimiter: u8,
-    null: String,
-    /// The quote and escape characters for CSV, or `None` for the text format.
-    quotes: Option<[u8; 2]>,
-    is_all_quoted: bool,
+    Lines { lines: Lines, has_header: bool },
 }
 
 impl CopyFormat {
@@ -92,54 +79,6 @@ impl CopyFormat {
             other => return Err(Failure::new("22023", format!("COPY format \"{other:.100}\" not recognized"))),
         };
         let null = null.unwrap_or_else(|| default_null.to_owned());
-        Ok(Self::Lines(Lines { has_header, delimiter: byte(delimiter, default_delimiter)?, null, quotes, is_all_quoted }))
-    }
-}
-
-impl Lines {
-    pub(super) fn write<'a>(
-        &self,
-        values: impl ExactSizeIterator<Item = (Value<'a>, Type)>,
-        is_header: bool,
-        out: &mut Vec<u8>,
-    ) -> Result<()> {
-        let is_alone = values.len() == 1;
-        for (at, (value, sent_as)) in values.enumerate() {
-            out.extend((at > 0).then_some(self.delimiter));
-            if matches!(value, Value::Null) {
-                out.extend_from_slice(self.null.as_bytes());
-                continue;
-            }
-            let start = out.len();
-            value.write_text(sent_as, out);
-            let text = &out[start..];
-            let has = |special: &[u8]| text.iter().any(|byte| *byte == self.delimiter || special.contains(byte));
-            match self.quotes {
-                // The value `\.` must be quoted too, because on a line of its own it marks the end of `COPY` data.
-                Some([quote, escape])
-                    if self.is_all_quoted && !is_header
-                        || has(&[quote, b'\n', b'\r'])
-                        || text == self.null.as_bytes()
-                        || is_alone && text == b"\\." =>
-                {
-                    let text = out.split_off(start);
-                    out.push(quote);
-                    out.extend(
-                        text.into_iter()
-                            .flat_map(|byte| [quote, escape].contains(&byte).then_some(escape).into_iter().chain([byte])),
-                    );
-                    out.push(quote);
-                }
-                None if has(b"\\\x08\t\n\x0b\x0c\r") => {
-                    for byte in out.split_off(start) {
-                        let letter = (8..=13).contains(&byte).then(|| b"btnvfr"[usize::from(byte - 8)]);
-                        out.extend((letter.is_some() || byte == b'\\' || byte == self.delimiter).then_some(b'\\'));
-                        out.push(letter.unwrap_or(byte));
-                    }
-                }
-                _ => {}
-            }
-        }
-        Ok(out.write_all(b"\n")?)
+        Ok(Self::Lines { lines: Lines::new(byte(delimiter, default_delimiter)?, null, quotes, is_all_quoted), has_header })
     }
 }

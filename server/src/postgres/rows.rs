@@ -1,22 +1,22 @@
 //! Streams a result to the client. It holds one batch at a time, and fetches the next only after the socket has accepted that
 //! batch.
 
-use std::io::Write as _;
 use std::sync::Arc;
 
 use arrow::array::timezone::Tz;
 use arrow::array::{ArrayRef, NullArray, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, SchemaRef};
-use flightcache_postgres::values::{Column, IntervalStyle, Value};
-use flightcache_postgres::{Scalar, Type};
+use flightcache_postgres::Type;
+use flightcache_postgres::values::rows::{Messages, RowError, SentColumn};
+use flightcache_postgres::values::{Column, IntervalStyle};
 use flightcache_proto::Error;
-use pgwire::messages::copy::{CopyDone, CopyOutResponse};
+use pgwire::messages::copy::{CopyData, CopyDone, CopyOutResponse};
 use pgwire::messages::data::{FieldDescription, RowDescription};
 
 use super::copy::{BINARY_HEADER, CopyFormat};
 use super::description::{DescribedColumn, Description};
 use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result};
-use super::wire::Writer;
+use super::wire::{WRITE_BYTES, Writer};
 use crate::flight::RequestBytes;
 use crate::request::Response;
 
@@ -173,67 +173,59 @@ impl Rows {
     /// Sends up to `limit` rows. Returns their count.
     pub(super) async fn send(&mut self, limit: u64, formats: &Formats, writer: &mut Writer) -> Result<u64> {
         formats.check(self.positions.len())?;
-        self.each(limit, writer, |row, writer| writer.send_with(b'D', |out| row.write_fields(formats, out))).await
+        self.advance(limit, Some(&mut Messages::DataRows), formats, writer).await
     }
 
     pub(super) async fn skip(&mut self, limit: u64, writer: &mut Writer) -> Result<u64> {
-        self.each(limit, writer, |_, _| Ok(0)).await
+        self.advance(limit, None, &Formats::default(), writer).await
     }
 
     /// Sends all rows as `COPY` output, with one message per row. Returns the row count.
     pub(super) async fn copy(&mut self, format: &CopyFormat, writer: &mut Writer) -> Result<u64> {
         let code = i8::from(matches!(format, CopyFormat::Binary));
         writer.send(&CopyOutResponse::new(code, self.positions.len() as i16, vec![code.into(); self.positions.len()]))?;
-        let count = match format {
-            CopyFormat::Binary => {
-                let mut header = BINARY_HEADER;
-                let binary = Formats(vec![1]);
-                let count = self.each(u64::MAX, writer, |row, writer| {
-                    writer.send_with(b'd', |out| {
-                        out.extend_from_slice(std::mem::take(&mut header));
-                        row.write_fields(&binary, out)
-                    })
-                });
-                let count = count.await?;
-                writer.send_with(b'd', |out| Ok(out.write_all(&[header, &[0xff, 0xff]].concat())?))?;
-                count
-            }
-            CopyFormat::Lines(lines) => {
-                if lines.has_header {
-                    let names = self.schema.fields().iter().map(|field| (Value::Text(field.name()), Scalar::Text.into()));
-                    writer.send_with(b'd', |out| lines.write(names, true, out))?;
+        let mut messages = match format {
+            CopyFormat::Binary => Messages::BinaryCopy { header: BINARY_HEADER },
+            CopyFormat::Lines { lines, has_header } => {
+                if *has_header {
+                    let names: Vec<&str> = self.schema.fields().iter().map(|field| field.name().as_str()).collect();
+                    writer.send(&CopyData::new(lines.header(&names).into()))?;
                 }
-                self.each(u64::MAX, writer, |row, writer| writer.send_with(b'd', |out| lines.write(row.values(), false, out)))
-                    .await?
+                Messages::Lines(lines)
             }
         };
+        let count = self.advance(u64::MAX, Some(&mut messages), &Formats(vec![code.into()]), writer).await?;
+        if let Messages::BinaryCopy { header } = messages {
+            writer.send(&CopyData::new([header, &[0xff, 0xff]].concat().into()))?;
+        }
         writer.send(&CopyDone::new()).map(|()| count)
     }
 
-    /// Calls `send` for up to `limit` rows, and returns their count. `send` returns how many bytes it wrote.
-    async fn each(
+    /// Sends up to `limit` rows as `messages`, or skips the rows if that is `None`. Returns their count.
+    async fn advance(
         &mut self,
         limit: u64,
+        mut messages: Option<&mut Messages<'_>>,
+        formats: &Formats,
         writer: &mut Writer,
-        mut send: impl FnMut(&Row<'_>, &mut Writer) -> Result<usize>,
     ) -> Result<u64> {
         let mut count = 0;
         while count < limit && (!self.left.is_empty() || self.read_batch(writer).await?) {
             if let Source::Running(response) = &mut self.source {
                 response.check()?;
             }
-            let before = count;
-            let mut bytes = 0;
-            while count < limit
-                && !self.must_flush(writer)
-                && let Some(at) = self.left.next()
-            {
-                bytes += send(&Row { rows: self, at }, writer)?;
-                count += 1;
-                self.has_written = true;
+            let first = self.left.start;
+            let end = first + (limit - count).min(self.left.len() as u64) as usize;
+            let bytes_before = writer.buffer.len();
+            match &mut messages {
+                Some(messages) => self.write(end, messages, formats, &mut writer.buffer)?,
+                None => self.left.start = end,
             }
+            let rows = (self.left.start - first) as u64;
+            count += rows;
+            self.has_written |= rows > 0;
             if let Source::Running(response) = &self.source {
-                response.count(count - before, bytes);
+                response.count(rows, writer.buffer.len() - bytes_before);
             }
             if self.must_flush(writer) {
                 writer.flush().await?;
@@ -241,6 +233,20 @@ impl Rows {
             tokio::task::consume_budget().await;
         }
         Ok(count)
+    }
+
+    /// Appends the batch's unsent rows before the index `end`, until `out` reaches its next multiple of [`WRITE_BYTES`].
+    fn write(&mut self, end: usize, messages: &mut Messages<'_>, formats: &Formats, out: &mut Vec<u8>) -> Result<()> {
+        let columns: Vec<_> = (self.columns.iter().zip(self.description.columns()).enumerate())
+            .map(|(at, (column, described))| SentColumn { column, sent_as: described.sent_as, is_binary: formats.is_binary(at) })
+            .collect();
+        let mut rows = self.left.start..end;
+        let written = messages.write(&columns, &mut rows, (out.len() + 1).next_multiple_of(WRITE_BYTES), out);
+        self.left.start = rows.start;
+        written.map_err(|error| match error {
+            RowError::Value(error) => error.into(),
+            RowError::TooLarge => Failure::new(LIMIT_EXCEEDED, "a row has more than 2 GiB"),
+        })
     }
 
     /// Loads the next batch, and returns false at the end of the result.
@@ -295,24 +301,4 @@ impl Rows {
 pub(super) fn warn(response: &Response, sent: &mut usize, writer: &mut Writer) -> Result<()> {
     let warnings = response.warnings();
     warnings.iter().skip(std::mem::replace(sent, warnings.len())).try_for_each(|warning| writer.warn("01000", &warning.message))
-}
-
-struct Row<'a> {
-    rows: &'a Rows,
-    at: usize,
-}
-
-impl Row<'_> {
-    fn values(&self) -> impl ExactSizeIterator<Item = (Value<'_>, Type)> {
-        let columns = self.rows.columns.iter().zip(self.rows.description.columns());
-        columns.map(|(column, described)| (column.value(self.at), described.sent_as))
-    }
-
-    fn write_fields(&self, formats: &Formats, out: &mut Vec<u8>) -> Result<()> {
-        out.extend_from_slice(&(self.rows.positions.len() as u16).to_be_bytes());
-        for (at, (value, sent_as)) in self.values().enumerate() {
-            value.write_field(sent_as, formats.is_binary(at), out)?;
-        }
-        Ok(())
-    }
 }

@@ -18,7 +18,7 @@ const READ_BYTES: usize = 4 << 10;
 /// Maximum number of bytes read ahead while a message is handled, in order to detect a disconnect.
 const AHEAD_BYTES: usize = 16 << 10;
 /// Size at which the output buffer is flushed.
-const WRITE_BYTES: usize = 64 << 10;
+pub(super) const WRITE_BYTES: usize = 64 << 10;
 /// Grace period when a connection closes. A client may close its write side and still wait for the result of a short statement.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
@@ -141,17 +141,6 @@ impl Writer {
         message.encode(&mut bytes)?;
         self.buffer.extend_from_slice(&bytes);
         Ok(())
-    }
-
-    /// Appends a message whose body `write` produces, and returns its size. If `write` fails, the partial message is removed.
-    pub(super) fn send_with(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<usize> {
-        let start = self.buffer.len();
-        self.buffer.extend_from_slice(&[kind, 0, 0, 0, 0]);
-        let too_large = |_| Failure::new(LIMIT_EXCEEDED, "a row has more than 2 GiB");
-        let length = write(&mut self.buffer).and_then(|()| i32::try_from(self.buffer.len() - start - 1).map_err(too_large));
-        let length = length.inspect_err(|_| self.buffer.truncate(start))?;
-        self.buffer[start + 1..start + 5].copy_from_slice(&length.to_be_bytes());
-        Ok(length as usize + 1)
     }
 
     pub(super) fn fail(&mut self, failure: &Failure) -> Result<()> {

@@ -58,6 +58,15 @@ impl Node {
         Some(entries.remove(at).1)
     }
 
+    /// Removes and returns the [items](Self::items) that satisfy `is_taken`.
+    pub(super) fn take_items(&mut self, is_taken: impl Fn(&Self) -> bool) -> Vec<Self> {
+        if is_taken(self) {
+            return vec![Self { line: self.line, value: std::mem::replace(&mut self.value, Value::List(Vec::new())) }];
+        }
+        let Value::List(items) = &mut self.value else { return Vec::new() };
+        items.extract_if(.., |item| is_taken(item)).collect()
+    }
+
     pub(super) fn get_mut(&mut self, name: &str) -> Option<&mut Self> {
         let Value::Table(entries) = &mut self.value else { return None };
         entries.iter_mut().find(|(key, _)| key_name(key) == name).map(|(_, node)| node)

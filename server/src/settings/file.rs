@@ -12,7 +12,7 @@ use super::document::Node;
 use super::file_error::FileError;
 use super::paths::BaseDirectory;
 use super::sources::DISCOVER;
-use super::{Settings, lists, tables, views, warm};
+use super::{DuckLakeSettings, Settings, lists, tables, views, warm};
 use crate::table::CatalogSettings;
 
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -42,7 +42,9 @@ impl<'a> ConfigFile<'a> {
         let declared = self.root.take(views::SECTION);
         let discover = self.root.take(DISCOVER).map(|value| bool::deserialize(&value)).transpose();
         self.discover = discover.map_err(|error| failed(self.path, error.under(DISCOVER)))?;
+        let ducklakes = self.take_ducklakes().map_err(|error| failed(self.path, error))?;
         let mut settings = Settings::deserialize(&self.root).map_err(|error| failed(self.path, error))?;
+        settings.ducklakes = ducklakes;
         views::add(declared.as_ref(), &mut settings.tables).map_err(|error| failed(self.path, error))?;
         settings.disk = lists::disks(&settings.disk, lists::Origin::File);
         self.base.resolve_settings(&mut settings);
@@ -57,6 +59,28 @@ impl<'a> ConfigFile<'a> {
             self.base.resolve_options(&mut source.options);
         }
         Ok(settings)
+    }
+
+    /// Removes the catalogs of the kind `ducklake` from the tree, because they have a field of their own in the settings.
+    fn take_ducklakes(&mut self) -> Result<Vec<DuckLakeSettings>, FileError> {
+        let Some(catalogs) = self.root.get_mut("catalog") else { return Ok(Vec::new()) };
+        let is_ducklake = |node: &Node| {
+            ["kind", "type"].into_iter().filter_map(|key| node.get(key)?.text()).any(|kind| DuckLakeSettings::is_kind(&kind))
+        };
+        let read = |node: Node| {
+            let mut lake = DuckLakeSettings::deserialize(&node).map_err(|error| error.at(node.line))?;
+            for file in lake.files_mut() {
+                *file = self.base.resolve(file);
+            }
+            if let Some(path) = lake.data_path_mut() {
+                *path = self
+                    .base
+                    .prefix_url(path, "data path")
+                    .map_err(|cause| FileError::new(cause).at(node.line).under("data_path"))?;
+            }
+            Ok(lake)
+        };
+        catalogs.take_items(is_ducklake).into_iter().map(read).collect()
     }
 
     /// Converts the paths of sources, writable prefixes and tables to URLs. It works on the TOML tree, so that errors have line

@@ -10,7 +10,7 @@ use flightcache_proto::{Error, Result};
 use super::{Settings, host_of, paths, tables};
 use crate::cluster::GossipTiming;
 use crate::cluster::view::{MAX_REPLICAS, MAX_WEIGHT};
-use crate::table::CatalogSettings;
+use crate::table::{CatalogSettings, Catalogs};
 
 const MAX_CLUSTER_NAME_BYTES: usize = 64;
 const MAX_SEEDS: usize = 64;
@@ -62,7 +62,7 @@ impl Settings {
                 "store_timeout, handshake_timeout and reader_timeout cannot be 0: to wait longer, set a time such as 1h",
             ));
         }
-        CatalogSettings::check_names(&self.catalogs)?;
+        Catalogs::check_names(&self.catalog_names())?;
         self.check_warm()?;
         self.check_scratch()?;
         self.check_access()?;

@@ -84,11 +84,15 @@ pub struct SqlConfig {
     pub wait: Duration,
     /// Maximum time that a statement may run.
     pub timeout: Duration,
-    /// In a cluster, a statement runs on all nodes if it reads a table of more bytes than this. `None` without a cluster.
+    /// In a cluster, a statement runs on all nodes if a scan returns more bytes than this. With the default of 128 MiB, CPU time
+    /// decides instead. `None` without a cluster.
     pub one_node_bytes: Option<u64>,
     /// Unused. Whether authentication applies is recorded in each request's caller instead.
     pub is_open: bool,
 }
+
+/// The default of [`SqlConfig::one_node_bytes`].
+pub const DEFAULT_ONE_NODE_BYTES: u64 = 128 << 20;
 
 /// Locks a mutex, even if a panic has poisoned it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

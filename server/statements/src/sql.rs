@@ -325,7 +325,7 @@ impl Sql {
 
     /// Returns the server's Iceberg REST and Glue catalogs, as the caller sees them.
     pub fn external_catalogs(&self, caller: &Caller) -> ExternalCatalogs {
-        ExternalCatalogs::new(Arc::clone(&self.engine), caller.clone(), self.io.clone())
+        ExternalCatalogs::new(Arc::clone(&self.engine), caller.clone(), self.io.clone(), tokio::time::Instant::now())
     }
 
     /// Handles the action `flightcache.dump`: returns an SQL script that recreates the definitions that the caller may see. Does

@@ -6,20 +6,22 @@ mod floats;
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, StructArray, make_array, new_null_array};
+use arrow::array::{
+    Array as _, ArrayRef, AsArray as _, IntervalMonthDayNanoArray, RecordBatch, StructArray, make_array, new_null_array,
+};
 use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
+use arrow::datatypes::{DataType, Field, Fields, IntervalMonthDayNano, IntervalUnit, TimeUnit};
 use arrow::error::ArrowError;
 use datafusion::common::ScalarValue;
 use datafusion::physical_expr::PhysicalExpr;
 use flightcache_datafusion::error::from_datafusion;
-use flightcache_piece::{children, field_values, map_children};
+use flightcache_piece::{ListCall, children, field_values, map_children};
 use flightcache_proto::{Error, Result};
 use flightcache_variant::{Extraction, has_variant_layout, is_variant, unshred, unshredded_type};
 
 pub use self::floats::nearest_doubles;
 use super::common_type::{common_type, digits, is_bytes, is_list};
-use super::rules::{MappingRules, absent_value};
+use super::rules::{FieldNames, MappingRules, absent_value};
 
 /// Converts the values of a file's column to the type of the table's column.
 #[derive(Clone, Debug)]
@@ -44,10 +46,13 @@ enum ConversionKind {
     Field(Box<Conversion>, Vec<usize>),
     /// Extracts a part of a variant. The optional conversion runs first, and takes the variant out of its column.
     Extract(Extraction, Option<Box<Conversion>>),
+    /// Reads intervals that [`interval_bytes`] has encoded.
+    Intervals,
     /// Converts a variant from the file's shredded layout to the unshredded layout.
     Unshred,
-    /// Evaluates an expression whose only input is the converted values. The string identifies the expression.
-    Compute(Box<Conversion>, Arc<dyn PhysicalExpr>, String),
+    /// Evaluates an expression whose only input is the converted values. The string identifies the expression. The kernel, if
+    /// there is one, gives the same values from the file's encoded lists.
+    Compute(Box<Conversion>, Arc<dyn PhysicalExpr>, String, Option<ListCall>),
 }
 
 /// Whether a cast can lose information, and how such a loss is handled.
@@ -86,6 +91,16 @@ impl Conversion {
                 ConversionKind::Items(Box::new(Self::to_field(children(from)[0].data_type(), &children(to)[0], rules)?))
             }
             _ if from.is_nested() || to.is_nested() => return None,
+            // DuckLake's files hold 128-bit integers as doubles, and a boolean column can become a number.
+            (DataType::Float64, DataType::Decimal128(38, _)) if matches!(rules.by_name, FieldNames::Unknown) => {
+                ConversionKind::Cast(Loss::Refused)
+            }
+            (DataType::Boolean, _) if to.is_integer() && matches!(rules.by_name, FieldNames::Unknown) => {
+                ConversionKind::Cast(Loss::Refused)
+            }
+            (DataType::FixedSizeBinary(16), DataType::Interval(IntervalUnit::MonthDayNano)) if rules.by_field_id => {
+                ConversionKind::Intervals
+            }
             _ => ConversionKind::Cast(loss(from, to, rules.is_declared)?),
         };
         Some(Self { from: from.clone(), to: to.clone(), step })
@@ -145,6 +160,7 @@ impl Conversion {
             ConversionKind::Keep => numbers.push(0),
             ConversionKind::Nulls => numbers.push(1),
             ConversionKind::Unshred => numbers.push(5),
+            ConversionKind::Intervals => numbers.push(10),
             ConversionKind::Cast(loss) => {
                 numbers.push(2);
                 numbers.push(*loss as u64);
@@ -176,7 +192,7 @@ impl Conversion {
                     first.describe_steps(numbers, constants);
                 }
             }
-            ConversionKind::Compute(first, _, text) => {
+            ConversionKind::Compute(first, _, text, _) => {
                 numbers.extend([9, text.len() as u64].into_iter().chain(text.bytes().map(u64::from)));
                 first.describe_steps(numbers, constants);
             }
@@ -191,6 +207,13 @@ impl Conversion {
         match &self.step {
             ConversionKind::Keep => Ok(Arc::clone(array)),
             ConversionKind::Nulls => Ok(new_null_array(&self.to, array.len())),
+            ConversionKind::Intervals => {
+                let intervals = array.as_fixed_size_binary().iter().map(|bytes| {
+                    let bits = u128::from_le_bytes(bytes?.try_into().ok()?);
+                    Some(IntervalMonthDayNano::new(bits as i32, (bits >> 32) as i32, (bits >> 64) as i64))
+                });
+                Ok(Arc::new(intervals.collect::<IntervalMonthDayNanoArray>()))
+            }
             ConversionKind::Unshred => unshred(array).map_err(|error| ArrowError::ExternalError(error.into())),
             ConversionKind::Cast(loss) => {
                 let converted = cast(array, &self.to)?;
@@ -210,7 +233,7 @@ impl Conversion {
                 Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, array.nulls().cloned(), array.len())?))
             }
             ConversionKind::Field(whole, steps) => field_values(&whole.convert(array)?, steps),
-            ConversionKind::Compute(first, expr, _) => {
+            ConversionKind::Compute(first, expr, ..) => {
                 let values = expr.evaluate(&RecordBatch::try_from_iter([("text", first.convert(array)?)])?);
                 let values = values.and_then(|values| values.into_array(array.len()));
                 values.map_err(|error| ArrowError::ExternalError(from_datafusion(&error).error.into()))
@@ -227,6 +250,11 @@ impl Conversion {
             }
         }
     }
+}
+
+/// Encodes an interval in 16 bytes, for a Parquet file that the server generates.
+pub(crate) fn interval_bytes(interval: IntervalMonthDayNano) -> Vec<u8> {
+    [&interval.months.to_le_bytes()[..], &interval.days.to_le_bytes(), &interval.nanoseconds.to_le_bytes()].concat()
 }
 
 /// Returns how a cast between two non-nested types can lose information, or `None` if the cast is not allowed.

@@ -46,7 +46,7 @@ pub struct TableDefinition {
     /// The names of the unsupported types that a catalog reports, by column name. These types replace the declared types.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) unsupported: BTreeMap<String, String>,
-    /// A Delta version, or an Iceberg snapshot id, tag or branch.
+    /// A Delta version, a `DuckLake` snapshot, or an Iceberg snapshot id, tag or branch.
     #[serde(default, deserialize_with = "deserialize_version", skip_serializing_if = "Option::is_none")]
     version: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,6 +87,8 @@ pub(super) struct PinnedState {
 pub(super) enum PinnedAt {
     Iceberg { metadata_url: String, metadata_hash: u64, snapshot: Option<i64>, schema: i32 },
     Delta { version: u64 },
+    // A snapshot does not determine a DuckLake's files, so `layout` is a hash of them. `table` is the table's identity.
+    DuckLake { table: u64, snapshot: i64, layout: u64 },
 }
 
 /// Which state of an Iceberg or Delta table is read.
@@ -94,7 +96,7 @@ pub(super) enum PinnedAt {
 pub(super) enum TimeTravel {
     Latest,
     Version(String),
-    /// The state at a time, in milliseconds since 1970.
+    /// The state at a time, in microseconds since 1970.
     Timestamp(i64),
 }
 
@@ -186,6 +188,12 @@ impl TableDefinition {
         version.or_else(|| self.timestamp.as_deref().map(|timestamp| ("TIMESTAMP", timestamp)))
     }
 
+    /// Returns whether the definition follows its table's changes, rather than naming one state.
+    #[doc(hidden)]
+    pub fn is_latest(&self) -> bool {
+        self.as_of().is_none() && self.pinned.is_none()
+    }
+
     /// Returns the same definition with another URL.
     #[must_use]
     pub fn at(self, url: &str) -> Self {
@@ -262,7 +270,7 @@ impl TableDefinition {
             (None, None) => Ok(TimeTravel::Latest),
             (Some(version), None) => Ok(TimeTravel::Version(version.clone())),
             (None, Some(text)) => match string_to_datetime(&Utc, text.trim()) {
-                Ok(time) => Ok(TimeTravel::Timestamp(time.timestamp_millis())),
+                Ok(time) => Ok(TimeTravel::Timestamp(time.timestamp_micros())),
                 Err(_) => Err(Error::invalid(format!(
                     "{}: {:?} is no timestamp such as \"2026-12-01 00:00:00\" or \"2026-12-01T00:00:00+01:00\"",
                     self.url,

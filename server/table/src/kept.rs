@@ -3,7 +3,7 @@
 use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result, Version};
 
-use super::definition::PinnedState;
+use super::definition::{PinnedAt, PinnedState};
 use super::directory::Directory;
 use super::{DataFile, FileOrigin, FooterReader, Table, TableDefinition, TableFiles, Tables};
 
@@ -71,7 +71,16 @@ impl Tables {
                 directory.warn(footers.meter());
                 TableFiles::Directory(directory.clone())
             }
-            KeptFiles::Versioned(pinned) => TableFiles::Versioned(self.open_pinned(&definition, pinned, caller, footers).await?),
+            KeptFiles::Versioned(pinned) => {
+                let opened = self.open_pinned(&definition, pinned, caller, footers).await;
+                TableFiles::Versioned(match (opened, &pinned.at, self.ducklake_request(&definition, caller, footers)) {
+                    // Maintenance has moved the snapshot's rows to other files.
+                    (Err(error), &PinnedAt::DuckLake { snapshot, .. }, Some(request)) if error.kind == ErrorKind::Changed => {
+                        Box::pin(request.open_snapshot_of(pinned, snapshot)).await?
+                    }
+                    (opened, ..) => opened?,
+                })
+            }
         };
         Ok(Table { definition, files })
     }

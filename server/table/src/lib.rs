@@ -3,12 +3,12 @@
 //!
 //! ```text
 //!  name ---names/, catalogs/---> definition.rs: a URL --open.rs--> directory/, iceberg/ or delta/ --> Snapshot: id, schema, files
-//!                                                                                                        |
+//!                                    or a catalog's name --open_ducklake.rs--> ducklake/ ------------^   |
 //!                                       mapping.rs: where the table's columns are in one file, with conversion.rs for other types
 //! ```
 //!
 //! `discovery/` finds the tables in the sources and names them. Each table format finds the files of a [`Table`] and builds its
-//! snapshot. `versioned/` holds the code that Iceberg and Delta share.
+//! snapshot. `versioned/` holds the code that Iceberg, Delta and `DuckLake` share.
 //!
 //! Reading order: [`Snapshot`], `open`, `directory`, `mapping`, [`Conversion`], `versioned`.
 //!
@@ -22,16 +22,18 @@ mod deleted_rows;
 mod delta;
 mod directory;
 mod discovery;
+mod ducklake;
 mod extension_types;
 mod field_names;
 mod file_metadata;
+mod file_rules;
 mod iceberg;
 mod kept;
 mod mapping;
 mod name_format;
 mod names;
-mod nested_partitions;
 mod open;
+mod open_ducklake;
 mod refresh;
 mod rules;
 mod snapshot;
@@ -58,7 +60,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::time::Instant;
 
-pub use self::catalogs::{CatalogKind, CatalogSettings};
+pub use self::catalogs::{CatalogKind, CatalogSettings, DuckLakeSettings};
 pub use self::catalogs::{CatalogListing, CatalogTable, CatalogTableName, Catalogs};
 pub use self::conversion::Conversion;
 #[doc(hidden)]
@@ -86,7 +88,7 @@ pub use self::names::{History, NameKind, NamedDefinition, TableRegistry, is_in_o
 pub use self::refresh::Refresh;
 pub use self::rules::{FieldNames, MappingRules};
 pub use self::snapshot::{DataFile, FileHead, FileOrigin, LeftOut, PartitionValues, Snapshot, TableIdentity, TimestampNeed};
-use self::versioned::{MetadataCache, PinnedAt, VersionedTable};
+use self::versioned::{Format, MetadataCache, VersionedTable};
 pub use self::view::{Grants, ViewDefinition};
 
 /// The public path of this crate, for [`flightcache_base::log!`].
@@ -280,10 +282,7 @@ impl Tables {
         let definition = self.definition(table, caller)?;
         let (url, scope) = match self.catalogs.parse(definition.url()) {
             None => return Ok((definition.url().to_owned(), self.target(definition.url(), caller)?)),
-            Some(name) => match self.catalogs.load_for(&name, caller, Instant::now(), &ScanMeter::preliminary()).await? {
-                (CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location }, _, scope) => (location, scope),
-                (CatalogTable::Parquet(declared), _, scope) => (declared.url().to_owned(), scope),
-            },
+            Some(name) => self.catalogs.locate(&name, !definition.is_latest(), caller, Instant::now()).await?,
         };
         let target = scope.sources.resolve(&url, &scope.caller)?;
         Ok((url, target))
@@ -413,7 +412,12 @@ impl Table {
     pub fn format_and_location(&self) -> (&'static str, &str) {
         let TableFiles::Versioned(table) = &self.files else { return ("PARQUET", self.definition.url()) };
         let pinned = &table.state.header().pinned;
-        (if matches!(pinned.at, PinnedAt::Delta { .. }) { "DELTA" } else { "ICEBERG" }, &pinned.location)
+        let format = match pinned.format() {
+            Format::Iceberg => "ICEBERG",
+            Format::Delta => "DELTA",
+            Format::DuckLake => "DUCKLAKE",
+        };
+        (format, &pinned.location)
     }
 
     /// Returns a hash of a directory table's listings, and the time of the oldest listing. Returns `None` unless the listings
@@ -421,6 +425,15 @@ impl Table {
     /// only the listings that the request has used so far are included.
     pub fn versioned_listing(&self) -> Option<(u64, Instant)> {
         self.directory()?.listed()?.versioned_listing()
+    }
+
+    /// Returns an id of the table's snapshot or listing. A single object has none.
+    #[doc(hidden)]
+    pub fn state_id(&self) -> Option<u64> {
+        match &self.files {
+            TableFiles::Directory(_) => self.versioned_listing().map(|(id, _)| id),
+            TableFiles::Versioned(table) => Some(table.state.header().pinned.id),
+        }
     }
 
     /// Returns a snapshot of the table with the files that a scan may need.

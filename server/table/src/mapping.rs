@@ -12,7 +12,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use super::conversion::Conversion;
 use super::directory::{FOLDER_TIME, TimeLevels};
 use super::field_names::position;
-use super::nested_partitions::rules_of_file;
+use super::file_rules::rules_of_file;
 use super::rules::{MappingRules, absent_value, null_of};
 use super::snapshot::{DataFile, FileHead, FileOrigin, Snapshot};
 
@@ -109,29 +109,28 @@ impl ColumnMapper {
         let in_path: HashMap<usize, &ScalarValue> =
             partition_values.iter().filter_map(|(name, value)| Some((position(fields, name)?, value))).collect();
         let rules = rules_of_file(&self.rules, fields, &partition_values);
-        let refusal = self.rules.check(head.schema.fields()).err();
-        let sources =
-            fields.iter().zip(self.rules.find(fields, head.schema.fields())).enumerate().map(|(at, (field, column))| {
-                let column = column.filter(|_| !self.rules.partitions_win || !in_path.contains_key(&at));
-                // A column of an unsupported type must neither be read as NULLs nor be decoded.
-                if let Some(error) = column.filter(|_| head.rows > 0).and_then(|column| conflict(head.schema.field(column))) {
-                    return ColumnSource::Unreadable(None, conflict(field).unwrap_or(error));
-                }
-                let source = match (conflict(field).or_else(|| refusal.clone()), column, in_path.get(&at)) {
-                    (Some(error), ..) => Err(error),
-                    (None, Some(column), _) => Self::of_column(field, head, column, &rules),
-                    (None, None, Some(value)) => partition_value(field, value).map(ColumnSource::Constant),
-                    (None, None, None) => absent_value(field, &rules).map(ColumnSource::Constant),
-                };
-                let lacks_values = |source: &ColumnSource| match source {
-                    ColumnSource::Constant(value) => value.is_null() && head.rows > 0,
-                    other => other.file_column().is_some_and(|column| head.null_columns.contains(&column) && head.rows > 0),
-                };
-                let source = source.and_then(|source| {
-                    if !field.is_nullable() && lacks_values(&source) { Err(self.rules.lacks_values(field)) } else { Ok(source) }
-                });
-                source.unwrap_or_else(|error| ColumnSource::Unreadable(column, error))
+        let refusal = rules.check(head.schema.fields()).err();
+        let sources = fields.iter().zip(rules.find(fields, head.schema.fields())).enumerate().map(|(at, (field, column))| {
+            let column = column.filter(|_| !self.rules.partitions_win || !in_path.contains_key(&at));
+            // A column of an unsupported type must neither be read as NULLs nor be decoded.
+            if let Some(error) = column.filter(|_| head.rows > 0).and_then(|column| conflict(head.schema.field(column))) {
+                return ColumnSource::Unreadable(None, conflict(field).unwrap_or(error));
+            }
+            let source = match (conflict(field).or_else(|| refusal.clone()), column, in_path.get(&at)) {
+                (Some(error), ..) => Err(error),
+                (None, Some(column), _) => Self::of_column(field, head, column, &rules),
+                (None, None, Some(value)) => partition_value(field, value).map(ColumnSource::Constant),
+                (None, None, None) => absent_value(field, &rules).map(ColumnSource::Constant),
+            };
+            let lacks_values = |source: &ColumnSource| match source {
+                ColumnSource::Constant(value) => value.is_null() && head.rows > 0,
+                other => other.file_column().is_some_and(|column| head.null_columns.contains(&column) && head.rows > 0),
+            };
+            let source = source.and_then(|source| {
+                if !field.is_nullable() && lacks_values(&source) { Err(self.rules.lacks_values(field)) } else { Ok(source) }
             });
+            source.unwrap_or_else(|error| ColumnSource::Unreadable(column, error))
+        });
         let sources = Arc::new(sources.collect::<Vec<_>>());
         *last() = Some(Arc::new(Mapping { head: Arc::clone(head), partition_values, sources: Arc::clone(&sources) }));
         sources

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flightcache_base::caller::Caller;
 use flightcache_object::{Demand, ObjectRef, UrlTarget};
 use flightcache_proto::{Error, ErrorKind, Result};
+use futures::FutureExt as _;
 use tokio::time::Instant;
 
 use super::catalogs::{CatalogTable, Scope};
@@ -66,6 +67,10 @@ impl Tables {
         }
         let Some(name) = self.catalogs.parse(definition.url()) else { return self.open_url(definition, caller, footers).await };
         let definition = definition.at(&name.to_string());
+        if let Some(request) = self.ducklake_request(&definition, caller, footers) {
+            let files = TableFiles::Versioned(request.open().boxed().await?);
+            return Ok(Table { definition, files });
+        }
         let fresh_since = footers.arrived_at();
         let mut arrived_at = Some(fresh_since);
         loop {
@@ -151,6 +156,7 @@ impl Tables {
                 match format {
                     Format::Iceberg => iceberg::open_directory(reader, &context, &travel).await,
                     Format::Delta => delta::open(reader, &travel).await,
+                    Format::DuckLake => Ok(None),
                 }
             }
             Metadata::File(object) => iceberg::open_file(&context, object, None, &travel).await.map(Some),
@@ -194,6 +200,9 @@ impl Tables {
         caller: &Caller,
         footers: &dyn FooterReader,
     ) -> Result<VersionedTable> {
+        if let Some(request) = self.ducklake_request(definition, caller, footers) {
+            return request.open_pinned(pinned).boxed().await;
+        }
         let name = self.catalogs.parse(definition.url());
         let is_named_so = match &pinned.at {
             // Check that the metadata file lies below the table's URL. The location stated inside the metadata cannot be used
@@ -202,6 +211,12 @@ impl Tables {
                 metadata_url.starts_with(definition.url()) && definition.url().contains("://")
             }
             PinnedAt::Delta { .. } => definition.url() == pinned.location,
+            PinnedAt::DuckLake { .. } => {
+                return Err(Error::new(
+                    ErrorKind::Unavailable,
+                    format!("{}: this server has no such DuckLake", definition.url()),
+                ));
+            }
         };
         if name.is_none() && !is_named_so {
             return Err(Error::invalid(format!("ticket: {} is not the table at {}", definition.url(), pinned.location)));
@@ -228,7 +243,7 @@ impl Tables {
         let reader = MetadataReader::new(&context, pinned.format(), &pinned.location, false)?;
         let opened = match pinned.format() {
             Format::Iceberg => iceberg::open_pinned(&reader, pinned).await,
-            Format::Delta => delta::open_pinned(&reader, pinned).await,
+            _ => delta::open_pinned(&reader, pinned).await,
         };
         let state = opened.map_err(|error| reader.outdated(error))?;
         pinned.check(state.header()).inspect_err(|_| context.files.invalidate_table(&pinned.location))?;
@@ -240,7 +255,7 @@ impl Tables {
         Scope { sources: self.sources.clone(), caller: caller.clone() }
     }
 
-    fn context(
+    pub(super) fn context(
         &self,
         definition: &TableDefinition,
         Scope { sources, caller }: Scope,

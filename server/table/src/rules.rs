@@ -62,8 +62,8 @@ impl MappingRules {
         if self.uses_ids(file) || !matches!(self.by_name, FieldNames::Unknown) {
             return Ok(());
         }
-        let message =
-            "it has no field ids, columns were renamed, and the Iceberg table has no name mapping (schema.name-mapping.default)";
+        let message = "it has no field ids, and the table has no name mapping, which a DuckLake always needs, and an Iceberg table once \
+             columns were renamed (schema.name-mapping.default)";
         Err(Error::new(ErrorKind::Unsupported, message))
     }
 

@@ -20,8 +20,8 @@ use prost::Message as _;
 const WIRE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/5792b31/wire");
 
 /// Returns the rows that the released server served, read directly from their file.
-fn expected() -> RecordBatch {
-    let file = File::open(Path::new(WIRE).join("types.parquet")).unwrap();
+fn expected(folder: &Path, object: &str) -> RecordBatch {
+    let file = File::open(folder.join(object)).unwrap();
     let reader = ParquetRecordBatchReaderBuilder::try_new(file).unwrap().build().unwrap();
     let batches: Vec<_> = reader.map(Result::unwrap).collect();
     concat_batches(&batches[0].schema(), &batches).unwrap()
@@ -30,16 +30,20 @@ fn expected() -> RecordBatch {
 /// Decodes a recorded response with the column chunks of one row group, and checks every value. Returns the names of the
 /// encodings that the response uses.
 fn check_response(name: &str) -> BTreeSet<&'static str> {
-    let expected = expected();
+    check_response_in(Path::new(WIRE), "types.parquet", name)
+}
+
+fn check_response_in(folder: &Path, object: &str, name: &str) -> BTreeSet<&'static str> {
+    let expected = expected(folder, object);
     let rows = expected.num_rows();
-    let mut recorded = Bytes::from(std::fs::read(Path::new(WIRE).join(name)).unwrap());
+    let mut recorded = Bytes::from(std::fs::read(folder.join(name)).unwrap());
     let schema = Schema::try_from(&FlightData::decode_length_delimited(&mut recorded).unwrap()).unwrap();
     let mut set = Vec::new();
     while !recorded.is_empty() {
         let message = FlightData::decode_length_delimited(&mut recorded).unwrap();
         let part = ChunkSetPart::parse(&message.data_header).unwrap().unwrap();
         assert_eq!((part.offset, part.rows), (set.len() as u64, rows as u64));
-        assert_eq!((&*part.url, part.row_group), ("s3://lake/types.parquet", 0));
+        assert_eq!((&*part.url, part.row_group), (&*format!("s3://lake/{object}"), 0));
         set.extend_from_slice(&message.data_body);
         assert_eq!(part.total_bytes == set.len() as u64, recorded.is_empty());
     }
@@ -66,6 +70,12 @@ fn check_response(name: &str) -> BTreeSet<&'static str> {
 fn chunk_sets_of_version_2_decode_in_every_form() {
     let forms = &check_response("chunks-2-cold.flight") | &check_response("chunks-2-warm.flight");
     assert_eq!(forms, BTreeSet::from(["arrow", "encoded", "parquet"]));
+}
+
+#[test]
+fn chunk_sets_of_version_3_decode_with_their_lists() {
+    let folder = Path::new(WIRE).join("../../lists-1");
+    assert_eq!(check_response_in(&folder, "lists.parquet", "chunks-3.flight"), BTreeSet::from(["encoded"]));
 }
 
 #[test]

@@ -45,6 +45,8 @@ pub(crate) fn settings() -> Settings {
         sql_memory: ByteSize::mib(512),
         drain,
         freshness: Freshness::Immutable,
+        // Prefetching sends requests at times of its own, which would race with the tests that count requests.
+        prefetch: false,
         ..Settings::default()
     }
 }

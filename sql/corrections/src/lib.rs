@@ -20,7 +20,7 @@ pub use self::operators::{
     AvoidFaultyStreams, CheckWindows, ComputeSortKeys, CorrectCalls, HideDependencies, HideFalseProperties, NameGroupingKeys,
     NameJoinKeys, ShiftDefaults, logical, physical,
 };
-pub use self::repeated::{CorrectedPlanner, RepeatedPlanner, mark_repeated, prefix_repeated};
+pub use self::repeated::{CorrectedPlanner, RepeatedExec, RepeatedPlanner, mark_repeated, prefix_repeated};
 pub use self::subqueries::UnnestSubqueries;
 
 /// Replaces a session's faulty functions, and adds those that the rules call. Call it after the session has all its other

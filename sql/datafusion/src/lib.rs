@@ -48,12 +48,15 @@ pub use table::{CachedTable, identifiers};
 pub use wire::predicate;
 #[doc(hidden)]
 pub use {
+    expressions::by_value,
     expressions::categories,
     expressions::file_functions::{FILE_FUNCTIONS, ROW_INDEX_COLUMN, row_index_field},
+    expressions::kernels,
     flightcache_frontend::error,
     metadata::snapshot::TableSnapshot,
     rules::generic::{GenericPlan, OnlyScan},
     rules::object_runs,
+    scan::outline::ScanOutline,
 };
 
 /// Partial aggregates that the server computes during the scan.
@@ -63,6 +66,8 @@ pub mod aggregate {
 /// Uses the keys of a hash join's build side to filter the scans below its probe side.
 pub mod join_filters {
     pub use crate::rules::join_filters::JoinFilters;
+    #[doc(hidden)]
+    pub use crate::rules::join_filters::{add_join_filters, column_of, drops_unmatched_probe_rows, source_of};
 }
 #[doc(hidden)]
 pub mod barrier {
@@ -74,7 +79,10 @@ pub mod fields {
 }
 #[doc(hidden)]
 pub mod output_size {
-    pub use crate::{rules::output_size::returns_much, scan::history::ScanHistory};
+    pub use crate::{
+        rules::output_size::{has_filter, returns_much},
+        scan::history::ScanHistory,
+    };
 }
 #[doc(hidden)]
 pub mod top {

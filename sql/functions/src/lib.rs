@@ -25,6 +25,7 @@ mod printf;
 mod regexp;
 mod regexp_greedy;
 mod regexp_position;
+mod split;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -48,6 +49,8 @@ use datafusion::logical_expr::scalar_doc_sections::{
 };
 use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
+#[doc(hidden)]
+pub use format::grain::CoarsenTimeKeys;
 pub use time::frames::CalendarFrames;
 pub use time::series::StreamSeries;
 pub use time::zone::{DECLARED_INSTANTS, TimeZones, cast_in_zone, set_time_zone, zone_name};

@@ -219,8 +219,7 @@ fn split(arguments: &Arguments) -> Result<ArrayRef> {
     lists(arguments, arguments.rows, |row, push| {
         let Some((text, regex, _)) = search.get(row, &mut compiled)? else { return Ok(false) };
         let mut start = 0;
-        for groups in regex.captures_iter(text) {
-            let found = groups.get_match();
+        for found in regex.find_iter(text) {
             // An empty match splits the text only between two characters, never at the start of a part or the end of the text.
             if !found.is_empty() || (found.start() > start && found.end() < text.len()) {
                 push(Some(&text[start..found.start()]))?;

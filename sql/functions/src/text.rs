@@ -1,6 +1,5 @@
 //! String and list functions: lengths, splitting, hashes, and `DuckDB`'s names for functions that `DataFusion` already has.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, ListBuilder, StringBuilder};
@@ -10,8 +9,8 @@ use datafusion::functions::expr_fn::{character_length, encode, ends_with, lower,
 use datafusion::functions_nested::expr_fn::{array_length, array_sort, make_array};
 use datafusion::functions_nested::make_array::make_array_udf;
 use datafusion::logical_expr::lit;
-use md5::Md5;
-use sha2::{Digest, Sha256};
+use md5::{Digest as _, Md5};
+use ring::digest::{SHA256, digest};
 
 use crate::arguments::{Arguments, cast, position};
 use crate::forms::Form::{self, Computed, Of};
@@ -48,7 +47,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         "The list of a text's parts.",
         &[Of(&[Text, Text], Gives::Texts)],
     )
-    .kernel(split),
+    .kernel(crate::split::split),
     Function::new(
         &["hex"],
         "text, blob or integer",
@@ -58,8 +57,10 @@ pub(crate) const FUNCTIONS: &[Function] = &[
     .rewrite(|mut call| {
         becomes(upper(if call.types[0].is_integer() { to_hex(call.take(0)) } else { encode(call.take(0), lit("hex")) }))
     }),
-    Function::new(&["md5"], "text or blob", "The MD5 hash, in hexadecimal digits.", HASH).kernel(hash::<Md5>),
-    Function::new(&["sha256"], "text or blob", "The SHA-256 hash, in hexadecimal digits.", HASH).kernel(hash::<Sha256>),
+    Function::new(&["md5"], "text or blob", "The MD5 hash, in hexadecimal digits.", HASH)
+        .kernel(|arguments| hash(arguments, |bytes| Md5::digest(bytes))),
+    Function::new(&["sha256"], "text or blob", "The SHA-256 hash, in hexadecimal digits.", HASH)
+        .kernel(|arguments| hash(arguments, |bytes| digest(&SHA256, bytes))),
     crate::list_casts::SPLIT,
     crate::list_casts::PRINT,
     Function::new(&["list_value"], "value, …", "A list of the values.", &[Computed(of_items)])
@@ -98,26 +99,18 @@ pub(crate) fn lists(
     Ok(Arc::new(lists.finish()))
 }
 
-fn split(arguments: &Arguments) -> Result<ArrayRef> {
-    let texts = arguments.texts(0)?;
-    let separators = arguments.texts(1)?;
-    lists(arguments, arguments.rows, |row, push| {
-        let Some(text) = texts.get(row) else { return Ok(false) };
-        match separators.get(row).filter(|_| !text.is_empty()) {
-            None => push(Some(text))?,
-            Some("") => text.split_inclusive(|_| true).try_for_each(|letter| push(Some(letter)))?,
-            Some(separator) => text.split(separator).try_for_each(|part| push(Some(part)))?,
-        }
-        Ok(true)
-    })
-}
-
-fn hash<D: Digest>(arguments: &Arguments) -> Result<ArrayRef> {
+fn hash<D: AsRef<[u8]>>(arguments: &Arguments, digest: fn(&[u8]) -> D) -> Result<ArrayRef> {
     let values = cast(arguments.array(0), &DataType::BinaryView)?;
     let values = values.as_binary_view();
     arguments.write(|row, text| {
         let Some(at) = position(values, row) else { return Ok(false) };
-        D::digest(values.value(at)).iter().try_for_each(|byte| write!(text, "{byte:02x}"))?;
+        let hash = digest(values.value(at));
+        let mut digits = [0; 64];
+        let digits = &mut digits[..2 * hash.as_ref().len()];
+        for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(hash.as_ref()) {
+            *pair = [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)]);
+        }
+        text.extend(str::from_utf8(digits));
         Ok(true)
     })
 }

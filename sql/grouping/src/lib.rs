@@ -13,11 +13,13 @@
 #![allow(clippy::inline_always)]
 
 pub mod arrays;
+mod by_value;
 mod groups;
 pub mod keys;
 pub mod states;
 mod targets;
 
+pub use self::by_value::ValueCache;
 pub use self::groups::{Groups, Inputs};
 pub use self::targets::{GroupIds, Targets};
 

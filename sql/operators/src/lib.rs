@@ -10,10 +10,11 @@
 //! | `window/` | evaluates all partitions of a batch at once | the rows from the partition that did not fit |
 //! | `aggregate/` | uses the hash table of `flightcache-grouping` | its partial states, and the remaining input rows |
 //! | `join/` | probes that hash table, or a directly indexed table | nothing: the join fails, and the statement is replanned |
+//! | `unnest.rs` | passes on the array of items | nothing: it holds one batch |
 //!
 //! Aggregates, joins and `row_by_row.rs` evaluate some expressions with the kernels of `shortcuts.rs`.
 //! `top_rows/` and `compact_batches.rs` are separate operators, which physical optimizer rules insert into a
-//! plan. [`for_one_node`] inserts two more: `codes/` groups by integers in place of the strings of a join's build side, and
+//! plan. A task's rewrites insert two more: `codes/` groups by integers in place of the strings of a join's build side, and
 //! `top_groups/` drops the groups that cannot reach a limit.
 //!
 //! Reading order: `substitute`, `task`, then any operator.
@@ -34,6 +35,7 @@ mod substitute;
 mod task;
 mod top_groups;
 mod top_rows;
+mod unnest;
 mod window;
 
 use std::sync::Arc;
@@ -45,22 +47,18 @@ use datafusion::physical_plan::ExecutionPlan;
 use flightcache_grouping::{MAX_ROWS, NONE};
 use futures::stream::BoxStream;
 
-pub use self::codes::has_codes;
+pub use self::aggregate::merging_states;
+pub use self::codes::{group_by_codes, has_codes};
 pub use self::compact_batches::{CompactBatchesExec, InsertCompactBatches, own};
 pub use self::sort::sort_once;
 pub use self::substitute::{hand_over_at_once, substitute};
+pub use self::top_groups::keep_top_groups;
 pub use self::top_rows::{KeepTopRows, TopRows, TopRowsExec};
 pub use self::window::has_private_options;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;
-
-/// Applies the rewrites whose operators share memory between partitions. Call this function before [`substitute()`], and only for
-/// a plan that runs once and on one node.
-pub fn for_one_node(plan: Plan) -> Result<Plan> {
-    sort_once(top_groups::keep_top_groups(codes::group_by_codes(plan)?)?)
-}
 
 #[cfg(test)]
 mod harness;

@@ -1,4 +1,4 @@
-//! Filters and projections whose expressions can use [faster kernels](crate::shortcuts).
+//! Filters, projections and `DataFusion`'s own aggregates, whose expressions can use [faster kernels](crate::shortcuts).
 
 use std::sync::Arc;
 
@@ -6,10 +6,12 @@ use arrow::array::{AsArray as _, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::Result;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateInputMode};
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use futures::StreamExt as _;
 
+use crate::codes::regrouped;
 use crate::compact_batches::coalesced;
 use crate::shortcuts::with_shortcuts;
 use crate::substitute::Algorithm;
@@ -76,4 +78,29 @@ impl Algorithm for RowByRow {
         let batches = input.map(move |batch| task.timed(|| self.apply(&batch?, &task.original.schema()))).boxed();
         Ok(if is_filter { coalesced(batches, schema, batch_rows) } else { batches })
     }
+}
+
+/// Returns a copy of an aggregate of rows that has shortcuts in its arguments and keys, or `None` if no shortcut applies.
+pub(crate) fn aggregate_with_shortcuts(plan: &Plan) -> Option<Plan> {
+    let aggregate = plan.downcast_ref::<AggregateExec>().filter(|it| it.mode().input_mode() == AggregateInputMode::Raw)?;
+    let schema = aggregate.input().schema();
+    let faster = |exprs: Vec<Expr>| {
+        let faster: Vec<Expr> = exprs.iter().map(|expr| with_shortcuts(expr, &schema)).collect();
+        faster.iter().zip(&exprs).any(|(new, old)| !Arc::ptr_eq(new, old)).then_some(faster)
+    };
+    let mut functions = aggregate.aggr_expr().to_vec();
+    let mut has_shortcut = false;
+    for function in functions.iter_mut().filter(|function| function.order_bys().is_empty()) {
+        if let Some(new) =
+            faster(function.expressions()).and_then(|arguments| function.with_new_expressions(arguments, Vec::new()))
+        {
+            *function = Arc::new(new);
+            has_shortcut = true;
+        }
+    }
+    let aggregate = aggregate.with_new_aggr_exprs(functions);
+    let names = aggregate.group_expr().expr().iter().map(|(_, name)| name.clone());
+    let keys = faster(aggregate.group_expr().input_exprs()).map(|keys| keys.into_iter().zip(names).collect());
+    let with_keys = keys.and_then(|keys| regrouped(&aggregate, keys, Arc::clone(aggregate.input())));
+    with_keys.or_else(|| has_shortcut.then(|| Arc::new(aggregate) as Plan))
 }

@@ -23,6 +23,8 @@ use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ColumnarValue, Operator};
 use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, IsNotNullExpr, IsNullExpr, Literal, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use flightcache_datafusion::by_value::{by_value, is_by_value};
+use flightcache_datafusion::kernels::{is_kernel, with_kernels};
 use flightcache_grouping::arrays::{Texts, head};
 
 use crate::Expr;
@@ -35,13 +37,17 @@ const MAX_DAYS: i64 = 90_000_000;
 /// Maximum number of branches for the specialized `CASE` kernel, since each branch costs a pass over all rows.
 const MAX_BRANCHES: usize = 8;
 
-/// Rewrites `expr` to use this module's faster kernels wherever they apply. Returns the same `Arc` if none applies.
+/// Rewrites `expr` to run once for each value and to use faster kernels, wherever that applies. Returns the same `Arc` otherwise.
 pub(crate) fn with_shortcuts(expr: &Expr, schema: &Schema) -> Expr {
+    by_value(expr, schema, with_all_kernels)
+}
+
+fn with_all_kernels(expr: &Expr, schema: &Schema) -> Expr {
     let rewrite = |expr: Expr| {
         Ok(Shortcut::of(&expr, schema)
             .map_or_else(|| Transformed::no(expr), |shortcut| Transformed::yes(Arc::new(shortcut) as Expr)))
     };
-    Arc::clone(expr).transform_up(rewrite).map_or_else(|_| Arc::clone(expr), |rewritten| rewritten.data)
+    Arc::clone(expr).transform_up(rewrite).map_or_else(|_| Arc::clone(expr), |rewritten| with_kernels(&rewritten.data, schema))
 }
 
 /// Returns the name of each specialized kernel in `exprs`, which is the name of its counter in `EXPLAIN ANALYZE`.
@@ -56,6 +62,8 @@ pub(crate) fn shortcut_names<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> V
                 Kernel::Case => "case_shortcut",
                 Kernel::EqualsText(_) => "text_shortcut",
             }));
+            names.extend(is_by_value(part).then_some("value_shortcut"));
+            names.extend(is_kernel(part).then_some("kernel_shortcut"));
             Ok(TreeNodeRecursion::Continue)
         });
     }

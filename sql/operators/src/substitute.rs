@@ -23,10 +23,11 @@ use futures::TryStreamExt as _;
 use crate::aggregate::Aggregate;
 use crate::codes::{as_partial, is_exchange};
 use crate::join::HashJoin;
-use crate::row_by_row::RowByRow;
+use crate::row_by_row::{RowByRow, aggregate_with_shortcuts};
 use crate::shortcuts::shortcut_names;
 use crate::sort::{Page, Sort};
 use crate::task::Task;
+use crate::unnest::Unnest;
 use crate::window::{PartitionTotals, Window};
 use crate::{Batches, CompactBatchesExec, Expr, Plan};
 
@@ -43,32 +44,31 @@ pub(crate) trait Algorithm: fmt::Debug + Send + Sync {
     fn run(self: Arc<Self>, task: Task) -> Result<Batches>;
 }
 
-/// Replaces the algorithm of each operator for which this crate has an implementation. An operator for which `runs_elsewhere`
-/// returns true is left unchanged, as are the operators below it.
+/// Replaces the algorithm of each operator for which this crate has an implementation.
 ///
 /// Call this function last, because no optimizer rule or plan codec recognizes the operators that it creates.
-pub fn substitute(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool) -> Result<Plan> {
-    substituted(plan, runs_elsewhere, true)
+pub fn substitute(plan: Plan) -> Result<Plan> {
+    substituted(plan, true)
 }
 
 /// Like [`substitute()`], but for a statement that has run out of memory. Each operator that would hold rows hands them all over.
-pub fn hand_over_at_once(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool) -> Result<Plan> {
-    if runs_elsewhere(&*plan) || plan.is::<RecursiveQueryExec>() {
+pub fn hand_over_at_once(plan: Plan) -> Result<Plan> {
+    if plan.is::<RecursiveQueryExec>() {
         return Ok(plan);
     }
-    let plan = plan.map_children(|child| hand_over_at_once(child, runs_elsewhere).map(Transformed::yes))?.data;
+    let plan = plan.map_children(|child| hand_over_at_once(child).map(Transformed::yes))?.data;
     let holds_groups = plan.is::<AggregateExec>() && as_partial(&plan).is_none_or(|it| it.group_expr().is_true_no_grouping());
     let holds_rows = holds_groups || plan.is::<SortExec>() || plan.is::<WindowAggExec>();
     Ok(if holds_rows { SubstituteExec::plan(plan, None) } else { plan })
 }
 
-fn substituted(plan: Plan, runs_elsewhere: &dyn Fn(&dyn ExecutionPlan) -> bool, needs_order: bool) -> Result<Plan> {
+fn substituted(plan: Plan, needs_order: bool) -> Result<Plan> {
     // Keep `DataFusion`'s operators in a recursive query. They run many times on few rows, where our algorithms gain nothing.
-    if runs_elsewhere(&*plan) || plan.is::<RecursiveQueryExec>() {
+    if plan.is::<RecursiveQueryExec>() {
         return Ok(plan);
     }
     let reads_order = reads_order(&plan, needs_order);
-    let plan = plan.map_children(|child| substituted(child, runs_elsewhere, reads_order).map(Transformed::yes))?.data;
+    let plan = plan.map_children(|child| substituted(child, reads_order).map(Transformed::yes))?.data;
     Ok(with_algorithm(plan, needs_order))
 }
 
@@ -101,8 +101,13 @@ fn with_algorithm(original: Plan, needs_order: bool) -> Plan {
         .or_else(|| Window::of(&original).map(erased))
         .or_else(|| Aggregate::of(&original).map(erased))
         .or_else(|| HashJoin::of(&original).map(erased))
+        .or_else(|| Unnest::of(&original).map(erased))
         .or_else(|| RowByRow::of(&original).map(erased));
-    if algorithm.is_some() { SubstituteExec::plan(original, algorithm) } else { original }
+    if algorithm.is_some() {
+        SubstituteExec::plan(original, algorithm)
+    } else {
+        aggregate_with_shortcuts(&original).unwrap_or(original)
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! One partition of an operator: its input and its memory. `hand_over.rs` has the fallback for when the memory runs out.
+//! One partition of an operator: its input, its memory and its cores. `hand_over.rs` has the fallback for a lack of memory.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,13 +6,14 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
-use datafusion::common::Result;
+use datafusion::common::runtime::SpawnedTask;
+use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
 use datafusion::physical_plan::ExecutionPlanProperties as _;
 use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, Time};
 use flightcache_size::copied_bytes;
-use futures::{StreamExt as _, stream};
+use futures::{Stream, StreamExt as _, stream};
 
 use crate::compact_batches::{CompactBatchesExec, compacted};
 use crate::{Batches, Expr, MAX_ROWS, Plan};
@@ -38,6 +39,11 @@ impl Task {
 
     pub(crate) fn batch_rows(&self) -> usize {
         self.context.session_config().batch_size()
+    }
+
+    /// Returns this partition's share of the statement's cores, which is at least one.
+    pub(crate) fn cores(&self) -> usize {
+        (self.context.session_config().target_partitions() / self.original.output_partitioning().partition_count().max(1)).max(1)
     }
 
     /// Adds one to a counter of `EXPLAIN ANALYZE`.
@@ -154,6 +160,29 @@ pub(crate) fn batches_of(
         batch_of(&schema, columns(start..end)?, end - start)
     };
     cancellable(stream::iter((0..rows).step_by(step).map(batch)).boxed())
+}
+
+/// Runs `work`, in a Tokio task of its own if `is_spawned` is true.
+///
+/// The task starts with the first poll, and belongs to the statement's job. Dropping the future aborts the task, and a panic of
+/// the task continues in the caller.
+pub(crate) async fn spawned_if<T: Send + 'static>(
+    is_spawned: bool,
+    work: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
+    if !is_spawned {
+        tokio::task::coop::consume_budget().await;
+        return work.await;
+    }
+    SpawnedTask::spawn(work).join_unwind().await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
+}
+
+/// Runs up to `cores` of the `steps` [at once](spawned_if), and returns their results in order. With one core, nothing is spawned.
+pub(crate) fn on_cores<T: Send + 'static>(
+    cores: usize,
+    steps: impl Stream<Item = impl Future<Output = Result<T>> + Send + 'static> + Send + 'static,
+) -> stream::BoxStream<'static, Result<T>> {
+    steps.map(move |step| spawned_if(cores > 1, step)).buffered(cores).boxed()
 }
 
 /// Makes each batch consume Tokio's cooperative budget. The task then yields even if the batches are always ready, so that the

@@ -14,7 +14,7 @@ use flightcache_frontend::time_travel::parse_statements;
 use super::*;
 
 async fn planned(sql: &str, is_postgres: bool) -> (SessionState, LogicalPlan) {
-    let profile = Profile::Server { is_cluster: false, spills: false };
+    let profile = Profile::Server { spills: false };
     let mut state = session(profile, SessionConfig::new(), Arc::default()).unwrap();
     if is_postgres {
         flightcache_functions::set_time_zone(&mut state, "UTC").unwrap();

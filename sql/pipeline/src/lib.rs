@@ -19,6 +19,7 @@ mod calendar_tests;
 mod faults;
 mod order;
 mod rules;
+mod task;
 #[cfg(test)]
 mod tests;
 
@@ -33,14 +34,18 @@ use flightcache_datafusion::fields::field_of_items;
 use flightcache_datafusion::identifiers::FILE_NAMES;
 use flightcache_datafusion::rules::without_aggregate_dynamic_filters;
 
-pub use self::rules::{OperatorMemory, StepBound, end_joins_with, optimize, optimize_joins, with_distinct_calls, with_predicate};
+pub use self::rules::{
+    OperatorMemory, StepBound, end_joins_with, optimize, optimize_joins, replay_held_rows, shares_rows, with_distinct_calls,
+    with_predicate,
+};
+pub use self::task::{Memory, rewrite_task};
 
 /// The purpose of a session, which determines its planning rules and options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
     /// Plans the server's statements, in both dialects. `spills` selects plans that spill to disk, for statements that do not fit
     /// in memory.
-    Server { is_cluster: bool, spills: bool },
+    Server { spills: bool },
     /// The statements that the Python package runs in its own process.
     Python,
     /// Plans scan filters, which are single expressions. The filter planner adds its own arithmetic checks.
@@ -89,13 +94,13 @@ fn options(profile: Profile, config: SessionConfig) -> SessionConfig {
     options.execution.skip_physical_aggregate_schema_check = true;
     // A plain `SELECT` from a view or a subquery preserves the inner `ORDER BY`.
     options.sql_parser.enable_subquery_sort_elimination = false;
-    if let Profile::Server { is_cluster, spills } = profile {
+    if let Profile::Server { spills } = profile {
         // Clients expect strings as `Utf8` rather than `Utf8View`.
         options.sql_parser.map_string_types_to_utf8view = false;
         // `JoinPlanner` chooses the build sides.
         options.optimizer.join_reordering = false;
-        // `DataFusion`'s join filters can be sent to other nodes, and ours cannot.
-        options.optimizer.enable_join_dynamic_filter_pushdown = is_cluster;
+        // `JoinFilters` replaces `DataFusion`'s join filters.
+        options.optimizer.enable_join_dynamic_filter_pushdown = false;
         options.optimizer.prefer_hash_join = !spills;
     }
     config

@@ -154,7 +154,7 @@ fn optimize_projections() -> impl OptimizerRule + Send + Sync {
 /// Builds the query planner. Its outer layer pushes field accesses into scans, and its inner layer creates physical operators.
 pub(crate) fn query_planner(profile: Profile) -> Arc<dyn QueryPlanner + Send + Sync> {
     Arc::new(fields::FieldsPlanner(Some(match profile {
-        Profile::Server { is_cluster, .. } => Arc::new(rules::JoinPlanner { is_cluster }),
+        Profile::Server { .. } => Arc::new(rules::JoinPlanner),
         Profile::Python | Profile::Filter => Arc::new(corrections::CorrectedPlanner),
     })))
 }
@@ -172,6 +172,7 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         df_physical::join_selection::JoinSelection::new(),
         df_physical::limited_distinct_aggregation::LimitedDistinctAggregation::new(),
         tables::rules::UnorderPercentiles,
+        functions::CoarsenTimeKeys,
         tables::rules::EagerAggregation,
         Around(FilterPushdown::new(), physical::push_filters),
         checked::GuardArithmetic,
@@ -202,8 +203,8 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         tables::barrier::RemoveBarriers => is_server,
         tables::rules::SkipRowGroups,
         rules::FullSorts => matches!(profile, Profile::Server { spills: true, .. }),
-        // A cluster applies this rule later, and only to plans that it does not split into stages.
-        tables::join_filters::JoinFilters => !matches!(profile, Profile::Server { is_cluster: true, .. }),
+        // A plan that is cut into stages gets these filters later, in each task (`task.rs`).
+        tables::join_filters::JoinFilters,
         // The server applies this rule later, when it combines a scan's files into multi-file requests.
         tables::top::ScanTopRows => profile == Profile::Python,
         operators::KeepTopRows => is_server,

@@ -6,12 +6,8 @@ use datafusion::prelude::SessionContext;
 
 use super::*;
 
-const PROFILES: [Profile; 4] = [
-    Profile::Server { is_cluster: false, spills: false },
-    Profile::Server { is_cluster: true, spills: true },
-    Profile::Python,
-    Profile::Filter,
-];
+const PROFILES: [Profile; 4] =
+    [Profile::Server { spills: false }, Profile::Server { spills: true }, Profile::Python, Profile::Filter];
 
 fn ours(profile: Profile) -> SessionState {
     session(profile, SessionConfig::new(), Arc::default()).unwrap()

@@ -1,4 +1,4 @@
-//! Makes the query engine behave like `PostgreSQL` 15. This crate does not implement the wire protocol, and reads no tables.
+//! Makes the query engine behave like `PostgreSQL` 15. This crate handles no connections, and reads no tables.
 //!
 //! ```text
 //!  syntax tree --syntax/--> tree with hooks --DataFusion's planner, which calls planner/--> plan, which may call kernels.rs

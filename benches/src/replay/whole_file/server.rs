@@ -1,21 +1,24 @@
 //! The nodes of the whole-file cache. Each node is an HTTP server with its own cache.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::serve::ListenerExt as _;
-use object_store::ObjectStoreExt as _;
+use bytesize::ByteSize;
+use clap::Args;
+use object_store::{ObjectStore as _, ObjectStoreExt as _};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 use super::super::cached::owner;
 use super::cache::Cache;
-use crate::place::SOURCE;
+use crate::place::{self, SOURCE};
 use crate::server_threads::ServerThreads;
 use crate::slow_store::SlowStore;
 
@@ -24,11 +27,44 @@ pub(super) const FETCH_HEADER: &str = "x-fetch-us";
 /// Response header that is 1 if the object was in the cache, and 0 otherwise.
 pub(super) const HIT_HEADER: &str = "x-cache-hit";
 
-/// The running nodes of a whole-file cache.
+/// Arguments of `whole-file-node`.
+#[derive(Args, Debug)]
+pub struct NodeOptions {
+    /// Where the objects are, as for `replay`.
+    #[arg(long)]
+    data: String,
+    /// The address of this node.
+    #[arg(long)]
+    listen: SocketAddr,
+    /// The addresses of all nodes, in the same order on each node.
+    #[arg(long, required = true, value_delimiter = ',')]
+    nodes: Vec<SocketAddr>,
+    /// Cache capacity of this node.
+    #[arg(long, default_value = "1GB")]
+    capacity: ByteSize,
+}
+
+/// Runs one node until the process is killed. Prints a line when the node is ready.
+pub async fn run_node(options: NodeOptions) -> Result<(), Box<dyn std::error::Error>> {
+    let store = place::open(&options.data)?;
+    // A Flightcache server checks its source at the start too, so both begin with one open connection to the store.
+    store.list_with_delimiter(None).await?;
+    let store = Arc::new(SlowStore::new(store, Duration::ZERO, None));
+    let node = Node { store, cache: Arc::new(Cache::new(options.capacity.as_u64())), addresses: urls(&options.nodes) };
+    let listener = TcpListener::bind(options.listen).await?;
+    println!("ready");
+    Ok(node.serve(listener).await?)
+}
+
+/// Returns the URL of each node, such as `http://127.0.0.1:4711`.
+pub(super) fn urls(nodes: &[SocketAddr]) -> Arc<[String]> {
+    nodes.iter().map(|address| format!("http://{address}")).collect()
+}
+
+/// The nodes of a whole-file cache that run in this process.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    addresses: Arc<[String]>,
-    caches: Vec<Arc<Cache>>,
+    pub(super) addresses: Vec<SocketAddr>,
     tasks: Vec<JoinHandle<std::io::Result<()>>>,
     _threads: ServerThreads,
 }
@@ -40,6 +76,22 @@ struct Node {
     addresses: Arc<[String]>,
 }
 
+impl Node {
+    async fn serve(self, listener: TcpListener) -> std::io::Result<()> {
+        let router = Router::new()
+            .route("/route/{*key}", get(route))
+            .route("/objects/{*key}", get(object))
+            .route("/clear", post(async |State(node): State<Self>| node.cache.clear()))
+            .route(
+                "/take-counts",
+                post(async |State(node): State<Self>| serde_json::json!(node.store.take_counts()).to_string()),
+            );
+        // Ignore errors from `set_nodelay`. It fails only if the connection is already closed.
+        let listener = listener.tap_io(|connection| drop(connection.set_nodelay(true)));
+        axum::serve(listener, router.with_state(self)).await
+    }
+}
+
 impl Nodes {
     pub(super) async fn start(store: &Arc<SlowStore>, count: usize, capacity_bytes: u64) -> std::io::Result<Self> {
         let threads = ServerThreads::new()?;
@@ -47,28 +99,10 @@ impl Nodes {
         for _ in 0..count {
             listeners.push(threads.spawn(TcpListener::bind(("127.0.0.1", 0))).await??);
         }
-        let address = |listener: &TcpListener| Ok(format!("http://{}", listener.local_addr()?));
-        let addresses: Arc<[String]> = listeners.iter().map(address).collect::<std::io::Result<_>>()?;
-        let (mut caches, mut tasks) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        for listener in listeners {
-            let cache = Arc::new(Cache::new(capacity_bytes));
-            let node = Node { store: Arc::clone(store), cache: Arc::clone(&cache), addresses: Arc::clone(&addresses) };
-            let router = Router::new().route("/route/{*key}", get(route)).route("/objects/{*key}", get(object)).with_state(node);
-            // Ignore errors from `set_nodelay`. It fails only if the connection is already closed.
-            let listener = listener.tap_io(|connection| drop(connection.set_nodelay(true)));
-            tasks.push(threads.spawn(async move { axum::serve(listener, router).await }));
-            caches.push(cache);
-        }
-        Ok(Self { addresses, caches, tasks, _threads: threads })
-    }
-
-    /// Returns the URL of the node that clients ask for routes, such as `http://127.0.0.1:4711`.
-    pub(super) fn seed(&self) -> &str {
-        &self.addresses[0]
-    }
-
-    pub(super) fn clear(&self) {
-        self.caches.iter().for_each(|cache| cache.clear());
+        let addresses: Vec<SocketAddr> = listeners.iter().map(TcpListener::local_addr).collect::<std::io::Result<_>>()?;
+        let node = || Node { store: Arc::clone(store), cache: Arc::new(Cache::new(capacity_bytes)), addresses: urls(&addresses) };
+        let tasks = listeners.into_iter().map(|listener| threads.spawn(node().serve(listener))).collect();
+        Ok(Self { addresses, tasks, _threads: threads })
     }
 
     pub(super) fn stop(&self) {

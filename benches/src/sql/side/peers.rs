@@ -14,7 +14,11 @@ use crate::sql::{Format, Options};
 /// Starts the engine with the extensions for `options.format`. Fails if the Python lacks one of them.
 pub(in crate::sql) fn load(options: &Options, kind: PeerKind) -> Result<Peer> {
     let format = options.format.to_possible_value().ok_or("a format without a name")?;
-    Peer::start(kind, format.get_name(), &options.peers)
+    let mut peer = Peer::start(kind, format.get_name(), &options.peers)?;
+    if let Some(cores) = options.estimate_cores.filter(|_| kind != PeerKind::ClickHouse) {
+        peer.set_threads(cores)?;
+    }
+    Ok(peer)
 }
 
 /// Starts `DuckDB`, configured to read `store` through an S3 endpoint.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use comfy_table::Table;
 
+use super::functions::COMMON;
 use crate::output::table;
 use crate::report::SqlSide;
 use crate::sql::suite::Query;
@@ -31,6 +32,7 @@ impl Timing<'_> {
 }
 
 pub(in crate::sql) struct Ranking<'a> {
+    queries: &'a [Query],
     ours: &'a SqlSide,
     other: &'a SqlSide,
     /// The statements that both engines ran, with the worst ratio first.
@@ -46,7 +48,7 @@ impl<'a> Ranking<'a> {
             }
         }
         timings.sort_by(|left, right| right.ratio().total_cmp(&left.ratio()));
-        Self { ours, other, timings }
+        Self { queries, ours, other, timings }
     }
 
     /// Returns a heading and a line for each statement. A table would pad every line to the longest statement.
@@ -100,6 +102,20 @@ impl<'a> Ranking<'a> {
             timings.len(),
             100.0 * fast as f64 / all as f64,
         )
+    }
+
+    /// Returns the figures of [`Self::headline`] for the most used functions alone, or `None` if no statement calls them.
+    pub(in crate::sql) fn common_headline(&self) -> Option<String> {
+        let is_common = |query: &Query| query.kind.as_ref().is_some_and(|kind| kind.starts_with(COMMON));
+        let timings: Vec<&Timing> = self.timings.iter().filter(|timing| is_common(timing.query)).collect();
+        let all = self.queries.iter().filter(|query| is_common(query)).count();
+        (all > 0).then(|| {
+            format!(
+                "For the common functions, the geometric mean is {:.2}, and the ratio is below {SLOW_RATIO} for {} of {all} queries.",
+                geometric_mean(&timings),
+                count_fast(&timings),
+            )
+        })
     }
 }
 

@@ -68,16 +68,32 @@ fn the_worst_ratio_is_first_and_a_failure_counts_as_slow() {
     assert_eq!(means, ["8.00", "0.50"]);
     let headline = ranking.headline();
     assert!(headline.contains("takes 2.00 of") && headline.contains("for 1 of 3 queries"), "{headline}");
+    assert_eq!(ranking.common_headline(), None);
+
+    // Only the first two of these statements call common functions.
+    let calls = super::functions::generate(1).unwrap();
+    let headline = Ranking::new(&calls[198..201], &side([0.0, 150.0, 990.0]), &other).common_headline().unwrap();
+    assert!(headline.contains("mean is 2.00") && headline.contains("for 1 of 2 queries"), "{headline}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "`ci/test slow` runs it"]
 async fn every_statement_has_the_result_of_duckdb() {
+    compare_with_duckdb("sweep").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "`ci/test slow` runs it"]
+async fn every_call_has_the_result_of_duckdb() {
+    compare_with_duckdb("functions").await;
+}
+
+async fn compare_with_duckdb(suite: &str) {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();
     let command = crate::generate::Options::augment_args(Command::new("generate"));
-    let matches = command.get_matches_from(["generate", data, "--suite", "sweep", "--rows", "3000"]);
+    let matches = command.get_matches_from(["generate", data, "--suite", suite, "--rows", "3000"]);
     crate::generate::run(crate::generate::Options::from_arg_matches(&matches).unwrap()).await.unwrap();
-    let arguments = ["--data", data, "--suite=sweep", "--reference=duckdb-tables", "--doors=flight-sql", "--rounds=0"];
+    let arguments = ["--data", data, "--suite", suite, "--reference=duckdb-tables", "--doors=flight-sql", "--rounds=0"];
     crate::sql::run(parse(&arguments).unwrap()).await.unwrap();
 }

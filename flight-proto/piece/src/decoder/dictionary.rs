@@ -21,7 +21,7 @@ const MAX_VALUES_PER_ROW: usize = 2;
 
 pub(crate) struct Dictionary {
     pub(crate) codes: Numbers,
-    pub(super) values: Decoder,
+    pub(crate) values: Decoder,
 }
 
 /// The decoded values of a dictionary, which a reader keeps between reads. All of those reads must request the same type.
@@ -29,6 +29,8 @@ pub(crate) struct Dictionary {
 pub(crate) struct DecodedValues {
     array: Option<ArrayRef>,
     texts: Option<TextTable>,
+    /// For a nested array, the decoded values of each child.
+    pub(crate) children: Vec<Self>,
 }
 
 /// The strings of a dictionary, laid out for fast copying.
@@ -42,7 +44,8 @@ struct TextTable {
 impl DecodedValues {
     pub(crate) fn weight_bytes(&self) -> usize {
         let texts = self.texts.as_ref().map_or(0, |texts| texts.bytes.len() + size_of_val(texts.ranges.as_slice()));
-        texts + self.array.as_ref().map_or(0, Array::get_buffer_memory_size)
+        let children: usize = self.children.iter().map(Self::weight_bytes).sum();
+        texts + children + self.array.as_ref().map_or(0, Array::get_buffer_memory_size)
     }
 }
 

@@ -49,25 +49,25 @@ fn schemes() -> BtrBlocksCompressorBuilder {
     ])
 }
 
-/// Encodes an array, and returns the serialized buffers with their total size. Returns `None` unless that size is below
-/// `max_bytes`.
-pub(super) fn compress(array: &ArrayRef, max_bytes: usize) -> Option<(Vec<ByteBuffer>, usize)> {
-    let serialize = |encoded: vortex_array::ArrayRef| {
-        encoded.serialize(&WRITE_CONTEXT, &SESSION, &SerializeOptions { offset: 0, include_padding: true }).ok()
-    };
+/// Encodes an array, and returns the serialized buffers. Returns `None` unless their total size is below `max_bytes`.
+pub(super) fn compress(array: &ArrayRef, max_bytes: usize) -> Option<Vec<ByteBuffer>> {
     let is_timestamp = matches!(array.data_type(), DataType::Timestamp(..));
     let if_small = |parts: Vec<ByteBuffer>| {
-        let len = parts.iter().map(vortex_buffer::Buffer::len).sum();
-        (len < max_bytes).then_some((parts, len))
+        let len: usize = parts.iter().map(vortex_buffer::Buffer::len).sum();
+        (len < max_bytes).then_some(parts)
     };
     let parts = (array.data_type().is_string().then(|| as_dictionary(array, MIN_VALUES)).flatten())
-        .and_then(serialize)
-        .or_else(|| serialize(with(&COMPRESSOR, array.clone())?))
-        .or_else(|| serialize(is_timestamp.then(|| with(&WITHOUT_PARTS, array.clone()))??))?;
+        .and_then(|encoded| serialize(&encoded))
+        .or_else(|| serialize(&with(&COMPRESSOR, array.clone())?))
+        .or_else(|| serialize(&is_timestamp.then(|| with(&WITHOUT_PARTS, array.clone()))??))?;
     // 64-bit integers may be random ids, which bit-packing cannot shrink. If the encoding is still too large, try a dictionary,
     // which helps when the ids repeat.
     let may_be_ids = matches!(array.data_type(), DataType::Int64 | DataType::UInt64);
-    if_small(parts).or_else(|| if_small(serialize(may_be_ids.then(|| as_dictionary(array, 1))??)?))
+    if_small(parts).or_else(|| if_small(serialize(&may_be_ids.then(|| as_dictionary(array, 1))??)?))
+}
+
+pub(super) fn serialize(encoded: &vortex_array::ArrayRef) -> Option<Vec<ByteBuffer>> {
+    encoded.serialize(&WRITE_CONTEXT, &SESSION, &SerializeOptions { offset: 0, include_padding: true }).ok()
 }
 
 fn with(compressor: &BtrBlocksCompressor, array: ArrayRef) -> Option<vortex_array::ArrayRef> {

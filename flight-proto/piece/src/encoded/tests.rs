@@ -119,8 +119,11 @@ fn vortex_reads_the_encodings_that_we_choose() {
         let encoded = EncodedArray::encode(&array).unwrap();
         assert_eq!(encoded.is_dictionary(), array.data_type().is_string(), "{encoded:?}");
         let field = Field::new("", array.data_type().clone(), true);
-        let read =
-            SESSION.arrow().execute_arrow(encoded.decoder.array.clone(), Some(&field), &mut SESSION.create_execution_ctx());
+        let read = SESSION.arrow().execute_arrow(
+            encoded.decoder().unwrap().array.clone(),
+            Some(&field),
+            &mut SESSION.create_execution_ctx(),
+        );
         assert_same(&read.unwrap(), &array, "by Vortex");
         assert_same(&encoded.read(0..rows, None, array.data_type()).unwrap(), &array, "by our kernels");
     }
@@ -279,8 +282,11 @@ fn random_ids_and_cycles_of_strings_get_a_dictionary_that_vortex_reads() {
         let encoded = EncodedArray::encode(&array).unwrap();
         assert!(encoded.is_dictionary(), "{encoded:?}");
         let field = Field::new("", array.data_type().clone(), true);
-        let read =
-            SESSION.arrow().execute_arrow(encoded.decoder.array.clone(), Some(&field), &mut SESSION.create_execution_ctx());
+        let read = SESSION.arrow().execute_arrow(
+            encoded.decoder().unwrap().array.clone(),
+            Some(&field),
+            &mut SESSION.create_execution_ctx(),
+        );
         assert_same(&read.unwrap(), &array, "by Vortex");
         assert_same(&encoded.read(0..rows, None, array.data_type()).unwrap(), &array, "by our kernels");
     }

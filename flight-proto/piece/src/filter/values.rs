@@ -42,9 +42,9 @@ pub(super) fn narrow(
     let is_done = match (piece, numbers.and_then(|numbers| Some((numbers, numbers.bounds()?))), keys) {
         (_, Some((numbers, bounds)), Some(keys)) => return keys.narrow(numbers, bounds, false, words),
         (_, Some((numbers, bounds)), None) => by_integers(numbers, bounds, data_type, test, words)?,
-        (Piece::Encoded(encoded), ..) => match &encoded.decoder().layout {
-            ParsedEncoding::Dictionary(dictionary) => by_dictionary(dictionary, data_type, test, words)?,
-            ParsedEncoding::Constant => {
+        (Piece::Encoded(encoded), ..) => match piece.layout() {
+            Some(ParsedEncoding::Dictionary(dictionary)) => by_dictionary(dictionary, data_type, test, words)?,
+            Some(ParsedEncoding::Constant) => {
                 if !run(test, &encoded.read(0..1, None, data_type)?)?.value(0) {
                     words.fill(0);
                 }

@@ -81,6 +81,15 @@ impl Ledger {
         used
     }
 
+    /// Returns the net number of requests that this node has saved all users of the table at `url`.
+    #[doc(hidden)]
+    pub fn saved_requests(&self, url: &str) -> i64 {
+        let keys = [false, true].map(|is_concealed| (Some(super::meter::table_key(url).into()), is_concealed));
+        let state = self.lock();
+        let rows = state.users.values().flat_map(|own| keys.iter().filter_map(|key| own.get(key)));
+        rows.map(|(_, used)| used.saved_requests()).sum()
+    }
+
     fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals, mut used: StoreUse) {
         let LedgerState { users, rows, free_needed, .. } = &mut *self.lock();
         if key.0.as_ref().is_some_and(|url| url.starts_with("file://")) {

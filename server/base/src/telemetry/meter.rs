@@ -6,6 +6,7 @@ mod demand;
 mod raw_stats;
 mod warnings;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -129,6 +130,8 @@ macro_rules! meter {
             /// The dedicated threads on which the request evaluates potentially expensive expressions, if it has any. The lock
             /// is held while new threads are acquired.
             threads: Mutex<Weak<Threads>>,
+            /// The limits of a speculative scan. They are type-erased because only the engine knows their type.
+            gate: OnceLock<Arc<dyn Any + Send + Sync>>,
             bill: OnceLock<Arc<Bill>>,
             account: Arc<Account>,
             /// The request's tables, its warnings, and the store reads that it would need without a cache. The lock guards only
@@ -253,6 +256,29 @@ impl ScanMeter {
         if self.bill().is_none() {
             exempt(|| self.bill.get_or_init(|| Arc::new(Bill::new(ledger, caller, forwarded))));
         }
+    }
+
+    /// Marks the work as speculative: no user has requested it, and `gate` limits it.
+    #[doc(hidden)]
+    pub fn speculate(&self, gate: Arc<dyn Any + Send + Sync>) {
+        self.gate.get_or_init(|| gate);
+    }
+
+    #[doc(hidden)]
+    pub fn gate<T: Any>(&self) -> Option<&T> {
+        self.of_request().gate.get()?.downcast_ref()
+    }
+
+    /// Returns whether the work is speculative. Its hits and misses then do not count as demand.
+    #[doc(hidden)]
+    pub fn is_speculative(&self) -> bool {
+        self.of_request().gate.get().is_some()
+    }
+
+    /// Returns `count`, or 0 if the work is speculative.
+    #[doc(hidden)]
+    pub fn as_demand(&self, count: u64) -> u64 {
+        if self.is_speculative() { 0 } else { count }
     }
 
     fn bill(&self) -> Option<&Arc<Bill>> {
@@ -429,8 +455,8 @@ impl Drop for ScanMeter {
             reads: u64::from(is_statement.is_some()),
             cpu_us: if self.whole.is_none() { bill.share.used().as_micros() as u64 } else { 0 },
             sent_bytes: stats.bytes,
-            chunks: all.chunks.saturating_sub(added.chunks),
-            chunks_cached: all.chunks_cached.saturating_sub(added.chunks_cached),
+            chunks: self.as_demand(all.chunks.saturating_sub(added.chunks)),
+            chunks_cached: self.as_demand(all.chunks_cached.saturating_sub(added.chunks_cached)),
             ..Totals::default()
         };
         let used = std::mem::take(&mut *self.account.unsettled());

@@ -81,6 +81,10 @@ metrics! {
         rejections: "flightcache_cache_rejections_total", "Loaded chunks that were not kept";
         disk_read_bytes: "flightcache_disk_read_bytes_total", "Bytes of records read from disk";
         disk_written_bytes: "flightcache_disk_written_bytes_total", "Bytes of records written to disk, those copied before their segment was removed included";
+        #[doc(hidden)] prefetch_checks: "flightcache_prefetch_checks_total", "Checks of remembered tables for new files";
+        #[doc(hidden)] prefetch_bytes: "flightcache_prefetch_bytes_total", "Bytes that prefetching has read from stores";
+        #[doc(hidden)] prefetch_row_groups: "flightcache_prefetch_row_groups_total", "Row groups that were prefetched, counted once for each remembered scan";
+        #[doc(hidden)] prefetch_used_row_groups: "flightcache_prefetch_used_row_groups_total", "Prefetched row groups whose scan a user has run since";
         disk_chunks: "flightcache_disk_chunks_total", "Chunks that came from disk instead of the store";
         store_retries: "flightcache_store_retries_total", "Answers of object stores that are retried: 5xx, 408, 429 and broken connections";
         store_throttled: "flightcache_store_throttled_total", "Responses with which object stores asked for fewer requests: 503 and 429";

@@ -25,6 +25,8 @@ use crate::scan::PlannedUnit;
 /// Maximum time to wait for another node to report whether it has cached the data of a scan. Rather than waiting longer, it is
 /// faster to check the object versions with the store.
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time to wait for a `DuckLake`'s catalog to confirm a plan. The scan can go ahead without it.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Engine {
     /// Plans a scan that is about to run, and checks its object versions with the store if necessary. A ticket for one part of
@@ -56,7 +58,11 @@ impl Engine {
             },
             |(_, ticket, ..)| matches!(ticket, Ticket::Scan(_)),
         );
-        plan.await
+        let plan = plan.await?;
+        if purpose == Purpose::Read && matches!(ticket, Ticket::Scan(_)) {
+            self.prefetcher().observe_plan(&plan);
+        }
+        Ok(plan)
     }
 
     /// Describes a table for a client's query planner. A query that runs in the client cannot restart if an object is
@@ -123,8 +129,12 @@ impl Engine {
         Ok(())
     }
 
-    /// Checks with the object store that the object versions in `plan` are still current.
+    /// Checks with the object store or the catalog that the object versions in `plan` are still current.
     async fn ask_store(&self, plan: &Arc<ScanPlan>, since: Instant, meter: &Arc<ScanMeter>) -> Outcome<()> {
+        if plan.snapshot.header.pinned.is_some() {
+            let confirm = self.planner.confirm_with_catalog(plan, since, meter).boxed();
+            return Outcome::Responded(tokio::time::timeout(CATALOG_TIMEOUT, confirm).await.unwrap_or(Ok(())));
+        }
         let revalidation = plan.objects.first().map(|object| object.footer.object.source().revalidation());
         let Some(revalidation) = revalidation.filter(|revalidation| revalidation.is_on()) else {
             return Outcome::Responded(self.planner.confirm(plan, since, meter).await);

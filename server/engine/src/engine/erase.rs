@@ -174,6 +174,10 @@ impl Engine {
         if known.len() >= MAX_ERASURES && is_pending(&&known[0]) {
             urls = vec![""];
         }
+        // The stored scans may be older than any erasure, whatever the disks hold.
+        let removals = known.iter().flat_map(|erasure| erasure.urls.iter().map(|url| (url.clone(), erasure.at_ms))).collect();
+        self.prefetcher().remove(removals).await;
+        self.prefetcher().forget(&urls).await;
         let ids: Vec<u64> = known.iter().map(|erasure| erasure.id).collect();
         let erased = Arc::new(ErasedUrls::new(urls.iter().copied(), sources));
         if !urls.is_empty() {

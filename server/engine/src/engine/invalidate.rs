@@ -35,6 +35,7 @@ impl Engine {
         for url in &urls {
             self.share(url, None);
         }
+        self.prefetcher().forget(&urls).await;
         let evicted = self.drop_urls(&urls, &|url| targets.iter().any(|target| target.matches(url))).await;
         // A node that is down must learn of the eviction even if all others crash before it returns.
         self.store_refreshes(false).await;

@@ -86,6 +86,7 @@ impl Engine {
         WithSavings {
             values_reused: Some(self.results.counters(ResultKind::Values).reused.get()),
             indexes_used: Some(self.results.counters(ResultKind::Index).reused.get()),
+            prefetch: self.prefetcher().stats(),
             index_bytes: Some(self.metrics.index_bytes.get().cast_unsigned()),
             ..self.ledger.store_use(&self.metrics).with_savings(stats, self.ledger.prices())
         }
@@ -153,6 +154,7 @@ impl Engine {
         }
         self.cluster().publish_gauges(metrics);
         self.publish_scratch_gauges();
+        self.prefetcher().stats();
         let counters = [
             (&metrics.chunk_hits, chunks.hits),
             (&metrics.chunk_misses, chunks.misses),

@@ -135,6 +135,7 @@ impl Engine {
     async fn invalidate_objects(&self, objects: Vec<OverwrittenObject>) {
         for object in &objects {
             self.share(&object.url, None);
+            self.prefetcher().note_write(&object.url);
             self.planner.footers().invalidate(&object.url);
         }
         self.forget_overwritten(&RenewedRequest { objects }).await;
@@ -149,6 +150,7 @@ impl Engine {
             return self.invalidate_objects(vec![OverwrittenObject { url: url.to_owned(), version }]).await;
         }
         self.share(url, None);
+        self.prefetcher().note_write(url);
         if let Err(error) = self.drop_urls(&[url], &|other| other.starts_with(url)).await {
             flightcache_base::log!(warn, url, %error, "deleted objects are invalidated in memory only");
         }

@@ -1,4 +1,4 @@
-//! Virtual columns that expensive function calls compute from a text column. `scan/values.rs` computes and caches their values.
+//! Virtual columns that function calls compute from a text, a list or a map. `scan/values.rs` computes and caches their values.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::physical_expr::expressions::{Column, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_datafusion::fields::{Call, FieldPath};
+use flightcache_datafusion::kernels::with_kernels;
 use flightcache_proto::Result;
 use flightcache_table::ColumnSource;
 
@@ -30,8 +31,9 @@ impl BoundCalls {
         }
         let text = path.without_calls().field(table, "text").with_nullable(true);
         let schema = Schema::new(vec![text.clone()]);
-        let bind = |text: Arc<dyn PhysicalExpr>, Call { function, returns, constants }: &Call| {
-            let arguments = std::iter::once(text).chain(constants.iter().cloned().map(lit)).collect();
+        let bind = |text: Arc<dyn PhysicalExpr>, call @ Call { function, returns, .. }: &Call| {
+            let constants = call.arguments(&text.data_type(&schema)?)?;
+            let arguments = std::iter::once(text).chain(constants.into_iter().map(lit)).collect();
             let options = Arc::clone(functions.config_options());
             let call = ScalarFunctionExpr::try_new(functions.udf(function)?, arguments, &schema, options)?;
             if call.return_type() == returns {
@@ -41,13 +43,14 @@ impl BoundCalls {
             }
         };
         let expr = path.calls.iter().try_fold(Arc::new(Column::new("text", 0)) as _, bind);
-        Ok(Some(Self { text, expr: expr.map_err(|error| of_expression(&error).error)? }))
+        Ok(Some(Self { text, expr: with_kernels(&expr.map_err(|error| of_expression(&error).error)?, &schema) }))
     }
 
     /// Returns the source of the computed column in a file, given the source of the text column.
     pub(super) fn source(&self, path: &FieldPath, text: &ColumnSource, result: &Field) -> ColumnSource {
         let identity = format!("{:?}", path.calls.iter().map(Call::written).collect::<Vec<_>>());
-        let computed = || Ok(text.computed(self.text.data_type(), &self.expr, &identity, result.data_type()));
+        let kernel = if let [call] = &path.calls[..] { call.of_lists(self.text.data_type()) } else { None };
+        let computed = || Ok(text.computed(self.text.data_type(), &self.expr, kernel, &identity, result.data_type()));
         // If the input is a constant, the functions are evaluated immediately, so run them under resource limits.
         let is_constant = matches!(text, ColumnSource::Constant(_));
         let source = if is_constant { guard::confine("the expression", 0, computed) } else { computed() };

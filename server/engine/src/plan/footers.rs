@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_object::{ChangeLog, Demand, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef, Observed};
+use flightcache_object::{ChangeLog, Demand, FetchLimits, Freshness, MAX_OBJECTS, ObjectRef, Observed, is_generated};
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_proto::{Error, ObjectId, Result, Version};
 use flightcache_table::TableIdentity;
@@ -112,11 +112,11 @@ impl ResidentFooter {
 
     /// Returns whether this footer satisfies `freshness` for a request that arrived at `arrived_at`.
     fn is_fresh(&self, freshness: Freshness, arrived_at: Instant, listed: Option<(&Version, Instant)>) -> bool {
-        // A version is always fresh if it was confirmed after the request arrived, or if the request's listing names it.
+        // The request's listing decides if it is newer than the last confirmation, even if the request accepts older data.
         let is_listed = self.confirm_by(listed);
         let confirmed_at = self.confirmed_at();
         let is_outdated = listed.is_some_and(|(_, asked_at)| asked_at > confirmed_at);
-        is_listed || confirmed_at >= arrived_at || !is_outdated && freshness.covers(arrived_at.duration_since(confirmed_at))
+        is_listed || !is_outdated && (confirmed_at >= arrived_at || freshness.covers(arrived_at.duration_since(confirmed_at)))
     }
 
     /// Returns whether a listing names this footer's version, and if so marks it as confirmed at the time of the listing.
@@ -350,7 +350,7 @@ impl FooterCache {
                     let dropped_at = self.dropped_at(object.url());
                     let read = FooterLoad {
                         object: object.clone(),
-                        peer_read: stale.is_none().then(|| peer_read(dropped_at)).flatten(),
+                        peer_read: (stale.is_none() && !is_generated(object.url())).then(|| peer_read(dropped_at)).flatten(),
                         size: if stale.is_some() && matches!(size, ObjectSize::MayBeSmall) { ObjectSize::Unknown } else { size },
                         // A footer that was invalidated or found overwritten must be checked with the store, even if it is on
                         // disk.
@@ -445,7 +445,7 @@ impl FooterCache {
 
     /// Reads an object's footer from disk, whatever its version.
     async fn on_disk(&self, object: &ObjectRef) -> Option<Arc<PackedFooter>> {
-        let id = self.disk.version_of(object.url())?;
+        let id = self.disk.version_of(object.url()).filter(|_| !is_generated(object.url()))?;
         let version = id.version.clone();
         let key = RecordKey { object: id, part: RecordPart::Footer };
         let (size, tail, origin) = self.disk.read(&key, |record| PackedFooter::tail_of_record(&record)).await?;
@@ -511,6 +511,11 @@ impl FooterCache {
         }
         self.update_hint(&footer);
         Ok((ConfirmedFooter { footer, confirmed_at }, along))
+    }
+
+    /// Presumes that `object` is small enough to be read whole, unless other objects of its directory have been read.
+    pub(super) fn presume_small(&self, object: &ObjectRef) {
+        self.lock().hints.get_or_insert_ref(SizeHint::directory_of(object.url()), || SizeHint::SMALL);
     }
 
     fn update_hint(&self, footer: &PackedFooter) {

@@ -32,6 +32,7 @@ mod prune;
 mod recency;
 mod scan_plan;
 mod schema;
+mod seen_states;
 mod statistics;
 mod unsupported_columns;
 mod versions;
@@ -132,6 +133,7 @@ pub struct ScanPlanner {
     plans: PlanCache,
     pub(crate) aggregates: aggregate::AggregateCache,
     descriptions: DescriptionCache,
+    pub(crate) seen_states: seen_states::SeenStates,
     filters: Arc<FilterPlanner>,
     peers: Arc<dyn PeerFooterSource>,
     metrics: Arc<Metrics>,
@@ -156,6 +158,7 @@ impl ScanPlanner {
             plans: PlanCache::new(memory),
             aggregates: aggregate::AggregateCache::new(),
             descriptions: DescriptionCache::new(memory),
+            seen_states: seen_states::SeenStates::new(),
             filters: Arc::default(),
             peers,
             metrics,

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use arrow::array::AsArray as _;
+use arrow::array::{ArrayRef, AsArray as _};
 use arrow::compute::{cast, max};
 use arrow::datatypes::{DataType, Int64Type};
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -12,6 +12,19 @@ use flightcache_proto::Result;
 use super::{ObjectPlan, OpenTable, ScanPlan, ScanPlanner, statistics};
 
 impl ScanPlanner {
+    /// Returns the greatest values of a column in the planned row groups, as far as statistics state them.
+    pub(crate) async fn maxima(self: &Arc<Self>, plan: &ScanPlan, column: &str, meter: &Arc<ScanMeter>) -> Result<Vec<ArrayRef>> {
+        let mut maxima = Vec::new();
+        let Ok(column) = plan.table.index_of(column) else { return Ok(maxima) };
+        for object in plan.objects.iter().filter(|object| !object.row_groups.is_empty()) {
+            tokio::task::consume_budget().await;
+            let footer = self.open(&object.footer, meter).await?;
+            let groups: Vec<_> = object.row_groups.iter().map(|group| footer.metadata.row_group(group.number as usize)).collect();
+            maxima.extend(statistics::bounds(&footer, &object.columns[column], &groups).map(|bounds| bounds.greatest));
+        }
+        Ok(maxima)
+    }
+
     /// Returns the objects of a plan, newest first. Objects without a planned row group come last.
     ///
     /// Objects are compared by these criteria, in order:

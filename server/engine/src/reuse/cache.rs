@@ -163,7 +163,7 @@ impl ResultCache {
     }
 
     pub(crate) fn count_reuses(&self, kind: ResultKind, count: u64, meter: &ScanMeter) {
-        self.counters(kind).reused.inc_by(count);
+        self.counters(kind).reused.inc_by(meter.as_demand(count));
         let of_request = match kind {
             ResultKind::Mask => &meter.masks_reused,
             ResultKind::States => &meter.states_reused,
@@ -298,6 +298,13 @@ impl ResultCache {
     pub(crate) fn shrink_to_share(&self) {
         let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
         self.make_room(0);
+    }
+
+    /// Evicts results that were last used no later than the logical time `tick`, until any result fits. Returns whether it does.
+    pub(crate) fn make_room_before(&self, tick: u64) -> bool {
+        let has_room = || self.resident_bytes() + self.max_result_bytes() <= self.capacity_bytes();
+        while !has_room() && (self.copies.evict_before(tick) || self.entries.evict_before(tick)) {}
+        has_room()
     }
 
     /// Evicts results until a new result of `bytes` bytes fits the result cache. The caller must hold the admission lock.

@@ -45,7 +45,7 @@ impl Scanner {
         max_set_bytes: u64,
         read_at: ReadAt,
     ) -> impl Stream<Item = flightcache_proto::Result<AnswerPart>> + Send + use<> {
-        let chunks = AcceptedChunks { max_set_bytes, has_fields: false };
+        let chunks = AcceptedChunks { max_set_bytes, ..AcceptedChunks::default() };
         let delivery = Delivery { chunks, takes_slices: true, ..Delivery::default() };
         self.deliver(plan, meter, delivery, read_at).map(|event| event?.into_part()).err_into()
     }

@@ -52,7 +52,7 @@ impl IdleWork {
         });
     }
 
-    async fn until_idle(&self) {
+    pub(super) async fn until_idle(&self) {
         loop {
             let units = self.units.load(Ordering::Relaxed);
             if units == self.idle_at.load(Ordering::Relaxed) {

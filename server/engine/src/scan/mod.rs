@@ -19,8 +19,10 @@ mod copies;
 mod execution;
 mod families;
 mod filter;
+mod gate;
 mod idle;
 mod indexes;
+mod list_values;
 mod owners;
 mod piece_slices;
 mod relay;
@@ -49,6 +51,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 pub(crate) use self::families::Family;
 use self::families::Layouts;
+pub(crate) use self::gate::Gate;
 use self::idle::IdleWork;
 use self::indexes::IndexBuilds;
 #[doc(hidden)]
@@ -83,6 +86,8 @@ pub struct AcceptedChunks {
     pub max_set_bytes: u64,
     /// Whether the reader also decodes the chunks of nested fields.
     pub has_fields: bool,
+    /// Whether the reader also decodes encoded lists and maps.
+    pub has_lists: bool,
 }
 
 /// The forms of output that the reader of a scan accepts, in addition to batches that own their memory.

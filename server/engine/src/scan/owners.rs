@@ -95,6 +95,12 @@ impl Scanner {
         (!is_own).then(|| Owner { node: map.owner(slot).id.clone(), slot })
     }
 
+    /// Returns whether this node owns a row group that can be cached.
+    pub(crate) fn caches(&self, plan: &ScanPlan, unit: Unit) -> bool {
+        let object = &plan.objects[unit.object];
+        object.footer.id.is_some() && self.owner_of(object, unit.row_group, ReadAt::Owners).is_none()
+    }
+
     /// Returns whether scan requests to other nodes may include ticket options. Nodes of a different release might ignore or
     /// misinterpret the options.
     pub(super) fn may_relay(&self) -> bool {

@@ -159,7 +159,7 @@ impl Scanner {
         mut rest: Selected,
         delivery: Delivery,
     ) -> Result<OpenRowGroup, CausedError> {
-        let Delivery { chunks: AcceptedChunks { max_set_bytes, has_fields }, takes_slices, .. } = delivery;
+        let Delivery { chunks: AcceptedChunks { max_set_bytes, has_fields, has_lists }, takes_slices, .. } = delivery;
         let rows = group.rows();
         let sources = &plan.objects[object].columns;
         if rest.rows.is_empty() {
@@ -201,6 +201,7 @@ impl Scanner {
             }
             let chunks = Arc::new(chunks);
             if chunk_set_benefit(&chunks).is_some()
+                && (has_lists || !chunks.iter().any(|chunk| chunk.has_encoded_lists()))
                 && chunks.iter().map(|chunk| chunk.row_bytes()).fold(1, u64::saturating_add) <= MAX_MEAN_ROW_BYTES
                 && let Some(sets) = rows.group.chunk_sets(&chunks, max_set_bytes)
             {

@@ -10,15 +10,17 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::record::{RequestRecord, RowGroupRecord};
 use flightcache_proto::Result;
 use flightcache_proto::cause::CausedError;
+use flightcache_tiers::memory::UNCOUNTED_REQUEST;
 
 use super::Scanner;
 use super::families::{Published, Rollup};
+use super::gate::{self, Gate};
 use super::reuse_keys::PlannedUnit;
 use crate::plan::{ScanPlan, Unit};
 use crate::store::{Demand, RowGroupRef, Run};
 
 /// Maximum number of row groups that one scan opens ahead of its reader.
-const MAX_AHEAD: usize = 8;
+pub(super) const MAX_AHEAD: usize = 8;
 /// One scan may use at most `1 / AHEAD_SHARE` of the memory limit for read-ahead.
 const AHEAD_SHARE: u64 = 8;
 
@@ -49,7 +51,9 @@ pub(super) struct UnitReader {
 
 impl UnitReader {
     pub(super) fn new(scanner: Arc<Scanner>, plan: Arc<ScanPlan>, meter: Arc<ScanMeter>) -> Self {
-        let (request, record) = scanner.next_request();
+        // All scans of a prefetch are one request, so that they do not protect their own chunks from eviction.
+        let (request, record) =
+            if meter.is_speculative() { (UNCOUNTED_REQUEST | meter.number(), None) } else { scanner.next_request() };
         Self { scanner, plan, meter, request, record }
     }
 
@@ -58,16 +62,23 @@ impl UnitReader {
         Self { plan, ..self.clone() }
     }
 
-    /// Returns a copy without the request's meter and trace record, for work that outlives the request.
+    /// Returns a copy without a user's meter and trace record, for work that outlives the request.
     pub(super) fn detached(&self) -> Self {
-        Self { meter: Arc::default(), record: None, ..self.clone() }
+        let meter = if self.meter.is_speculative() { Arc::clone(&self.meter) } else { Arc::default() };
+        Self { meter, record: None, ..self.clone() }
     }
 
     /// Returns the maximum number of row groups that may be open at a time.
     pub(super) fn max_ahead(&self) -> usize {
         let bytes = self.plan.row_groups().map(|group| group.compressed_bytes).fold(0, u64::saturating_add);
         let mean_bytes = bytes / (self.plan.row_groups().count() as u64).max(1);
-        let ahead_bytes = self.scanner.read_ahead_bytes.min(self.scanner.store.memory().limit_bytes() / AHEAD_SHARE);
+        let memory = self.scanner.store.memory();
+        let room_bytes = if self.meter.is_speculative() {
+            memory.capacity_bytes() / gate::AHEAD_SHARE
+        } else {
+            memory.limit_bytes() / AHEAD_SHARE
+        };
+        let ahead_bytes = self.scanner.read_ahead_bytes.min(room_bytes);
         (ahead_bytes / mean_bytes.max(1)).clamp(1, MAX_AHEAD as u64) as usize
     }
 
@@ -96,7 +107,9 @@ impl UnitReader {
     /// Prepares to read a row group: creates its entry in the access trace, and decides whether to fetch it together with its
     /// neighbours. Must be called in the order in which the row groups are read.
     pub(super) fn begin(&self, unit: Unit, current: &mut CurrentRun) -> BegunUnit {
-        self.scanner.idle.note_unit();
+        if !self.meter.is_speculative() {
+            self.scanner.idle.note_unit();
+        }
         let left = self.plan.row_groups_from(unit);
         if !current.as_ref().is_some_and(|(object, places, _)| *object == unit.object && places.contains(&left.len())) {
             let run = Run::starting(&self.plan, unit, self.scanner.store.peers().cluster().slot_map().nodes().len() > 1);
@@ -118,6 +131,9 @@ impl UnitReader {
     pub(super) async fn open(&self, unit: Unit, BegunUnit { record, run }: BegunUnit) -> Result<RowGroupRef> {
         let footer = self.scanner.planner.open(&self.plan.objects[unit.object].footer, &self.meter).await?;
         let group = RowGroupRef::new(footer, unit.row_group, self.request, Arc::clone(&self.meter));
+        if let Some(gate) = self.meter.gate::<Gate>() {
+            Box::pin(gate.pass(&self.scanner, self.planned(unit), &group)).await?;
+        }
         Ok(RowGroupRef { populate: self.plan.request.populate, record, run, ..group.keeping(self.scanner.store.memory()) })
     }
 

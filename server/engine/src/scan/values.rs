@@ -9,6 +9,8 @@
 //!
 //! Otherwise, and if that fails, only the selected rows are computed. Published values depend on neither the filter nor deleted
 //! rows. Calls run under the guard, and dropping the request stops them.
+//!
+//! Functions of lists are never published, because they are cheap on encoded chunks (`list_values.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +22,12 @@ use arrow::datatypes::DataType;
 use datafusion::physical_expr_common::utils::scatter;
 use flightcache_base::eager_task;
 use flightcache_base::telemetry::meter::add_time;
-use flightcache_piece::{ColumnReader, PIECE_ROWS, Piece, PieceList, Selection};
+use flightcache_piece::{Chunk, ColumnReader, PIECE_ROWS, Piece, PieceList, PieceReader, Selection};
 use flightcache_proto::cause::Result;
 use flightcache_proto::{Error, Populate};
 use flightcache_table::ColumnSource;
 
+use super::list_values::of_encoded_lists;
 use super::{PlannedUnit, Scanner};
 use crate::guard;
 use crate::reuse::{Publisher, ResultKind, Reuse};
@@ -38,7 +41,7 @@ const STEP_BYTES: u64 = 4 << 20;
 /// the next call.
 const WINDOW_BYTES: usize = 16 << 20;
 /// Length of the shared array of NULLs that is used as a placeholder for long runs of unselected rows.
-const GAP_ROWS: usize = 8 << 10;
+pub(super) const GAP_ROWS: usize = 8 << 10;
 
 /// The chunks of some columns of a table.
 pub(super) struct Loaded {
@@ -94,7 +97,7 @@ impl Scanner {
             let calls = missing.iter().map(|&column| (sources[column].clone(), type_of(column))).collect();
             let texts = files.iter().copied().zip(loaded.chunks.iter().cloned()).collect();
             let work = Computation { group: group.clone(), texts, calls, rows: rows.clone().split_front(window_rows) };
-            let computed = guard::offload(&group.meter, "the expression", move || work.run(Piece::Arrow, WINDOW_BYTES));
+            let computed = guard::offload(&group.meter, "the expression", move || work.run_window());
             let (computed, rows) = Box::pin(computed).await?;
             loaded.rows = rows;
             values.extend(missing.into_iter().zip(computed));
@@ -114,7 +117,8 @@ impl Scanner {
     /// Returns a computed column's values for all rows, if they are cached or are worth caching for a request that needs `rows`
     /// rows.
     async fn shared_values(&self, unit: PlannedUnit<'_>, group: &RowGroupRef, column: usize, rows: usize) -> Option<PieceList> {
-        let key = self.results.is_on().then(|| unit.values_key(column, None))??;
+        let may_share = self.results.is_on() && unit.object.columns[column].list_call().is_none();
+        let key = may_share.then(|| unit.values_key(column, None))??;
         let file = unit.object.columns[column].file_column()?;
         let sightings = self.results.sightings();
         // One request may need these values twice: for its filter and for its output. Count only the first use, so that the
@@ -185,6 +189,36 @@ impl Computation {
         Some(pieces)
     }
 
+    /// Like [`Computation::run`], for values that only this request uses. Lists stay encoded where possible.
+    fn run_window(mut self) -> Result<(Vec<(usize, PieceList)>, usize)> {
+        let started = Instant::now();
+        let each_bytes = WINDOW_BYTES / self.calls.len();
+        let mut columns = Vec::new();
+        for (source, returns) in std::mem::take(&mut self.calls) {
+            let values = self.of_lists(&source, &returns, each_bytes)?;
+            self.calls.extend(values.is_none().then_some((source, returns)));
+            columns.push(values);
+        }
+        add_time(&self.group.meter.decode_us, started.elapsed());
+        let max_bytes = each_bytes * self.calls.len();
+        let (decoded, rows) =
+            if self.calls.is_empty() { (Vec::new(), self.rows.len()) } else { self.run(Piece::Arrow, max_bytes)? };
+        let mut decoded = decoded.into_iter();
+        Ok((columns.into_iter().filter_map(|values| values.or_else(|| decoded.next())).collect(), rows))
+    }
+
+    /// Computes one column with [`of_encoded_lists`]. Returns `None` if its input has to be decoded.
+    fn of_lists(&mut self, source: &ColumnSource, returns: &DataType, max_bytes: usize) -> Result<Option<(usize, PieceList)>> {
+        let Some((call, file)) = source.list_call().zip(source.file_column()) else { return Ok(None) };
+        let chunk = self.texts.get(&file).map(|chunk| &**chunk).filter(|chunk| chunk.has_encoded_lists());
+        let Some(Chunk::Pieces(lists)) = chunk else { return Ok(None) };
+        let of_decoded = |piece: &Piece| {
+            let lists = PieceReader::new(piece, self.group.footer.field(file).data_type()).read(0..piece.rows(), None)?;
+            evaluate(&self.group, source, &lists)
+        };
+        Ok(of_encoded_lists((call, returns), lists, &mut self.rows, max_bytes, &of_decoded)?)
+    }
+
     /// Evaluates the computed columns for the selected rows in order, stopping once the results exceed `max_bytes`. Returns the
     /// size and the data of each column, and the number of rows evaluated. All other rows of the row group are NULL.
     fn run(self, piece: fn(ArrayRef) -> Piece, max_bytes: usize) -> Result<(Vec<(usize, PieceList)>, usize)> {
@@ -205,10 +239,6 @@ impl Computation {
         }
         step = readers.values().map(ColumnReader::max_rows).fold(step, usize::min).max(1);
         let nulls: Vec<ArrayRef> = calls.iter().map(|(_, data_type)| new_null_array(data_type, GAP_ROWS)).collect();
-        let gap = |at: usize, rows: usize| {
-            let nulls = &nulls[at];
-            (0..rows).step_by(GAP_ROWS).map(move |start| Piece::Arrow(nulls.slice(0, GAP_ROWS.min(rows - start))))
-        };
         let mut columns = vec![(0, Vec::new()); calls.len()];
         let mut end = 0;
         let mut computed_rows = 0;
@@ -226,17 +256,22 @@ impl Computation {
                 let values = evaluate(&group, source, text)?;
                 let values = piece(mask.as_ref().map_or(Ok(Arc::clone(&values)), |mask| scatter(mask, &values)).map_err(failed)?);
                 *bytes += values.weight_bytes();
-                pieces.extend(gap(at, span.start - end).chain([values]));
+                pieces.extend(gap(&nulls[at], span.start - end).chain([values]));
             }
             end = span.end;
             computed_rows += next.len();
         }
         add_time(&group.meter.decode_us, started.elapsed());
         let finish = |(at, (bytes, pieces)): (usize, (usize, Vec<Piece>))| {
-            (bytes, pieces.into_iter().chain(gap(at, group.rows() - end)).collect())
+            (bytes, pieces.into_iter().chain(gap(&nulls[at], group.rows() - end)).collect())
         };
         Ok((columns.into_iter().enumerate().map(finish).collect(), computed_rows))
     }
+}
+
+/// Returns pieces of NULLs for `rows` rows, which share the array `nulls` of `GAP_ROWS` rows.
+pub(super) fn gap(nulls: &ArrayRef, rows: usize) -> impl Iterator<Item = Piece> {
+    (0..rows).step_by(GAP_ROWS).map(move |start| Piece::Arrow(nulls.slice(0, GAP_ROWS.min(rows - start))))
 }
 
 /// Evaluates a call once for each value of a dictionary, unless there are fewer rows than values.

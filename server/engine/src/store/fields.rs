@@ -13,7 +13,7 @@ use arrow::array::{Array as _, ArrayRef, AsArray as _, StructArray};
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use flightcache_object::ByteSegments;
-use flightcache_piece::{Chunk, Piece, field_values};
+use flightcache_piece::{Chunk, Piece};
 use flightcache_proto::{Error, Populate, Result};
 use flightcache_tiers::memory::Pinned;
 
@@ -82,7 +82,8 @@ impl Store {
     ) {
         let (Some(object), Chunk::Parquet(pages)) = (&group.footer.id, view) else { return };
         let key = group.key(object, field);
-        let pays = held.stays_parquet.load(Ordering::Relaxed) && !group.footer.field(field).data_type().is_nested();
+        let is_struct = matches!(group.footer.field(field).data_type(), DataType::Struct(_));
+        let pays = held.stays_parquet.load(Ordering::Relaxed) && !is_struct;
         if pays
             && group.populate == Populate::Auto
             && self.chunks.may_grow(&key, pages.weight_bytes() as u64)
@@ -96,7 +97,7 @@ impl Store {
     }
 
     /// Replaces each of `chunks` that is a view of a field in cached Arrow arrays by an encoded copy, and caches the copy.
-    /// `columns` holds the file column of each chunk. Nested types have no encoding, so their fields would be sent uncompressed.
+    /// `columns` holds the file column of each chunk. Structs have no encoding, so their fields would be sent uncompressed.
     ///
     /// A view stays if its copy cannot be cached, because every request would have to encode it again. If the caller is cancelled
     /// or the encoder panics, nothing is cached.
@@ -198,11 +199,11 @@ pub(super) fn view(group: &RowGroupRef, column: usize, holder: usize, chunk: &Ch
         Chunk::Pieces(pieces) => {
             let steps = &footer.field_chunk(column).ok_or_else(missing)?.steps;
             let steps = &steps[footer.field_chunk(holder).map_or(0, |outer| outer.steps.len())..];
-            let of_piece = |piece: &Piece| {
-                // Nested types are always cached as plain Arrow arrays.
-                let Piece::Arrow(array) = piece else { return Err(missing()) };
-                let values = field_values(array, steps).and_then(|values| narrowed(values, footer.field(column).data_type()));
-                values.map(Piece::Arrow).map_err(|e| Error::internal(e.to_string()))
+            let of_piece = |piece: &Piece| match piece.field(steps)? {
+                Piece::Arrow(values) => narrowed(values, footer.field(column).data_type())
+                    .map(Piece::Arrow)
+                    .map_err(|e| Error::internal(e.to_string())),
+                encoded @ Piece::Encoded(_) => Ok(encoded),
             };
             pieces.as_slice().iter().map(of_piece).collect::<Result<_>>().map(Chunk::Pieces)
         }

@@ -190,9 +190,9 @@ impl Store {
         for entry in found {
             match entry {
                 Ok(entry) => {
-                    entry.uses.fetch_add(1, Ordering::Relaxed);
+                    entry.uses.fetch_add(group.meter.as_demand(1) as u32, Ordering::Relaxed);
                     group.meter.chunks_hit.fetch_add(1, Ordering::Relaxed);
-                    self.metrics.hit_bytes.inc_by(entry.weight_bytes());
+                    self.metrics.hit_bytes.inc_by(group.meter.as_demand(entry.weight_bytes()));
                 }
                 Err(_) => drop(group.meter.chunks_missed.fetch_add(1, Ordering::Relaxed)),
             }
@@ -259,7 +259,7 @@ impl Store {
                 Err(error) => return permit.fail(error),
             };
             let (key, weight) = (permit.key().clone(), resident.weight_bytes());
-            self.metrics.miss_bytes.inc_by(weight);
+            self.metrics.miss_bytes.inc_by(group.meter.as_demand(weight));
             let entry = permit.complete(resident, weight, share);
             if self.is_in_memory(&key, &entry) {
                 self.remove_parts_of(&group, column);
@@ -349,8 +349,8 @@ impl Store {
 
     /// Pulls chunks from peers. Returns no chunks if there is no peer to request them from.
     async fn pulled(&self, group: &RowGroupRef, columns: &[usize], transit: Reservation) -> HashMap<usize, PulledChunk> {
-        // An object that arrived whole with its footer is already in memory.
-        if self.whole_objects.has(&group.footer) {
+        // An object that arrived whole with its footer, or was generated here, is already in memory.
+        if self.whole_objects.has(&group.footer) || flightcache_object::is_generated(group.footer.object.url()) {
             return HashMap::new();
         }
         self.peers.pull(group, columns, transit).await

@@ -51,7 +51,7 @@ fn missing_on_disk(chunks: &ChunkCache, disk: &DiskCache) -> Vec<ChunkKey> {
 }
 
 impl ChunkKey {
-    pub(super) fn to_record(&self) -> RecordKey {
+    pub(crate) fn to_record(&self) -> RecordKey {
         let part = RecordPart::Chunk { row_group: self.row_group, column: self.column };
         RecordKey { object: Arc::clone(&self.object), part }
     }
@@ -140,7 +140,7 @@ impl Store {
 
     async fn chunk_on_disk(&self, group: &RowGroupRef, key: &ChunkKey) -> Option<Chunk> {
         let chunk = self.read_record(key, group.footer.field(key.file_column()).data_type(), group.rows()).await?;
-        self.metrics.disk_chunks.inc();
+        self.metrics.disk_chunks.inc_by(group.meter.as_demand(1));
         group.meter.chunks_from_disk.fetch_add(1, Ordering::Relaxed);
         Some(chunk)
     }
@@ -228,7 +228,7 @@ impl Store {
                 .ok_or_else(|| Error::internal("the chunk was freed before the write: its readers have let it go"))?;
             super::pages::to_record(&entry.chunk)
         };
-        self.disk.write(&key.to_record(), entry.weight_bytes(), reason, is_wanted, parts)
+        self.disk.write_chunk(&key.to_record(), entry.weight_bytes(), reason, entry.chunk.has_encoded_lists(), is_wanted, parts)
     }
 
     /// Periodically writes reused chunks that are in memory but missing from the disk, for example because the disk was busy,

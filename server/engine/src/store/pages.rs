@@ -241,7 +241,7 @@ impl Store {
         let done = |led: Option<(LedPages, ByteSegments)>, read: Result<ByteSegments>| {
             let Some(((permit, needed, before), found)) = led else { return };
             let found_bytes = found.len();
-            self.metrics.disk_chunks.inc_by(u64::from(found_bytes > 0));
+            self.metrics.disk_chunks.inc_by(group.meter.as_demand(u64::from(found_bytes > 0)));
             group.meter.chunks_from_disk.fetch_add(u64::from(found_bytes > 0), Ordering::Relaxed);
             let read_bytes = read.as_ref().map_or(0, ByteSegments::len);
             let known = before.as_ref().and_then(|entry| pages_of(entry)).cloned();
@@ -261,7 +261,7 @@ impl Store {
                 self.part_costs.add(permit.key().clone(), spent_bytes);
             }
             resident.history.spent_bytes.store(spent_before + spent_bytes, Ordering::Relaxed);
-            self.metrics.miss_bytes.inc_by(read_bytes);
+            self.metrics.miss_bytes.inc_by(group.meter.as_demand(read_bytes));
             let (weight_bytes, share) = (resident.weight_bytes(), reservation.split(read_bytes + found_bytes));
             if group.populate == Populate::Auto {
                 permit.complete(resident, weight_bytes, share);
@@ -302,7 +302,7 @@ impl Store {
         for (entry, is_hit) in &found {
             let count = if *is_hit { &group.meter.chunks_hit } else { &group.meter.chunks_missed };
             count.fetch_add(1, Ordering::Relaxed);
-            self.metrics.hit_bytes.inc_by(if *is_hit { entry.weight_bytes() } else { 0 });
+            self.metrics.hit_bytes.inc_by(group.meter.as_demand(if *is_hit { entry.weight_bytes() } else { 0 }));
         }
         group.looked_up(&columns, found.iter().map(|(_, is_hit)| *is_hit));
         let (paged, ranges): (Vec<usize>, Vec<_>) = needed.iter().map(|pages| (pages.column, pages.missing(None))).unzip();

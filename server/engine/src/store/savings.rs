@@ -137,7 +137,7 @@ impl Drop for Tally {
     fn drop(&mut self) {
         let TallyState { demand, fetched_bytes, run, metrics } = &*self.lock();
         let is_read_with_run = run.as_ref().is_some_and(|(run, row_group)| run.has_read(*row_group));
-        let Some(metrics) = metrics else { return };
+        let Some(metrics) = metrics.as_ref().filter(|_| !self.meter.is_speculative()) else { return };
         let is_cached = !is_read_with_run && (!demand.is_of_run || *fetched_bytes == 0);
         let saved_bytes = if is_cached { demand.reads.bytes.saturating_sub(*fetched_bytes) } else { 0 };
         self.meter.add_needed(demand.reads, saved_bytes);
@@ -174,7 +174,7 @@ impl Store {
     /// Counts the object store reads that were avoided by reusing a cached filter mask or partial aggregate.
     pub(crate) fn count_reuse(&self, tally: &Tally, record: Option<&RowGroupRecord>, demand: &Demand) {
         tally.add(&mut tally.lock(), demand, &self.metrics);
-        self.reused_bytes.fetch_add(demand.reads.bytes, Ordering::Relaxed);
+        self.reused_bytes.fetch_add(tally.meter.as_demand(demand.reads.bytes), Ordering::Relaxed);
         if let Some(record) = record {
             demand.traced.iter().for_each(|read| self.trace(record, read));
         }
@@ -189,7 +189,7 @@ impl Store {
     ) {
         let mut reads = StoreReads::default();
         let mut traced = Vec::new();
-        for (record, demand) in groups {
+        for (record, demand) in groups.filter(|_| !meter.is_speculative()) {
             reads += demand.reads;
             traced.extend(demand.traced.iter().map(|read| Arc::clone(read) as _));
             if let Some(record) = record {

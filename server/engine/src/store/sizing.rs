@@ -80,7 +80,7 @@ impl Store {
     }
 
     fn record_uses(&self, group: &RowGroupRef, uses: &[ChunkUse]) {
-        if !uses.is_empty() {
+        if !uses.is_empty() && !group.meter.is_speculative() {
             let other_bytes = self.memory.usage().resident.saturating_sub(self.chunks.resident_bytes());
             self.sizing.record(group.request, uses, other_bytes);
         }

@@ -30,7 +30,8 @@ impl Store {
     /// Records a read of `ranges` of file columns in the trace. Returns `None` without a trace, and for objects that are never
     /// cached.
     pub(super) fn trace_read(&self, group: &RowGroupRef, columns: &[usize], ranges: &[Range<u64>]) -> Option<Arc<TracedRead>> {
-        let (record, object) = group.record.as_ref().zip(group.footer.id.as_ref())?;
+        // A speculative read is not traced, but the reuse of its results is.
+        let object = group.footer.id.as_ref().filter(|_| group.record.is_some() || group.meter.is_speculative())?;
         let schema = Arc::clone(&group.footer.file_schema);
         let root = |&column: &usize| {
             let root = schema.root_of(column);
@@ -40,7 +41,7 @@ impl Store {
         };
         let roots = columns.iter().map(root).collect();
         let read = TracedRead { object: Arc::clone(object), schema, row_group: group.row_group, roots };
-        self.trace(record, &read);
+        group.record.as_ref().inspect(|record| self.trace(record, &read));
         Some(Arc::new(read))
     }
 

@@ -1,4 +1,5 @@
 //! Warm rules. A rule selects part of a table, and the cluster keeps that part cached as the table changes.
+//! `prefetch/` needs no rule: it repeats recent scans on new files, under the same loop and rate.
 //!
 //! ```text
 //!  rule --lead.rs, on one node--> listing.rs: files, newest first --to every node--> hold.rs --placement.rs--> store/: load, pin, encode
@@ -18,6 +19,7 @@ mod lead;
 mod listing;
 mod load;
 mod placement;
+mod prefetch;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -37,6 +39,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::hold::{Holder, Holding};
 use self::listing::Turn;
+#[doc(hidden)]
+pub use self::prefetch::{Occurrence, Prefetcher};
 use crate::plan::ScanPlanner;
 use crate::store::Store;
 use crate::store::peers::Rate;
@@ -68,7 +72,7 @@ impl Default for WarmLimits {
 /// The limits on loading that all warm rules of a node share.
 struct Throttle {
     disk_pin_share: f64,
-    rate: Rate,
+    rate: Arc<Rate>,
     loads: Semaphore,
 }
 
@@ -86,6 +90,7 @@ enum PeerMessage {
     Figures,
     /// Requests the node's latest listing of the table that the named cache warming rule keeps loaded.
     LastTurn(String),
+    Prefetch(Box<prefetch::Message>),
 }
 
 /// Runs the warm rules of a node, and keeps the node's part of their tables cached.
@@ -93,6 +98,7 @@ pub struct Warmer {
     planner: Arc<ScanPlanner>,
     store: Arc<Store>,
     ledger: Arc<Ledger>,
+    pub(crate) prefetcher: Arc<Prefetcher>,
     /// The rules of the configuration file, by name. They take precedence over rules of the same name that users created.
     configured: watch::Sender<BTreeMap<String, WarmRule>>,
     holdings: Mutex<BTreeMap<String, Arc<Holding>>>,
@@ -102,16 +108,26 @@ pub struct Warmer {
 /// Returns the internal caller that loads data for cache warming rules. It does not carry the permissions of a rule's creator,
 /// which are checked when the rule is created.
 fn caller() -> Caller {
+    background_caller("(warm rules)")
+}
+
+fn background_caller(name: &str) -> Caller {
     let role = Role { weight: Some(Weight::BACKGROUND), ..Role::default() };
-    Caller::new(CallerKind::Server, "(warm rules)".to_owned(), "", vec![Arc::new(role)], ())
+    Caller::new(CallerKind::Server, name.to_owned(), "", vec![Arc::new(role)], ())
 }
 
 impl Warmer {
-    pub(crate) fn new(planner: &Arc<ScanPlanner>, store: &Arc<Store>, ledger: &Arc<Ledger>) -> Arc<Self> {
+    pub(crate) fn new(
+        planner: &Arc<ScanPlanner>,
+        store: &Arc<Store>,
+        ledger: &Arc<Ledger>,
+        prefetcher: Arc<Prefetcher>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             planner: Arc::clone(planner),
             store: Arc::clone(store),
             ledger: Arc::clone(ledger),
+            prefetcher,
             configured: watch::Sender::default(),
             holdings: Mutex::default(),
             holdings_changed: Notify::new(),
@@ -137,7 +153,7 @@ impl Warmer {
         self.store.memory().set_pin_share(limits.pin_share);
         let throttle = Arc::new(Throttle {
             disk_pin_share: limits.disk_pin_share,
-            rate: Rate::new(Some(limits.bytes_per_second)),
+            rate: Arc::new(Rate::new(Some(limits.bytes_per_second))),
             loads: Semaphore::new(LOADS),
         });
         ready.await;
@@ -146,7 +162,12 @@ impl Warmer {
         let mut created = self.names().version();
         let mut leaders: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
         let mut holders: HashMap<String, (Arc<Holding>, AbortOnDropHandle<()>)> = HashMap::new();
+        let prefetch = || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self.prefetcher).run(Arc::clone(&throttle.rate))));
+        let mut prefetching = prefetch();
         loop {
+            if prefetching.is_finished() {
+                prefetching = prefetch();
+            }
             let known = self.rule_names();
             leaders.retain(|_, task| !task.is_finished());
             for name in &known {
@@ -189,6 +210,10 @@ impl Warmer {
             PeerMessage::LastTurn(name) => {
                 let turn = self.holding(&name).map(|holding| holding.turn());
                 return serde_json::to_value(turn).map_err(|e| Error::internal(e.to_string()));
+            }
+            PeerMessage::Prefetch(message) => {
+                let response = Box::pin(self.prefetcher.answer_peer(*message)).await?;
+                return serde_json::to_value(response).map_err(|e| Error::internal(e.to_string()));
             }
             PeerMessage::Hold(turn) => self.hold(Turn { rule: turn.rule.checked()?, ..*turn })?,
             PeerMessage::Release(name) => self.release(&name),

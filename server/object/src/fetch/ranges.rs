@@ -34,6 +34,8 @@ const BUSY_REQUESTS: usize = 6;
 const MAX_BUSY_REQUEST_BYTES: u64 = 128 << 20;
 /// Maximum number of requests that one call keeps in flight.
 const MAX_REQUESTS_PER_CALL: usize = 16;
+/// Minimum size in bytes of a request that waits for the scheduler of the cores before it is sent.
+const MIN_SCHEDULED_BYTES: u64 = 4 << 20;
 /// The smallest size of a memory page, in bytes.
 const PAGE_BYTES: usize = 4 << 10;
 /// Number of bytes of a buffer that are pre-faulted before yielding to other tasks. One step takes about 0.1 ms.
@@ -147,6 +149,8 @@ impl ObjectRef {
     ) {
         let all: Vec<Range<u64>> = waiting.iter().flat_map(|(_, ranges)| ranges.iter().cloned()).collect();
         let requests = coalesce(&all, limits.max_request_bytes());
+        let sizes = requests.iter().map(|request| request.end - request.start);
+        meter.as_ref().expect_bytes(sizes.fold(meter.store_bytes.load(Ordering::Relaxed), u64::saturating_add));
         let mut parts: Vec<Vec<RangePart>> = requests.iter().map(|_| Vec::new()).collect();
         let mut waiters: Vec<Option<RangeWaiter<T>>> = Vec::with_capacity(waiting.len());
         for (at, (who, ranges)) in waiting.into_iter().enumerate() {
@@ -207,6 +211,9 @@ impl ObjectRef {
         limits: &FetchLimits,
         meter: &ScanMeter,
     ) -> Result<Vec<RangePart>> {
+        if range.end - range.start >= MIN_SCHEDULED_BYTES {
+            meter.as_ref().admit_read(range.end - range.start).await;
+        }
         let options = GetOptions {
             range: Some(GetRange::Bounded(range.clone())),
             if_match: match version {

@@ -24,10 +24,10 @@ function showVerdicts(figures) {
   verdict("wrong", ...wrong(figures));
 }
 
-function helps({ tiers, stats, bill, sizing, nodes, history }) {
+function helps({ tiers, stats, bill, sizing, nodes, history, prefetch }) {
   // Only the sizing curve has the totals of a cluster. Its point at scale 1 (the current capacity) is measured, not estimated.
   const all = nodes.length > 1 && sizing.points.find((point) => point.scale === 1 && point.asked_bytes);
-  const asked = all ? all.asked_bytes : tiers.saved_bytes + stats.store_bytes;
+  const asked = all ? all.asked_bytes : tiers.saved_bytes + missedBytes(stats, prefetch);
   const saved = all ? Math.max(0, asked - all.store_bytes) : tiers.saved_bytes;
   if (!asked || isUnused({ tiers, nodes })) return ["quiet", "Too early to tell", "No rows were read from a source yet. Run a query twice."];
   const where = all ? ` on ${counted(nodes.length - sizing.missing_nodes.length, "node")}` : nodes.length > 1 ? " on this node" : "";

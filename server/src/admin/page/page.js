@@ -90,14 +90,19 @@ function table(place, heads, rows, none) {
   if (focused) (byId(focused) ?? place).focus({ preventScroll: true });
 }
 
+/** The bytes that were read from the store, except for those that nobody had requested. */
+function missedBytes(stats, prefetch) {
+  return Math.max(0, stats.store_bytes - (prefetch?.store_bytes ?? 0));
+}
+
 /** The share of the requested bytes that did not come from the store. Older nodes report no savings. */
 function hitRate(saved, read) {
   return saved !== null && saved + read ? `${((saved / (saved + read)) * 100).toFixed(1)} %` : "–";
 }
 
-function showTiles({ tiers, stats, bill }) {
+function showTiles({ tiers, stats, bill, prefetch }) {
   const tiles = [
-    ["hit-rate", hitRate(tiers.saved_bytes, stats.store_bytes), "of the bytes asked for came from the cache"],
+    ["hit-rate", hitRate(tiers.saved_bytes, missedBytes(stats, prefetch)), "of the bytes asked for came from the cache"],
     ["saved-bytes", bytes(tiers.saved_bytes), "came from the cache"],
     ["store-requests", count(stats.store_requests), `requests to the store, with ${counted(bill.listings, "listing")}`],
     ["store-cost", dollars(bill.cost), "paid to the store"],
@@ -110,6 +115,11 @@ function showTiles({ tiers, stats, bill }) {
     tiles.push(["result-bytes", `${bytes(stats.result_bytes)} of ${bytes(stats.result_capacity_bytes)}`, "memory for results"]);
     tiles.push(["row-groups-reused", count(stats.masks_reused + stats.states_reused), "row groups reused a result"]);
     tiles.push(["answers-reused", count(stats.answers_reused), "whole answers reused"]);
+  }
+  if (prefetch?.scans || prefetch?.row_groups) {
+    tiles.push(["prefetch-scans", count(prefetch.scans), `${prefetch.scans === 1 ? "scan" : "scans"} remembered, with ${counted(prefetch.checks, "check")} for new files`]);
+    tiles.push(["prefetch-bytes", bytes(prefetch.store_bytes), "prefetched from the store"]);
+    tiles.push(["prefetch-used", `${count(prefetch.used_row_groups)} of ${count(prefetch.row_groups)}`, "prefetched row groups were used"]);
   }
   if (stats.disk_capacity_bytes) tiles.push(["disk", `${bytes(stats.disk_bytes)} of ${bytes(stats.disk_capacity_bytes)}`, "disk used"]);
   if (stats.stale_responses) tiles.push(["stale-responses", count(stats.stale_responses), "stale responses"]);

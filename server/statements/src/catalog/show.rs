@@ -107,12 +107,18 @@ async fn create_statement(kind: NameKind, name: &ResolvedTableReference, tables:
     let unknown = || flightcache_frontend::error::hint::suggesting(unknown(), tables.suggestions(&name.schema, &name.table));
     let no_view = || Error::invalid(format!("{:?} is a table, not a view: write SHOW CREATE TABLE", name.table));
     if &*name.catalog != CATALOG {
-        let (found, _) = tables.catalogs.find(&name.catalog, &name.schema, &name.table).await?.ok_or_else(unknown)?;
+        let (found, _) = tables.catalogs.find(&name.catalog, &name.schema, &name.table, false).await?.ok_or_else(unknown)?;
         if kind == NameKind::View {
             return Err(no_view());
         }
         let open = tables.cache.open(&found.to_string()).await?;
         let (format, location) = open.table().format_and_location();
+        // A DuckLake's table cannot be opened by its folder, so it is shown as an equivalent view.
+        if format == "DUCKLAKE" {
+            let [catalog, schema, table] =
+                [&found.catalog, &found.namespace.join("."), &found.table].map(|part| identifier(part));
+            return Ok((found.table.clone(), format!("CREATE VIEW {table} AS SELECT * FROM {catalog}.{schema}.{table}")));
+        }
         let statement = create_table(&identifier(&found.table), &open.table().definition().clone().at(location), format)?;
         return Ok((found.table, statement));
     }

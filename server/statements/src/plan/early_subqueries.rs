@@ -6,7 +6,8 @@
 //! 3. The values replace the subqueries, and the statement is optimised again. If subqueries are nested, that repeats from the
 //!    inside out.
 //!
-//! Other subqueries stay in the plan, where they may share rows with the rest of it.
+//! In a cluster, all other subqueries above a scan run first too, because only a constant can be sent to other nodes. They stay in
+//! the plan on one node, and if they may share rows with the rest of it.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr::FieldMetadata;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::simplify::SimplifyContext;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Projection, Subquery};
+use datafusion::logical_expr::utils::merge_schema;
+use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Projection, Subquery};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use flightcache_datafusion::CachedTable;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
@@ -37,14 +39,15 @@ pub(super) struct EarlySubqueries(Vec<Subquery>);
 
 impl EarlySubqueries {
     /// Collects the scalar subqueries of an optimised plan that can run before its operators are planned. Returns `None` if
-    /// there are none.
-    pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
+    /// there are none. Without `wants_all`, only the subqueries whose values may prune a scan are collected.
+    pub(super) fn of(plan: &LogicalPlan, wants_all: bool) -> Option<Self> {
+        let subqueries_of = if wants_all { subqueries_above_scans } else { pruning_subqueries };
         let mut found: Vec<Subquery> = Vec::new();
         for_each_node(plan, |node| {
-            for subquery in pruning_subqueries(node) {
+            for subquery in subqueries_of(node) {
                 if found.len() < MAX_SUBQUERIES
                     && !found.iter().any(|other| is_same(other, &subquery))
-                    && !has_node(&subquery.subquery, |inner| !pruning_subqueries(inner).is_empty())
+                    && !has_node(&subquery.subquery, |inner| !subqueries_of(inner).is_empty())
                 {
                     found.push(subquery);
                 }
@@ -90,6 +93,16 @@ impl EarlySubqueries {
             })
         };
         let replaced = plan.transform_up_with_subqueries_dyn(|node| {
+            // The type of a call may depend on whether an argument is a constant, as that of `round` does.
+            for call in calls_with_subqueries(&node) {
+                let schema = merge_schema(&node.inputs());
+                if call
+                    .get_type(&schema)
+                    .is_ok_and(|before| replace(call).and_then(|new| new.data.get_type(&schema)).ok() != Some(before))
+                {
+                    return exec_err!("the value of a subquery would change the type of a call");
+                }
+            }
             let names = NamePreserver::new(&node);
             node.map_expressions_dyn(|expr| {
                 // Leave grouping sets unchanged. Rewriting a key would change its column name, and a key cannot be given an
@@ -108,11 +121,38 @@ impl EarlySubqueries {
 /// If `node` filters the rows of a table scan, returns the uncorrelated subqueries in its condition that can be evaluated in
 /// advance.
 fn pruning_subqueries(node: &LogicalPlan) -> Vec<Subquery> {
-    let mut found = Vec::new();
-    let LogicalPlan::Filter(filter) = node else { return found };
+    let LogicalPlan::Filter(filter) = node else { return Vec::new() };
     // The optimizer moves a filter's common subexpressions into a projection below the filter.
     let common = if let LogicalPlan::Projection(projection) = &*filter.input { &projection.expr[..] } else { &[] };
-    for expr in common.iter().chain([&filter.predicate]).filter(|_| may_reach_scan(&filter.input, false)) {
+    independent_subqueries(common.iter().chain([&filter.predicate]).filter(|_| may_reach_scan(&filter.input, false)))
+}
+
+/// If the rows of `node` come from a table scan, returns all its subqueries that can be evaluated in advance.
+fn subqueries_above_scans(node: &LogicalPlan) -> Vec<Subquery> {
+    let mut found = independent_subqueries(node.expressions().iter().filter(|expr| !matches!(expr, Expr::GroupingSet(_))));
+    found.retain(|_| node.inputs().into_iter().any(|input| has_node(input, scans_cache)));
+    found
+}
+
+fn calls_with_subqueries(node: &LogicalPlan) -> Vec<Expr> {
+    let mut calls = Vec::new();
+    for expr in node.expressions() {
+        for_each_part(&expr, |part| {
+            if matches!(part, Expr::ScalarFunction(call) if !independent_subqueries(call.args.iter()).is_empty()) {
+                calls.push(part.clone());
+            }
+        });
+    }
+    calls
+}
+
+fn scans_cache(node: &LogicalPlan) -> bool {
+    scanned(node).is_some_and(|table| table.is::<CachedTable>())
+}
+
+fn independent_subqueries<'a>(exprs: impl Iterator<Item = &'a Expr>) -> Vec<Subquery> {
+    let mut found = Vec::new();
+    for expr in exprs {
         for_each_part(expr, |expr| {
             if let Expr::ScalarSubquery(subquery) = expr
                 && subquery.outer_ref_columns.is_empty()
@@ -132,7 +172,7 @@ fn pruning_subqueries(node: &LogicalPlan) -> Vec<Subquery> {
 /// The search continues below a view's security barrier, because a filter with only constants may pass that barrier.
 fn may_reach_scan(plan: &LogicalPlan, is_below_barrier: bool) -> bool {
     match plan {
-        LogicalPlan::TableScan(_) => scanned(plan).is_some_and(|table| table.is::<CachedTable>()),
+        LogicalPlan::TableScan(_) => scans_cache(plan),
         LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Extension(_) => {
             let is_below_barrier = is_below_barrier || matches!(plan, LogicalPlan::Extension(_));
             plan.inputs().into_iter().any(|input| may_reach_scan(input, is_below_barrier))

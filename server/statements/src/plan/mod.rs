@@ -21,7 +21,6 @@ mod folded_values;
 mod folder_time;
 mod generic;
 mod granted;
-mod joined_subqueries;
 mod key;
 mod physical;
 mod providers;

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use datafusion::common::{DataFusionError, Result};
+use datafusion::common::Result;
 use datafusion::logical_expr::{ExplainFormat, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::to_datafusion;
-use flightcache_pipeline::{optimize, optimize_joins};
+use flightcache_pipeline::{optimize, optimize_joins, shares_rows};
 use futures::future::BoxFuture;
 
 use super::early_subqueries::EarlySubqueries;
 use super::generic::RunReport;
 use super::sessions::{Spilling, StatementState};
 use super::walk::has_node;
-use super::{PlannedStatement, files, granted, joined_subqueries, size};
+use super::{PlannedStatement, files, granted, size};
 
 /// Maximum nesting depth of the scalar subqueries that are evaluated during planning, one level per round. Any remaining
 /// subqueries run with the rest of their statement.
@@ -25,8 +25,9 @@ const MAX_SUBQUERY_ROUNDS: usize = 4;
 pub(crate) struct PhysicalPlan {
     pub(crate) plan: Arc<dyn ExecutionPlan>,
     pub(crate) state: StatementState,
-    /// The optimised plan that an `EXPLAIN` explains.
-    pub(crate) explained: Option<Arc<LogicalPlan>>,
+    /// The optimised plan, or the one that an `EXPLAIN` explains. It is planned again if the statement runs in stages. This is
+    /// `None` if the statement stays on this node in any case.
+    pub(crate) logical: Option<Arc<LogicalPlan>>,
     /// Whether the rows go to the statement's reader. This is false for scalar subqueries that run during planning.
     pub(crate) is_streamed: bool,
     /// Whether the plan was copied from the cache of physical plans. That cache is used only for statements that are expected to
@@ -101,8 +102,9 @@ impl PlannedStatement {
         }
         let optimise = |plan| state.optimizer().optimize(plan, &*state, |_, _| {});
         plan = optimise(plan)?;
+        let wants_all = nodes > 1 && !shares_rows(&plan);
         for round in 0..MAX_SUBQUERY_ROUNDS {
-            let Some(subqueries) = EarlySubqueries::of(&plan) else { break };
+            let Some(subqueries) = EarlySubqueries::of(&plan, wants_all) else { break };
             let query = Box::pin(self.operators(subqueries.query()?, true, state.clone())).await?;
             let row = source.row(self, PhysicalPlan { is_streamed: false, ..query }, round).await?;
             // Inlining the subqueries' values can make the optimizer fail on an invalid cast that no row would reach at run
@@ -115,45 +117,30 @@ impl PlannedStatement {
 
     /// Builds the physical plan for the statement, or for the subqueries that are evaluated during its planning. `is_optimised`
     /// says whether `DataFusion`'s logical optimizer has already run.
-    async fn operators(&self, plan: LogicalPlan, is_optimised: bool, mut state: StatementState) -> Result<PhysicalPlan> {
-        // The results of scalar subqueries cannot be sent to other nodes, so these subqueries are rewritten as joins if possible.
-        let mut joined = None;
-        if self.scope.planner.is_cluster && has_subquery(&plan) && joined_subqueries::can_be_joined(&plan) {
-            state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = false;
-            // The rewrite fails if a subquery's column has the same name as another column, and may leave other
-            // subqueries unchanged.
-            joined = match optimize(plan.clone(), &state).await {
-                Err(error) if matches!(error.find_root(), DataFusionError::SchemaError(..)) => None,
-                Ok(LogicalPlan::Explain(explain)) if !explain.logical_optimization_succeeded => None,
-                optimised => Some(optimised?),
-            };
-            state.config_mut().options_mut().optimizer.enable_physical_uncorrelated_scalar_subquery = true;
-        }
-        let optimised = match joined {
-            Some(optimised) => optimised,
-            None if is_optimised => optimize_joins(plan, &state, |_, _| {}).await?,
-            None => optimize(plan, &state).await?,
-        };
+    async fn operators(&self, plan: LogicalPlan, is_optimised: bool, state: StatementState) -> Result<PhysicalPlan> {
+        let optimised =
+            if is_optimised { optimize_joins(plan, &state, |_, _| {}).await? } else { optimize(plan, &state).await? };
         let optimised = self.scope.catalog.narrow_column_scans(optimised)?;
         let plan = state.query_planner().create_physical_plan(&optimised, &*state).await?;
-        let explained = match optimised {
+        let logical = match optimised {
             LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && self.scope.granted().is_empty() => {
                 Some(explain.plan)
             }
-            _ => None,
+            LogicalPlan::Explain(_) => None,
+            optimised => Some(Arc::new(optimised)),
         };
-        Ok(self.with_warnings(plan, state, explained))
+        Ok(self.with_warnings(plan, state, logical))
     }
 
     fn with_warnings(
         &self,
         plan: Arc<dyn ExecutionPlan>,
         state: StatementState,
-        explained: Option<Arc<LogicalPlan>>,
+        logical: Option<Arc<LogicalPlan>>,
     ) -> PhysicalPlan {
         // Check for type warnings again, because the file metadata of some tables is loaded only when their scans are planned.
         files::warn_of_types(&self.analysed, &self.scope);
-        PhysicalPlan { plan, state, explained, is_streamed: true, is_generic: false, report: None }
+        PhysicalPlan { plan, state, logical, is_streamed: true, is_generic: false, report: None }
     }
 }
 

@@ -14,7 +14,7 @@ use datafusion::logical_expr::ScalarUDF;
 use datafusion::prelude::SessionConfig;
 use flightcache_base::opaque::Opaque;
 use flightcache_guard::exempt;
-use flightcache_pipeline::{OperatorMemory, Profile};
+use flightcache_pipeline::{Memory, OperatorMemory, Profile};
 use flightcache_postgres::IntervalStyle;
 use flightcache_proto::{Error, Result};
 
@@ -58,6 +58,14 @@ pub(crate) enum Spilling {
 }
 
 impl Spilling {
+    pub(crate) fn memory(self) -> Memory {
+        match self {
+            Self::AsEstimated => Memory::Ample,
+            Self::OnAllNodes => Memory::Short,
+            Self::All | Self::InFewPartitions => Memory::Exhausted,
+        }
+    }
+
     pub(crate) fn is_forced(self) -> bool {
         matches!(self, Self::All | Self::InFewPartitions)
     }
@@ -157,7 +165,7 @@ impl Drop for StatementState {
 impl SessionStates {
     pub(crate) fn new(config: &SqlConfig, runtime_env: &Arc<RuntimeEnv>) -> Result<Self> {
         let session = |spills| {
-            let profile = Profile::Server { is_cluster: config.one_node_bytes.is_some(), spills };
+            let profile = Profile::Server { spills };
             let mut state = flightcache_pipeline::session(profile, options(config), Arc::clone(runtime_env))?;
             state.register_udtf(VALUES_FUNCTION, Arc::new(FoldedValues));
             super::setting_functions::register(&mut state)?;

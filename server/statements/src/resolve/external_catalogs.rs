@@ -1,4 +1,4 @@
-//! The server's Iceberg REST and Glue catalogs, as one caller's statements see them.
+//! The server's Iceberg REST, Glue and `DuckLake` catalogs, as one caller's statements see them.
 //!
 //! Each namespace is a schema. A nested namespace has a name such as `a.b`.
 
@@ -10,8 +10,9 @@ use flightcache_base::caller::Caller;
 use flightcache_engine::engine::Engine;
 use flightcache_postgres::SCHEMA_SEPARATOR;
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_table::{CatalogListing, CatalogTable, CatalogTableName};
+use flightcache_table::{CatalogListing, CatalogTableName};
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Maximum time that a request waits for a listing of the catalogs.
@@ -26,11 +27,13 @@ pub struct ExternalCatalogs {
     caller: Caller,
     /// The runtime for catalog requests, which keeps them off the threads that run operators.
     io: Handle,
+    /// When the request arrived, against which the freshness of a catalog is judged.
+    arrived_at: Instant,
 }
 
 impl ExternalCatalogs {
-    pub(crate) fn new(engine: Arc<Engine>, caller: Caller, io: Handle) -> Self {
-        Self { engine, caller, io }
+    pub(crate) fn new(engine: Arc<Engine>, caller: Caller, io: Handle, arrived_at: Instant) -> Self {
+        Self { engine, caller, io, arrived_at }
     }
 
     /// Returns the names of the configured catalogs. Does no I/O.
@@ -39,21 +42,27 @@ impl ExternalCatalogs {
     }
 
     /// Returns a table's name in its catalog and the table's location, or `None` if the catalog has no such table.
-    pub(crate) async fn find(&self, catalog: &str, schema: &str, table: &str) -> Result<Option<(CatalogTableName, String)>> {
+    /// `is_past` says whether an earlier version of the table is read.
+    pub(crate) async fn find(
+        &self,
+        catalog: &str,
+        schema: &str,
+        table: &str,
+        is_past: bool,
+    ) -> Result<Option<(CatalogTableName, String)>> {
         // In PostgreSQL's dialect, `schema` may be a whole search path.
         let schemas = if self.caller.postgres().is_some() { schema.split(SCHEMA_SEPARATOR).collect() } else { vec![schema] };
         for namespace in schemas.into_iter().flat_map(namespaces) {
             let name = CatalogTableName { catalog: catalog.to_owned(), namespace, table: table.to_owned() };
-            let Self { engine, caller, .. } = self.clone();
+            let Self { engine, caller, arrived_at, .. } = self.clone();
             let asked = name.clone();
-            let loading = self.io.spawn(async move { engine.planner().tables().catalogs().load(&asked, &caller).await });
+            let loading = self
+                .io
+                .spawn(async move { engine.planner().tables().catalogs().location(&asked, is_past, &caller, arrived_at).await });
             let loaded =
                 AbortOnDropHandle::new(loading).await.map_err(|_| Error::internal("loading a catalog's table panicked"))?;
             match loaded {
-                Ok((CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location }, _)) => {
-                    return Ok(Some((name, location)));
-                }
-                Ok((CatalogTable::Parquet(definition), _)) => return Ok(Some((name, definition.url().to_owned()))),
+                Ok(location) => return Ok(Some((name, location))),
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }

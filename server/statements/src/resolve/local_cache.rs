@@ -11,7 +11,7 @@ use flightcache_datafusion::output_size::ScanHistory;
 use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_datafusion::statistics::{ColumnArrays, StatisticsSource};
 use flightcache_datafusion::top::Top;
-use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot};
+use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot, schema};
 use flightcache_engine::engine::Engine;
 use flightcache_engine::plan::{Described, FileFilter, NeededFiles, OpenTable, ScanPlan, TableDescription};
 use flightcache_engine::scan::{Batch, ReadAt};
@@ -19,6 +19,7 @@ use flightcache_proto::action::{Bounds, TableInfo, TableObject, TablePart};
 use flightcache_proto::cause::CausedError;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Share, Ticket};
+use flightcache_table::TableDefinition;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
@@ -88,7 +89,7 @@ impl LocalCache {
     }
 
     pub(super) fn external_catalogs(&self) -> ExternalCatalogs {
-        ExternalCatalogs::new(Arc::clone(&self.engine), self.caller.clone(), self.io.clone())
+        ExternalCatalogs::new(Arc::clone(&self.engine), self.caller.clone(), self.io.clone(), self.arrived_at)
     }
 
     pub(crate) fn caller(&self) -> &Caller {
@@ -131,7 +132,11 @@ impl LocalCache {
         self.at_io(async {
             let open = self.open(&scan.url).await?;
             let row_groups = objects.iter().flat_map(|object| &object.row_groups);
-            if open.table().is_versioned() || row_groups.take(2).count() < 2 {
+            // A transaction keeps its state of a DuckLake, whatever the catalog says now.
+            let tables = self.tables();
+            let may_be_replaced =
+                Snapshots::of(&self.caller).is_none() && tables.is_unconfirmed(open.table().definition(), since);
+            if open.table().is_versioned() && !may_be_replaced || row_groups.take(2).count() < 2 {
                 return Ok(());
             }
             let Some(table) = self.lookups().with_objects(&scan.url, objects) else { return Ok(()) };
@@ -257,7 +262,7 @@ impl LocalCache {
     async fn plan(&self, share: Share, typed: Option<TypedPredicate>, meter: &Arc<ScanMeter>) -> Result<Arc<ScanPlan>> {
         let planner = self.engine.planner();
         let Some(table) = self.lookups().covering(&share) else {
-            let scan = TypedPredicate::encode_into(typed.as_ref(), share.scan);
+            let scan = TypedPredicate::encode_into(typed.as_ref(), ScanRequest { url: ticket_url(&share)?, ..share.scan });
             return planner.plan(&Ticket::Share(Share { scan, ..share }), &self.caller, meter).await;
         };
         let bound = self.bound(&table, &share.scan, typed)?;
@@ -289,6 +294,16 @@ impl LocalCache {
 fn poll_at<T>(io: &Handle, poll: impl FnOnce() -> T) -> T {
     let _entered = io.enter();
     flightcache_guard::exempt(poll)
+}
+
+/// Returns the URL for a ticket of `share`. A request for several objects names their table as the statement did, perhaps with
+/// options, whereas a ticket has the table's plain URL.
+fn ticket_url(share: &Share) -> Result<String> {
+    if share.objects.iter().all(|object| object.url == share.scan.url) {
+        return Ok(share.scan.url.clone());
+    }
+    let pinned = share.schema.as_deref().and_then(|schema| schema::read_with_header(schema).ok()?.0.pinned);
+    Ok(TableDefinition::parse(pinned.as_deref().unwrap_or(&share.scan.url))?.url().to_owned())
 }
 
 fn matching(predicate: Option<Vec<u8>>) -> NeededFiles {

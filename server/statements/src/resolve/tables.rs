@@ -105,7 +105,7 @@ impl Tables {
             self.locate_dated(&ResolvedTableReference { table: table.into(), ..name.clone() })
         } else {
             let (table, as_of) = time_travel::split_name(&name.table);
-            let found = self.locate(&name.catalog, &name.schema, table).await.map_err(to_datafusion)?;
+            let found = self.locate(&name.catalog, &name.schema, table, as_of.is_some()).await.map_err(to_datafusion)?;
             found.map(|(text, url)| (as_of.map(|as_of| as_of.text(&text)).unwrap_or(text), url))
         };
         let Some((text, url)) = found else { return Ok(None) };
@@ -120,9 +120,9 @@ impl Tables {
     }
 
     /// Resolves an SQL name. Returns the serialized definition with which the table is opened, and the table's URL.
-    async fn locate(&self, catalog: &str, schema: &str, name: &str) -> Result<Option<(String, String)>> {
+    async fn locate(&self, catalog: &str, schema: &str, name: &str, is_past: bool) -> Result<Option<(String, String)>> {
         if catalog != CATALOG {
-            return Ok(self.catalogs.find(catalog, schema, name).await?.map(|(name, url)| (name.to_string(), url)));
+            return Ok(self.catalogs.find(catalog, schema, name, is_past).await?.map(|(name, url)| (name.to_string(), url)));
         }
         let Some(text) = self.names.table(schema, name)? else { return Ok(None) };
         let url = TableDefinition::parse(&text)?.url().to_owned();

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use flightcache_base::telemetry::meter::{RequestDemand, ScanMeter};
 use flightcache_engine::reuse::{Kept, Publisher, Reuse, compacted};
+use flightcache_engine::warm::Occurrence;
 
 use super::Runner;
 use crate::plan::AnswerKey;
@@ -26,6 +27,8 @@ const MAX_ANSWER_BYTES: u64 = 1 << 20;
 pub(super) struct CachedAnswer {
     pub(super) batches: Vec<RecordBatch>,
     demand: RequestDemand,
+    /// The scans that computed the result. Each reuse counts as another occurrence of them.
+    scans: Vec<Arc<Occurrence>>,
 }
 
 /// The outcome of a result cache lookup. A hit holds the result. A miss holds a collector for storing the new result, if it
@@ -39,6 +42,7 @@ impl Runner {
         match self.engine.results().answer_of_lists::<CachedAnswer>(&bytes, urls, objects, meter).await {
             Reuse::Hit(answer) => {
                 self.engine.count_reused_answer(&answer.demand, meter);
+                self.engine.prefetcher().observe(&answer.scans);
                 Reuse::Hit(answer)
             }
             Reuse::Compute(publisher) if publisher.is_wanted() => {
@@ -86,13 +90,14 @@ impl AnswerCollector {
     }
 
     /// Publishes the complete result, unless it is stale. Returns the batches that were not sent to the reader yet.
-    pub(super) fn finish(self, meter: &ScanMeter) -> Vec<RecordBatch> {
+    pub(super) fn finish(self, meter: &ScanMeter, scans: &[Arc<Occurrence>]) -> Vec<RecordBatch> {
         let unsent = self.batches[self.sent..].to_vec();
         // Do not cache a result that was computed from stale data during an outage of the object store.
         if !meter.snapshot().stale {
             let demand = meter.demand();
-            let weight_bytes = self.bytes + demand.weight_bytes();
-            self.publisher.publish(CachedAnswer { batches: self.batches, demand }, weight_bytes);
+            let weight_bytes =
+                self.bytes + demand.weight_bytes() + scans.iter().map(|scan| scan.weight_bytes() as u64).sum::<u64>();
+            self.publisher.publish(CachedAnswer { batches: self.batches, demand, scans: scans.to_vec() }, weight_bytes);
         }
         unsent
     }

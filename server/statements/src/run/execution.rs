@@ -12,16 +12,16 @@ use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::{ExecutionPlan, collect, execute_stream};
-use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::rules::skip_sorted_row_groups;
-use flightcache_datafusion::{OnlyScan, object_runs, spread, to_datafusion};
+use flightcache_datafusion::{OnlyScan, ScanOutline, spread, to_datafusion};
 use flightcache_engine::guard;
 use flightcache_engine::reuse::Reuse;
+use flightcache_engine::warm::Occurrence;
 use flightcache_guard::{Guard, exempt, exempt_future};
-use flightcache_operators::{for_one_node, has_codes, own, sort_once};
+use flightcache_operators::{has_codes, own};
 use flightcache_piece::copied_bytes;
 use flightcache_proto::action::Sickness;
-use flightcache_proto::cause::{CausedError, Result};
+use flightcache_proto::cause::{Cause, CausedError, Result};
 use flightcache_proto::{Error, ErrorKind};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -35,9 +35,9 @@ use super::channel::{AnswerChannel, reader_left};
 use super::partitions::narrow;
 use super::retry::{Attempt, AttemptPhase, Failure, Suspect};
 use super::subqueries::SubquerySource;
-use crate::plan::{Operators, PhysicalPlan, PlannedStatement, Spilling};
+use crate::plan::{Operators, PhysicalPlan, PlannedStatement};
 use crate::request::{from_datafusion, is_between_nodes};
-use crate::stages::{ReadyPlan, analyze, with_our_algorithms};
+use crate::stages::{Candidate, ReadyPlan, TimedRun};
 
 /// Maximum number of rows in a batch for the reader; `SLICE_BYTES` is the approximate limit in bytes. Batches are kept small
 /// because the memory of those that wait for a paused reader cannot be reclaimed.
@@ -58,8 +58,13 @@ pub(super) struct Execution<'a> {
     pub(super) began_at: Instant,
     /// Ids of the nodes that run the statement. Empty until the plan is distributed, and if only this node runs it.
     pub(super) nodes: Vec<String>,
-    /// Whether the plan groups by dictionary codes.
-    pub(super) has_codes: bool,
+    /// Whether the plan trades memory for speed: with dictionary codes, or with broadcasts or shared rows in its stages.
+    pub(super) trades_memory: bool,
+    /// The measurement of the running plan, if its CPU time decides where later runs take place.
+    pub(super) timed: Option<TimedRun>,
+    /// The scans of the running plan, and those of the statement's finished plans. Both are empty unless the server prefetches.
+    pub(super) outlines: Vec<ScanOutline>,
+    pub(super) scans: Vec<Arc<Occurrence>>,
 }
 
 impl Execution<'_> {
@@ -67,6 +72,9 @@ impl Execution<'_> {
     pub(super) async fn run(mut self, planned: PlannedStatement) -> Result<(), Failure> {
         let scope = Arc::clone(&planned.scope);
         let Err(mut error) = Box::pin(self.answer(planned)).await else { return Ok(()) };
+        if let Some(timed) = self.timed.take_if(|_| error.cause == Some(Cause::OperatorMemory)) {
+            timed.lacked_memory();
+        }
         let suspect = match &self.runner.stages {
             _ if error.kind == ErrorKind::Changed && scope.tables.cache.files().lacks_files() => Suspect::Files,
             _ if error.kind == ErrorKind::Changed => {
@@ -83,7 +91,7 @@ impl Execution<'_> {
                 Suspect::Nodes(if lost.is_empty() { self.nodes } else { lost })
             }
             Some(_) if self.nodes.is_empty() && self.runner.engine.slot_map().nodes().len() > 1 => Suspect::OneNode,
-            _ if self.has_codes => Suspect::OneNode,
+            _ if self.trades_memory => Suspect::OneNode,
             _ => Suspect::Nothing,
         };
         Err(Failure { is_concealed: !scope.granted().is_empty(), ..Failure::at(AttemptPhase::Run(suspect), error) })
@@ -106,13 +114,14 @@ impl Execution<'_> {
         };
         let report = physical.report.take();
         let (_running, ready, unconfirmed) = self.ready(&planned, physical).await.map_err(failed)?;
-        let ReadyPlan { plan, context, is_analyzed, .. } = ready;
+        let ReadyPlan { plan, context, analysis, .. } = ready;
         let report = report.filter(|_| self.nodes.is_empty()).and_then(|report| Some((report, OnlyScan::of(&plan)?)));
         let schema = planned.schema();
         let is_blocking = !emits_early(&plan);
-        let batches =
-            if is_analyzed { analyze(plan, context, &self.nodes, Arc::clone(&schema)) } else { execute_stream(plan, context) };
-        let mut batches = batches.map_err(failed)?.boxed();
+        let mut batches = execute_stream(Arc::clone(&plan), context).map_err(failed)?.boxed();
+        if let Some((analysis, plan)) = analysis.zip(Some(plan)) {
+            batches = futures::stream::once(analysis.of(plan, batches, Arc::clone(&schema))).boxed();
+        }
         if let Some(plan) = unconfirmed {
             batches = held_back(batches, self.confirm(&planned, &plan)).await.map_err(failed)?;
         } else if is_blocking {
@@ -120,7 +129,10 @@ impl Execution<'_> {
             batches = futures::stream::once(held_back(batches, std::future::ready(Ok(())))).try_flatten().boxed();
         }
         self.channel.begin(&schema, planned.scope.urls())?;
-        self.stream(batches, &schema, collector, &meter).await?;
+        let collector = self.stream(batches, &schema, collector).await?;
+        self.finish_plan(&planned);
+        let unsent = exempt(|| collector.map(|collector| collector.finish(&meter, &self.scans)));
+        self.send_all(unsent.into_iter().flatten()).await?;
         if let Some((report, scan)) = report {
             report.finish(&scan, &meter);
         }
@@ -145,11 +157,29 @@ impl Execution<'_> {
         let row = batches.map_err(failed)?.into_iter().find(|batch| batch.num_rows() > 0);
         let row = row.ok_or_else(|| Error::internal("the subqueries returned no row"))?;
         self.nodes.clear();
+        self.finish_plan(planned);
         if let Some(mut collector) = collector {
             let is_small = collector.push(&row);
-            exempt(|| if is_small { collector.finish(planned.scope.tables.cache.meter()) } else { collector.give_up() });
+            exempt(|| {
+                if is_small { collector.finish(planned.scope.tables.cache.meter(), &self.scans) } else { collector.give_up() }
+            });
         }
         Ok(row)
+    }
+
+    /// Records the time and the scans of a plan that has run to its end.
+    fn finish_plan(&mut self, planned: &PlannedStatement) {
+        if let Some(timed) = self.timed.take() {
+            timed.finish();
+        }
+        let occurrence = |outline: ScanOutline| {
+            let open = planned.scope.tables.cache_of(&outline.request.url).lookups().open(&outline.request.url)?;
+            let table = open.table();
+            exempt(|| Occurrence::of(&outline, table.definition(), table.is_versioned().then(|| table.format_and_location().1)))
+        };
+        let scans: Vec<_> = self.outlines.drain(..).filter_map(occurrence).collect();
+        exempt(|| self.runner.engine.prefetcher().observe(&scans));
+        self.scans.extend(scans);
     }
 
     /// Finalises the plan and decides which nodes run it. In case of a retry, also records those nodes and whether the plan has
@@ -165,22 +195,25 @@ impl Execution<'_> {
     ) -> Result<(DropGuard, ReadyPlan, Option<Arc<dyn ExecutionPlan>>), DataFusionError> {
         let ended = self.guard.token();
         let running = ended.clone().drop_guard();
-        let PhysicalPlan { plan, state, explained, is_streamed, is_generic, .. } = physical;
+        let PhysicalPlan { plan, state, logical, is_streamed, is_generic, .. } = physical;
         let plan = match &planned.partition {
             Some(partition) => narrow(partition, planned, plan).map_err(to_datafusion)?,
-            None => flightcache_pipeline::end_joins_with(&ended, plan)?,
+            None => skip_sorted_row_groups(plan).await?,
         };
         let mut unconfirmed = (is_streamed && emits_early(&plan)).then(|| Arc::clone(&plan));
         let stages = self.runner.stages.as_ref().filter(|_| planned.partition.is_none() && !is_generic);
         let spilling = self.attempt.spilling();
         let meter = planned.scope.tables.cache.meter();
-        let ready = match (stages, explained, plan.downcast_ref::<ExplainExec>()) {
-            (None, ..) => ReadyPlan::here(plan, &state),
-            (Some(stages), Some(explained), Some(told)) => {
-                let explained = state.query_planner().create_physical_plan(&explained, &*state).await?;
-                ReadyPlan::here(stages.explain(told, explained, &state).await?, &state)
+        let whole = Arc::clone(&plan);
+        let mut ready = match stages.zip(logical.as_deref()) {
+            None => ReadyPlan::here(plan, &state),
+            Some((stages, logical)) => {
+                let candidate = Candidate { logical, state: &state, spilling, lost: &self.attempt.excluded_nodes, meter };
+                match plan.downcast_ref::<ExplainExec>() {
+                    Some(told) => ReadyPlan::here(Box::pin(stages.explain(told, &candidate)).await?, &state),
+                    None => stages.ready(plan, &candidate).await?,
+                }
             }
-            (Some(stages), ..) => stages.ready(plan, &state, spilling, &self.attempt.excluded_nodes, meter).await?,
         };
         let is_here = ready.nodes.is_empty();
         // Only a large result needs an advance check for overwritten files, because a small result can be buffered and retried.
@@ -190,14 +223,15 @@ impl Execution<'_> {
         if let Some(plan) = unconfirmed.take_if(|_| !may_defer) {
             self.confirm(planned, &plan).await?;
         }
-        let plan = if is_here { object_runs::pack(skip_sorted_row_groups(ready.plan).await?)? } else { ready.plan };
-        let plan = match spilling {
-            Spilling::AsEstimated if is_here => for_one_node(plan)?,
-            Spilling::OnAllNodes if is_here => sort_once(plan)?,
-            _ => plan,
-        };
-        let plan = with_our_algorithms(plan, spilling.is_forced())?;
-        self.has_codes = has_codes(&plan);
+        let mut plan = flightcache_pipeline::end_joins_with(&ended, ready.plan)?;
+        if is_here {
+            plan = flightcache_pipeline::rewrite_task(plan, spilling.memory(), false, state.config_options())?;
+        }
+        if self.runner.engine.prefetcher().is_on() && planned.partition.is_none() {
+            self.outlines = ScanOutline::all_of(if is_here { &*plan } else { &*whole });
+        }
+        self.trades_memory = ready.trades_memory || has_codes(&plan);
+        self.timed = ready.timed.take();
         self.nodes.clone_from(&ready.nodes);
         self.channel.has_hash_join.store(plan.exists(|plan| Ok(plan.is::<HashJoinExec>()))?, Ordering::SeqCst);
         Ok((running, ReadyPlan { plan, ..ready }, unconfirmed))
@@ -234,13 +268,13 @@ impl Execution<'_> {
         self.send_all(answer.iter().cloned()).await
     }
 
+    /// Sends all rows, except for those that the returned collector still holds.
     async fn stream(
         &self,
         mut batches: Batches,
         schema: &SchemaRef,
         mut collector: Option<AnswerCollector>,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<()> {
+    ) -> Result<Option<AnswerCollector>> {
         let mut node_failure = pin!(self.until_a_node_fails(&self.nodes));
         loop {
             let unsent = collector.as_ref().and_then(AnswerCollector::unsent).cloned();
@@ -273,8 +307,7 @@ impl Execution<'_> {
         // Drop the stream now, because reads that a `LIMIT` has cut short report their usage statistics only when they are
         // dropped.
         drop(batches);
-        let unsent = exempt(|| collector.map(|collector| collector.finish(meter)));
-        self.send_all(unsent.into_iter().flatten()).await
+        Ok(collector)
     }
 
     async fn send_all(&self, batches: impl Iterator<Item = RecordBatch>) -> Result<()> {

@@ -77,8 +77,7 @@ impl Runner {
         let runtime_env = memory::runtime_env(config)?;
         let planner = Arc::new(Planner::new(config, &runtime_env, Arc::clone(engine), io.clone(), activity.clone())?);
         let stages = config.one_node_bytes.map(|min_bytes| {
-            let share = config.memory_bytes as usize / config.statements;
-            Stages::new(Arc::clone(engine), planner.sessions.base(), Arc::clone(&runtime_env), io, min_bytes, share)
+            Stages::new(Arc::clone(engine), planner.sessions.base(), Arc::clone(&runtime_env), io, min_bytes, config)
         });
         Ok(Self {
             engine: Arc::clone(engine),

@@ -66,7 +66,7 @@ pub(super) enum AttemptPhase {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Suspect {
     Nothing,
-    /// The plan ran on one node of several, or held a dictionary of codes. So it may fit in memory without spilling.
+    /// The plan ran on one node of several, or traded memory for speed. So it may fit in memory without spilling.
     OneNode,
     /// A subquery's result selected the files to scan at run time. The columns of these files differ from the schema that was
     /// used for planning.

@@ -193,7 +193,10 @@ impl Run {
             attempt,
             began_at,
             nodes: Vec::new(),
-            has_codes: false,
+            trades_memory: false,
+            timed: None,
+            outlines: Vec::new(),
+            scans: Vec::new(),
         };
         execution.run(planned).boxed().await
     }

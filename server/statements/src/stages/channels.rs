@@ -38,6 +38,7 @@ use tower::util::ServiceExt as _;
 use url::Url;
 
 use super::jobs::STATEMENT_HEADER;
+use super::reports::{Reporter, TIME_TRAILER};
 use crate::request::from_task;
 
 /// The header in which a calling node presents the secret key of the receiving node, to prove that it belongs to the cluster.
@@ -56,6 +57,7 @@ pub(super) struct NodeChannels {
     pub(super) io: Handle,
     /// Collects the scan statistics that tasks on other nodes report.
     pub(super) meter: Arc<ScanMeter>,
+    pub(super) reporter: Reporter,
 }
 
 impl NodeChannels {
@@ -74,7 +76,7 @@ impl NodeChannels {
             request.headers_mut().extend(user.clone().map(|user| (HeaderName::from_static(USER_HEADER), user)));
             request
         });
-        let (engine, meter) = (Arc::clone(&self.engine), Arc::clone(&self.meter));
+        let (Self { engine, meter, reporter, .. }, node) = (self.clone(), node.to_owned());
         Ok(BoxCloneSyncChannel::new(channel.map_response(move |response: http::Response<tonic::body::Body>| {
             response.map(|body| {
                 tonic::body::Body::new(body.map_frame(move |frame| {
@@ -84,6 +86,10 @@ impl NodeChannels {
                     {
                         meter.add(&stats);
                         meter.add_demand(demand.unwrap_or_default(), None);
+                    }
+                    if let Some(time) = frame.trailers_ref().and_then(|told| told.get(TIME_TRAILER)?.to_str().ok()?.parse().ok())
+                    {
+                        reporter.add_time(&node, Duration::from_micros(time));
                     }
                     engine.metrics().stage_bytes.inc_by(frame.data_ref().map_or(0, bytes::Bytes::len) as u64);
                     frame
@@ -97,7 +103,11 @@ impl NodeChannels {
 impl ChannelResolver for NodeChannels {
     async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>, DataFusionError> {
         let channel = exempt(|| self.channel(url.host_str().unwrap_or_default())).map_err(to_datafusion)?;
-        Ok(Box::new(NodeWorker { worker: create_worker_client(channel), cluster: Arc::clone(self.engine.cluster()) }))
+        Ok(Box::new(NodeWorker {
+            worker: create_worker_client(channel),
+            cluster: Arc::clone(self.engine.cluster()),
+            reporter: self.reporter.clone(),
+        }))
     }
 }
 
@@ -105,6 +115,7 @@ impl ChannelResolver for NodeChannels {
 struct NodeWorker {
     worker: Box<dyn WorkerChannel>,
     cluster: Arc<Cluster>,
+    reporter: Reporter,
 }
 
 #[async_impl]
@@ -117,7 +128,13 @@ impl WorkerChannel for NodeWorker {
         metrics: ExecutionPlanMetricsSet,
         context: &Arc<TaskContext>,
     ) -> Result<BoxStream<'static, Result<WorkerToCoordinatorMsg, DataFusionError>>, DataFusionError> {
+        let (stage, reporter) = (request.task_key.stage_id, self.reporter.clone());
         let messages = self.worker.coordinator_channel(headers, request, messages, metrics, context).await.map_err(from_task)?;
+        let messages = messages.inspect_ok(move |message| {
+            if let WorkerToCoordinatorMsg::TaskMetrics(metrics) = message {
+                reporter.add_metrics(stage, &metrics.pre_order_plan_metrics);
+            }
+        });
         Ok(messages.map_err(from_task).boxed())
     }
 

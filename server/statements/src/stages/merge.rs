@@ -18,9 +18,9 @@
 //!                                           SortExec
 //! ```
 //!
-//! A node's own merge cannot deadlock in this way. Rows that are shuffled from other nodes have no order (`one_node.rs` ensures
-//! that). So they are sorted where they arrive, and a sort reads all of them before its first row is merged. If a plan has no
-//! such sort, the statement runs on one node ([`merges_as_they_come`]).
+//! A node's own merge cannot deadlock in this way. Rows that are shuffled from other nodes have no order. So they are sorted
+//! where they arrive (`boundaries.rs`), and a sort reads all of them before its first row is merged. If a plan has no such sort,
+//! the statement runs on one node ([`merges_as_they_come`]).
 
 use std::sync::Arc;
 

@@ -1,38 +1,47 @@
-//! Plans that run on one node, however much they read.
+//! Plans and operators that run on one node, however much they read.
 
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use arrow_flight::encode::{DictionaryHandling, FlightDataEncoderBuilder};
 use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNode as _;
+use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use datafusion_distributed::NetworkBoundaryExt as _;
+use flightcache_corrections::RepeatedExec;
 use flightcache_operators::has_private_options;
 
-/// Returns whether a plan would give a wrong result or hang on several nodes. `is_large` returns whether a subplan reads much
-/// data.
-pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&dyn ExecutionPlan) -> bool) -> bool {
+use super::Plan;
+
+/// Returns whether a plan would give a wrong result or hang on several nodes. `is_large` returns whether the output of a subplan
+/// may be too large to hold in memory.
+pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&Plan) -> bool) -> bool {
     // This hash repartition preserves the sort order, which an operator above it may rely on. Across nodes, the order would be
     // lost, or the nodes would deadlock (`merge.rs`).
     let stays_sorted = plan.downcast_ref::<RepartitionExec>().is_some_and(|spread| {
         matches!(spread.partitioning(), Partitioning::Hash(..)) && spread.properties().output_ordering().is_some()
     });
-    // A scalar subquery's result is available in one process only.
-    let has_result = plan.is::<ScalarSubqueryExec>();
-    // These joins hold their whole left side in memory, and read it again if it does not fit. Rows from other nodes cannot be
-    // read again.
+    // The left side of these joins is broadcast, and a broadcast holds all its rows in memory.
     let is_product = plan.is::<NestedLoopJoinExec>() || plan.is::<CrossJoinExec>();
-    let is_held = is_product && plan.children().first().is_some_and(|left| !is_one_row(&***left) && is_large(&***left));
+    let is_held = is_product && plan.children().first().is_some_and(|left| !is_one_row(&***left) && is_large(left));
     stays_sorted
-        || has_result
         || is_held
         || has_private_options(plan)
         || plan.children().into_iter().any(|child| needs_one_node(&**child, is_large))
+}
+
+/// Returns whether an operator shares rows or values through the memory of this process. Its stage gets a single task, which runs
+/// here without being encoded.
+pub(super) fn stays_here(plan: &Plan) -> bool {
+    let search = plan.apply_expressions(&mut |expr| {
+        expr.apply(|part| Ok(if part.is::<ScalarSubqueryExpr>() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }))
+    });
+    plan.is::<RepeatedExec>() || plan.is::<ScalarSubqueryExec>() || !matches!(search, Ok(TreeNodeRecursion::Continue))
 }
 
 /// Returns whether sending rows between the stages of the distributed `plan` would corrupt their types or values.

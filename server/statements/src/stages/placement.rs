@@ -15,6 +15,8 @@ use flightcache_engine::engine::Engine;
 use flightcache_proto::{NodeState, Part, Slot, SlotMap};
 use url::Url;
 
+use super::Plan;
+
 /// The nodes that run a statement, and the slot map that determines what each node reads. A placement stays the same for the
 /// whole statement.
 #[derive(Clone)]
@@ -54,11 +56,15 @@ impl Placement {
         at.unwrap_or(usize::from(slot.get()) % tasks)
     }
 
-    /// Configures the distributed planner to use this placement. A scan of fewer than `min_bytes` bytes gets a single task.
-    pub(super) fn place(&self, config: &mut SessionConfig, min_bytes: u64) {
+    /// Configures the distributed planner to use this placement. A scan of fewer than `min_bytes` bytes gets a single task, and
+    /// so does an operator for which `stays_here` is true.
+    pub(super) fn place(&self, config: &mut SessionConfig, min_bytes: u64, stays_here: fn(&Plan) -> bool) {
         config.set_distributed_worker_resolver(self.clone());
         let count = self.nodes.len();
         config.set_distributed_desired_task_count_handler(move |event: DesiredTaskCountEvent<'_>| {
+            if stays_here(event.plan) {
+                return Some(Ok(DesiredTaskCountEventResponse::maximum(1)));
+            }
             let size = spread::size(&**event.plan)?;
             Some(Ok(match size {
                 // Run a scan with a row limit as a single task. Several tasks would each apply the limit, and together return
@@ -72,6 +78,8 @@ impl Placement {
             }))
         });
         let placement = self.clone();
+        let has_all_owners = self.map.nodes().iter().all(|node| node.state != NodeState::Active || self.nodes.contains(&node.id));
+        let placed = if has_all_owners { spread::at_owner } else { std::convert::identity };
         config.set_distributed_scale_up_leaf_node_handler(move |event: ScaleUpLeafNodeEvent<'_>| {
             spread::size(&**event.plan)?;
             if event.task_count == 1 {
@@ -79,7 +87,8 @@ impl Placement {
             }
             let tasks = event.task_count;
             let parts = spread::parts(&**event.plan, tasks, |url, row_group| placement.task_of(url, row_group, tasks));
-            let leaf = parts.and_then(|parts| DistributedLeafExec::try_new(Arc::clone(event.plan), parts));
+            let leaf =
+                parts.and_then(|parts| DistributedLeafExec::try_new(Arc::clone(event.plan), parts.into_iter().map(placed)));
             Some(leaf.map(|leaf| ScaleUpLeafNodeEventResponse::new(Arc::new(leaf))))
         });
         let urls = self.urls.clone();

@@ -5,12 +5,16 @@
 //!                 walk.rs: listings, letter case      +--> glue.rs, glue_table.rs -------------+
 //! ```
 //!
+//! A `DuckLake`'s catalog is a database that also holds its tables' metadata, so it has a cache of its own (`ducklake.rs`).
+//!
 //! The server calls a catalog under its own identity, and all callers share the responses (`latest.rs`). A caller learns of a
 //! table only if they may read its location, or if the table is granted to them by name. The location must lie in a declared
 //! source, unless the catalog has `any_location`. Neither a grant nor that setting makes a URL readable: they widen only the
 //! [`Scope`] in which the table is opened.
 
 mod bearer;
+mod ducklake;
+mod ducklake_settings;
 mod glue;
 mod glue_table;
 mod hive_types;
@@ -36,10 +40,12 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{ChangeLog, Demand, Freshness, Observed, Origin, Revalidation, SourceRegistry, Subject, Validity};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join, join_all};
 use lru::LruCache;
 use tokio::time::Instant;
 
+pub(crate) use self::ducklake::DuckLakeCatalog;
+pub use self::ducklake_settings::DuckLakeSettings;
 use self::glue::GlueCatalog;
 use self::latest::Latest;
 pub use self::name::CatalogTableName;
@@ -48,6 +54,7 @@ use self::protocol::{Entry, Protocol};
 use self::rest::RestCatalog;
 pub use self::settings::{CatalogKind, CatalogSettings};
 use self::walk::Contents;
+use crate::ducklake::{Directory, When};
 
 /// Maximum number of cached tables for each catalog.
 const MAX_CACHED_TABLES: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
@@ -61,7 +68,7 @@ const DEADLINE: Duration = Duration::from_mins(5);
 
 /// The catalogs of a server. There are none until they are configured.
 #[derive(Default)]
-pub struct Catalogs(OnceLock<Vec<Arc<Catalog>>>, Arc<ChangeLog>);
+pub struct Catalogs(OnceLock<Vec<Arc<Catalog>>>, Arc<ChangeLog>, OnceLock<Vec<DuckLakeCatalog>>);
 
 /// The namespaces and tables of a catalog that one caller may read, sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,7 +129,7 @@ impl CatalogTableName {
 
 impl Catalogs {
     pub(crate) fn new(changes: &Arc<ChangeLog>) -> Self {
-        Self(OnceLock::new(), Arc::clone(changes))
+        Self(OnceLock::new(), Arc::clone(changes), OnceLock::new())
     }
 
     /// Checks a catalog's address and credentials by listing its top-level namespaces. The error does not name the catalog.
@@ -148,6 +155,62 @@ impl Catalogs {
         self.0.set(catalogs).map_err(|_| Error::internal("the catalogs are configured already"))
     }
 
+    /// Fails if two catalogs have the same name, in any letter case.
+    #[doc(hidden)]
+    pub fn check_names(names: &[&str]) -> Result<()> {
+        match (0..names.len()).find(|&at| names[..at].iter().any(|other| other.eq_ignore_ascii_case(names[at]))) {
+            Some(at) => Err(Error::invalid(format!("catalog {:?} is declared twice", names[at]))),
+            None => Ok(()),
+        }
+    }
+
+    /// Like [`Catalogs::check`], for a `DuckLake`. Also fails if its data lies outside the sources.
+    #[doc(hidden)]
+    pub async fn check_ducklake(settings: &DuckLakeSettings, sources: &SourceRegistry, timeout: Duration) -> Result<()> {
+        let directory = Directory::read(&settings.lake(timeout)?, None).await?;
+        let data_url = directory.data_url();
+        if sources.iter().any(|source| source.root().starts_with(data_url)) {
+            return Ok(());
+        }
+        let outside =
+            |error: Error| Error::new(error.kind, format!("its data path: {error}. Declare a source, or set data_path"));
+        sources.source_of_directory(data_url).map(drop).map_err(outside)
+    }
+
+    /// Like [`Catalogs::configure`], for the `DuckLake` catalogs.
+    #[doc(hidden)]
+    pub fn configure_ducklakes(
+        &self,
+        settings: &[DuckLakeSettings],
+        sources: &SourceRegistry,
+        freshness: Freshness,
+        timeout: Duration,
+    ) -> Result<()> {
+        let open = |settings: &DuckLakeSettings| {
+            Ok(DuckLakeCatalog {
+                lake: settings.lake(timeout).map_err(|e| Error::invalid(format!("catalog {:?}: {e}", settings.name())))?,
+                sources: sources.clone(),
+                changes: Arc::clone(&self.1),
+                listing_ttl: freshness.listing_ttl().min(MAX_LISTING_TTL),
+                directory: Arc::default(),
+            })
+        };
+        let catalogs = settings.iter().map(open).collect::<Result<_>>()?;
+        self.2.set(catalogs).map_err(|_| Error::internal("the DuckLakes are configured already"))
+    }
+
+    fn ducklakes(&self) -> &[DuckLakeCatalog] {
+        self.2.get().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    pub(crate) fn ducklake(&self, name: &str) -> Option<&DuckLakeCatalog> {
+        self.ducklakes().iter().find(|catalog| catalog.lake.name.eq_ignore_ascii_case(name))
+    }
+
+    fn all_names(&self) -> impl Iterator<Item = &String> {
+        self.all().iter().map(|catalog| &catalog.name).chain(self.ducklakes().iter().map(|catalog| &catalog.lake.name))
+    }
+
     fn all(&self) -> &[Arc<Catalog>] {
         self.0.get().map(Vec::as_slice).unwrap_or_default()
     }
@@ -158,20 +221,49 @@ impl Catalogs {
 
     /// Returns the names of the configured catalogs. Performs no I/O.
     pub fn names(&self) -> Vec<String> {
-        self.all().iter().map(|catalog| catalog.name.clone()).collect()
+        self.all_names().cloned().collect()
     }
 
     /// Parses `text` as the name of a catalog's table. Returns `None` unless it has three or more parts, and the first is a
     /// configured catalog in any letter case. Performs no I/O.
     pub fn parse(&self, text: &str) -> Option<CatalogTableName> {
-        let catalog = self.named(text.split_once('.')?.0.trim_matches('"'))?;
-        let name = CatalogTableName::parse(text).filter(|name| name.catalog.eq_ignore_ascii_case(&catalog.name))?;
-        Some(CatalogTableName { catalog: catalog.name.clone(), ..name })
+        let first = text.split_once('.')?.0.trim_matches('"');
+        let catalog = self.all_names().find(|name| name.eq_ignore_ascii_case(first))?;
+        let name = CatalogTableName::parse(text).filter(|name| name.catalog.eq_ignore_ascii_case(catalog))?;
+        Some(CatalogTableName { catalog: catalog.clone(), ..name })
+    }
+
+    /// Returns the location of a table in any kind of catalog, for a request that arrived at `arrived_at`. With `is_past`, a
+    /// `DuckLake`'s table is also found by a name that it no longer has.
+    #[doc(hidden)]
+    pub async fn location(&self, name: &CatalogTableName, is_past: bool, caller: &Caller, arrived_at: Instant) -> Result<String> {
+        Ok(self.locate(name, is_past, caller, arrived_at).await?.0)
+    }
+
+    /// Like [`Catalogs::location`], but also returns the scope for reading the table.
+    pub(crate) async fn locate(
+        &self,
+        name: &CatalogTableName,
+        is_past: bool,
+        caller: &Caller,
+        arrived_at: Instant,
+    ) -> Result<(String, Scope)> {
+        let meter = ScanMeter::preliminary();
+        if let Some(catalog) = self.ducklake(&name.catalog) {
+            let (found, scope) =
+                catalog.find(name, if is_past { When::Ever } else { When::Now }, caller, arrived_at, &meter).boxed().await?;
+            return Ok((found.table.location.clone(), scope));
+        }
+        Ok(match self.load_for(name, caller, Instant::now(), &meter).await? {
+            (CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location }, _, scope) => (location, scope),
+            (CatalogTable::Parquet(declared), _, scope) => (declared.url().to_owned(), scope),
+        })
     }
 
     /// Looks up a table in its catalog, and returns it with the time of the catalog request. A cached response is used if it is
     /// within the maximum age of the source that holds the table. From then on, this server reads the location with the
-    /// credentials that the catalog vends. A table that the caller may not read gives the same error as an unknown name.
+    /// credentials that the catalog vends. A table that the caller may not read gives the same error as an unknown name. So
+    /// does a table of a `DuckLake`, which a [`CatalogTable`] cannot describe.
     pub async fn load(&self, name: &CatalogTableName, caller: &Caller) -> Result<(CatalogTable, Instant)> {
         self.load_for(name, caller, Instant::now(), &ScanMeter::preliminary()).await.map(|(table, asked_at, _)| (table, asked_at))
     }
@@ -188,7 +280,7 @@ impl Catalogs {
             return Err(Error::invalid(format!("the name of a catalog's table has more than {MAX_NAME_BYTES} bytes")));
         }
         let shown = || name.to_string().replace(char::is_control, "\u{fffd}");
-        let unknown = || Error::new(ErrorKind::NotFound, format!("{}: no such table", shown()));
+        let unknown = || unknown_table(name);
         let about_table = |error: Error| Error::new(error.kind, format!("{}: {error}", shown()));
         let catalog = self.named(&name.catalog).ok_or_else(unknown)?;
         let loaded = catalog.load(name, arrived_at, meter).await;
@@ -218,7 +310,9 @@ impl Catalogs {
     /// as empty.
     pub async fn list(&self, caller: &Caller, wait: Duration) -> Vec<CatalogListing> {
         let listings: Vec<_> = self.all().iter().map(|catalog| catalog.list(caller, wait)).collect();
-        futures::future::join_all(listings).await
+        let of_ducklakes: Vec<_> = self.ducklakes().iter().map(|catalog| catalog.list(caller, wait)).collect();
+        let (listings, of_ducklakes) = join(join_all(listings), join_all(of_ducklakes)).await;
+        [listings, of_ducklakes].concat()
     }
 
     /// Invalidates the tables whose location satisfies `is_outdated`, and the listings that contain such a table. They are
@@ -229,6 +323,11 @@ impl Catalogs {
             let contents = catalog.contents.cached();
             let listed = contents.iter().flat_map(|(contents, _)| &contents.tables).map(|(_, location)| location);
             loaded.iter().chain(listed).filter(|it| is_outdated(it)).for_each(|location| self.1.record(location, Demand::Relist));
+        }
+        for (directory, _) in self.ducklakes().iter().filter_map(|catalog| catalog.directory.cached()) {
+            for table in directory.tables().filter(|table| is_outdated(&table.location)) {
+                self.1.record(&table.location, Demand::Relist);
+            }
         }
     }
 }
@@ -374,27 +473,44 @@ impl Catalog {
     }
 
     async fn list(self: &Arc<Self>, caller: &Caller, wait: Duration) -> CatalogListing {
-        let mut listing = CatalogListing { catalog: self.name.clone(), namespaces: Vec::new(), tables: Vec::new() };
-        let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("no listing within {wait:?}")));
-        let contents = match tokio::time::timeout(wait, self.contents()).await.unwrap_or_else(late) {
-            Ok(contents) => contents,
-            Err(error) => {
-                flightcache_base::log!(warn, catalog = self.name, %error, "the catalog cannot be listed");
-                return listing;
-            }
-        };
-        let is_readable = |(name, location): &&(CatalogTableName, String)| {
-            (caller.may_read(location) || name.is_granted_to(caller))
-                && (self.store_options.is_some() || self.sources.source_of_directory(location).is_ok())
-        };
-        listing.tables = contents.tables.iter().filter(is_readable).cloned().collect();
-        let namespaces = listing.tables.iter().map(|(name, _)| name.namespace.as_slice());
-        let around: HashSet<&[String]> = namespaces.flat_map(|levels| (1..=levels.len()).map(move |n| &levels[..n])).collect();
-        let sees_all = self.is_all_readable(caller);
-        listing.namespaces =
-            contents.namespaces.iter().filter(|levels| sees_all || around.contains(levels.as_slice())).cloned().collect();
-        listing
+        let sources = self.store_options.is_none().then_some(&self.sources);
+        listing(&self.name, self.contents().boxed(), sources, self.is_all_readable(caller), caller, wait).await
     }
+}
+
+fn unknown_table(name: &CatalogTableName) -> Error {
+    Error::new(ErrorKind::NotFound, format!("{}: no such table", name.to_string().replace(char::is_control, "\u{fffd}")))
+}
+
+/// Returns the part of a catalog's contents that the caller may read. If `sources` is set, tables outside them are left out. A
+/// namespace without such a table is listed only if the caller `sees_all`.
+async fn listing(
+    catalog: &str,
+    contents: BoxFuture<'_, Result<Arc<Contents>>>,
+    sources: Option<&SourceRegistry>,
+    sees_all: bool,
+    caller: &Caller,
+    wait: Duration,
+) -> CatalogListing {
+    let mut listing = CatalogListing { catalog: catalog.to_owned(), namespaces: Vec::new(), tables: Vec::new() };
+    let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("no listing within {wait:?}")));
+    let contents = match tokio::time::timeout(wait, contents).await.unwrap_or_else(late) {
+        Ok(contents) => contents,
+        Err(error) => {
+            flightcache_base::log!(warn, catalog, %error, "the catalog cannot be listed");
+            return listing;
+        }
+    };
+    let is_readable = |(name, location): &&(CatalogTableName, String)| {
+        (caller.may_read(location) || name.is_granted_to(caller))
+            && sources.is_none_or(|sources| sources.source_of_directory(location).is_ok())
+    };
+    listing.tables = contents.tables.iter().filter(is_readable).cloned().collect();
+    let namespaces = listing.tables.iter().map(|(name, _)| name.namespace.as_slice());
+    let around: HashSet<&[String]> = namespaces.flat_map(|levels| (1..=levels.len()).map(move |n| &levels[..n])).collect();
+    listing.namespaces =
+        contents.namespaces.iter().filter(|levels| sees_all || around.contains(levels.as_slice())).cloned().collect();
+    listing
 }
 
 /// Gets a value from `latest` in a separate task, so that a caller that pauses or is cancelled does not affect other callers.

@@ -102,12 +102,7 @@ impl CatalogSettings {
 
     /// Fails if two catalogs have the same name, in any letter case.
     pub fn check_names(catalogs: &[Self]) -> Result<()> {
-        for (at, catalog) in catalogs.iter().enumerate() {
-            if catalogs[..at].iter().any(|other| other.name.eq_ignore_ascii_case(&catalog.name)) {
-                return Err(Error::invalid(format!("catalog {:?} is declared twice", catalog.name)));
-            }
-        }
-        Ok(())
+        super::Catalogs::check_names(&catalogs.iter().map(Self::name).collect::<Vec<_>>())
     }
 
     /// Returns mutable references to the paths of the files that hold the catalog's secrets.
@@ -159,7 +154,7 @@ impl CatalogSettings {
         let kind = match keys.text(&["kind", "type"])?.map(|kind| kind.trim().to_ascii_lowercase()).as_deref() {
             Some("iceberg-rest" | "iceberg_rest" | "rest") => CatalogKind::IcebergRest,
             Some("glue") => CatalogKind::Glue,
-            _ => return Err(Error::invalid("kind has to be \"iceberg-rest\" or \"glue\"")),
+            _ => return Err(Error::invalid("kind has to be \"iceberg-rest\", \"glue\" or \"ducklake\"")),
         };
         let aws = |key: &str| [key.to_owned(), format!("rest.{key}"), format!("glue.{key}"), format!("client.{key}")];
         let mut catalog = Self {
@@ -195,12 +190,8 @@ impl CatalogSettings {
             CatalogKind::IcebergRest => catalog.read_rest(keys)?,
             CatalogKind::Glue => catalog.catalog_id = keys.text(&["catalog_id", "glue.id"])?,
         }
-        match keys.0.first() {
-            Some((key, _)) => {
-                Err(Error::invalid(format!("unknown key `{key}` for the kind {kind}; see docs/reference/catalogs.md")))
-            }
-            None => catalog.check().map(|()| catalog),
-        }
+        keys.check_none_left(&kind.to_string())?;
+        catalog.check().map(|()| catalog)
     }
 
     fn read_rest(&mut self, keys: &mut Keys) -> Result<()> {
@@ -229,11 +220,9 @@ impl CatalogSettings {
     }
 
     fn check(&self) -> Result<()> {
-        let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'));
+        check_name(&self.name)?;
         let has_secret_key = self.secret_access_key.is_some() || self.secret_access_key_file.is_some();
         let mistakes = [
-            (self.name.len() > MAX_NAME_BYTES || !is_word(&self.name), "a name has at most 64 letters, digits, _ and -"),
-            (self.name.eq_ignore_ascii_case(RESERVED_NAME), "this name is reserved for the server's own tables"),
             (self.kind == CatalogKind::IcebergRest && self.uri.is_none(), "uri is missing"),
             (self.token.is_some() && self.token_file.is_some(), "set token or token_file, not both"),
             (self.client_secret.is_some() && self.client_secret_file.is_some(), "set client_secret or its file, not both"),
@@ -260,25 +249,49 @@ impl CatalogSettings {
     }
 }
 
+fn is_word(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'))
+}
+
+pub(super) fn check_name(name: &str) -> Result<()> {
+    if name.len() > MAX_NAME_BYTES || !is_word(name) {
+        return Err(Error::invalid("a name has at most 64 letters, digits, _ and -"));
+    }
+    if name.eq_ignore_ascii_case(RESERVED_NAME) {
+        return Err(Error::invalid("this name is reserved for the server's own tables"));
+    }
+    Ok(())
+}
+
 /// Validates a TOML table. Errors name keys, but never show a value other than the catalog's name.
 impl TryFrom<BTreeMap<String, Value>> for CatalogSettings {
     type Error = Error;
 
     fn try_from(table: BTreeMap<String, Value>) -> Result<Self> {
-        let mut keys = Keys(Vec::new());
-        for (key, value) in table {
-            keys.add(key, value)?;
-        }
-        let name = keys.text(&["name"])?.ok_or_else(|| Error::invalid("a catalog has no name"))?;
-        Self::read(name.clone(), &mut keys).map_err(|error| Error::invalid(format!("catalog {name:?}: {error}")))
+        Keys::read(table, Self::read)
     }
 }
 
 /// The keys that are not consumed yet, with their values as strings. TOML reads `rest.sigv4-enabled` as a nested table, so nested
 /// tables are flattened.
-struct Keys(Vec<(String, String)>);
+pub(super) struct Keys(Vec<(String, String)>);
 
 impl Keys {
+    /// Calls `read` with the name and the other keys of a catalog's table, and adds the name to its error.
+    pub(super) fn read<T>(table: BTreeMap<String, Value>, read: fn(String, &mut Self) -> Result<T>) -> Result<T> {
+        let mut keys = Self(Vec::new());
+        for (key, value) in table {
+            keys.add(key, value)?;
+        }
+        let name = keys.text(&["name"])?.ok_or_else(|| Error::invalid("a catalog has no name"))?;
+        read(name.clone(), &mut keys).map_err(|error| Error::invalid(format!("catalog {name:?}: {error}")))
+    }
+
+    pub(super) fn check_none_left(&self, kind: &str) -> Result<()> {
+        let Some((key, _)) = self.0.first() else { return Ok(()) };
+        Err(Error::invalid(format!("unknown key `{key}` for the kind {kind}; see docs/reference/catalogs.md")))
+    }
+
     fn add(&mut self, key: String, value: Value) -> Result<()> {
         match value {
             Value::Object(table) => {
@@ -293,7 +306,7 @@ impl Keys {
     }
 
     /// Removes the key that has one of `spellings`, with `_` or `-` and in any letter case, and returns its value.
-    fn text(&mut self, spellings: &[impl AsRef<str>]) -> Result<Option<String>> {
+    pub(super) fn text(&mut self, spellings: &[impl AsRef<str>]) -> Result<Option<String>> {
         let is_it = |key: &str| spellings.iter().any(|spelling| spelling.as_ref().eq_ignore_ascii_case(&key.replace('-', "_")));
         let mut found = self.0.extract_if(.., |(key, _)| is_it(key));
         match (found.next(), found.next()) {

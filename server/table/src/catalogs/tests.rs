@@ -59,7 +59,7 @@ fn catalogs(tables: &[(&str, &str)]) -> (Catalogs, Arc<Memory>) {
     let sources = sources.with_stale_if_error(WINDOW);
     let changes = Arc::default();
     let catalog = Catalog::new("prod", Arc::clone(&memory) as _, &sources, None, Freshness::default(), &changes);
-    (Catalogs(OnceLock::from(vec![catalog]), changes), memory)
+    (Catalogs(OnceLock::from(vec![catalog]), changes, OnceLock::new()), memory)
 }
 
 async fn location(catalogs: &Catalogs, name: &str, caller: &Caller) -> Result<String> {

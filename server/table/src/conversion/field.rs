@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Fields};
 use datafusion::physical_expr::PhysicalExpr;
 use flightcache_datafusion::fields::FieldPath;
-use flightcache_piece::field_type;
+use flightcache_piece::{ListCall, field_type, leaf_types};
 use flightcache_proto::Error;
 
 use super::{Conversion, ConversionKind, FieldSource, loss};
@@ -49,19 +49,30 @@ impl ColumnSource {
     }
 
     /// Returns a column source that evaluates `expr` on the values of this source, which have the type `from`. `identity` is a
-    /// string that distinguishes the expression from other expressions.
+    /// string that distinguishes the expression from other expressions. `kernel` computes the expression on encoded lists.
     #[doc(hidden)]
     #[must_use]
-    pub fn computed(&self, from: &DataType, expr: &Arc<dyn PhysicalExpr>, identity: &str, to: &DataType) -> Self {
+    pub fn computed(
+        &self,
+        from: &DataType,
+        expr: &Arc<dyn PhysicalExpr>,
+        kernel: Option<ListCall>,
+        identity: &str,
+        to: &DataType,
+    ) -> Self {
         let first = match self {
             Self::Converted(_, conversion) => Conversion::clone(conversion),
             _ => Conversion { from: from.clone(), to: from.clone(), step: ConversionKind::Keep },
         };
+        // Files often differ from their table only in the names and ids of the items.
+        let keeps_items =
+            matches!(first.step, ConversionKind::Keep | ConversionKind::Items(_)) && leaf_types(&first.from) == leaf_types(from);
+        let kernel = kernel.filter(|_| keeps_items);
         let identity = format!("{from} {identity}");
         let conversion = Conversion {
             from: first.from.clone(),
             to: to.clone(),
-            step: ConversionKind::Compute(Box::new(first), Arc::clone(expr), identity),
+            step: ConversionKind::Compute(Box::new(first), Arc::clone(expr), identity, kernel),
         };
         match self {
             Self::File(column) | Self::Converted(column, _) => Self::Converted(*column, Arc::new(conversion)),
@@ -75,6 +86,13 @@ impl ColumnSource {
     #[doc(hidden)]
     pub fn is_computed(&self) -> bool {
         matches!(self, Self::Converted(_, conversion) if matches!(conversion.step, ConversionKind::Compute(..)))
+    }
+
+    /// Returns the kernel that computes this source from the file's encoded lists or maps, if there is one.
+    #[doc(hidden)]
+    pub fn list_call(&self) -> Option<&ListCall> {
+        let Self::Converted(_, conversion) = self else { return None };
+        if let ConversionKind::Compute(.., kernel) = &conversion.step { kernel.as_ref() } else { None }
     }
 
     fn converted_constant(&self, conversion: &Conversion) -> Self {
@@ -156,4 +174,28 @@ fn narrowest_leaf(data_type: &DataType) -> (usize, Vec<usize>) {
     };
     let leaves = fields.iter().map(|field| narrowest_leaf(field.data_type())).enumerate();
     leaves.map(|(at, (rank, steps))| (rank, [vec![at], steps].concat())).min().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::physical_expr::expressions::lit;
+
+    use super::*;
+    use crate::rules::MappingRules;
+
+    #[test]
+    fn a_kernel_runs_on_a_file_unless_its_items_are_converted() {
+        let table = DataType::new_list(DataType::Int64, true);
+        let has_kernel = |source: ColumnSource| {
+            source.computed(&table, &lit(0_i64), Some(ListCall::Max), "", &DataType::Int64).list_call().is_some()
+        };
+        let of_items = |item| {
+            let file = DataType::LargeList(Field::new("element", item, false).into());
+            ColumnSource::Converted(0, Conversion::between(&file, &table, &MappingRules::default()).unwrap().into())
+        };
+        assert_eq!(
+            [ColumnSource::File(0), of_items(DataType::Int64), of_items(DataType::Int32)].map(has_kernel),
+            [true, true, false]
+        );
+    }
 }

@@ -73,7 +73,7 @@ pub(super) async fn open(reader: MetadataReader, travel: &TimeTravel) -> Result<
             );
             Error::new(ErrorKind::NotFound, message)
         })?,
-        TimeTravel::Timestamp(ms) => version_as_of(&reader, latest, *ms).await?,
+        TimeTravel::Timestamp(time_us) => version_as_of(&reader, latest, time_us.div_euclid(1_000)).await?,
     };
     let is_wanted = |state: &DeltaState| {
         let header = state.header();

@@ -240,7 +240,8 @@ fn table_of(url: &str, below: &str) -> Option<Result<Format>> {
     }
     // The table's URL ends before the first partition directory.
     let own: usize = directories.split_terminator('/').take_while(|name| !name.contains('=')).map(|name| name.len() + 1).sum();
-    is_ducklake_file(url, name).then(|| Err(refusal(&url[..named + own], "a DuckLake", "which is not supported")))
+    let advice = "which is read by its name once a [[catalog]] with kind = \"ducklake\" and the uri of its database is declared";
+    is_ducklake_file(url, name).then(|| Err(refusal(&url[..named + own], "a DuckLake", advice)))
 }
 
 /// Returns whether a key belongs to a `DuckLake` table. Such a table's metadata is in a database, so only the keys reveal it. Its

@@ -172,7 +172,7 @@ impl ListingCache {
         let earlier = earlier.as_ref().map(|entry| &entry.listing);
         let earlier = earlier.filter(|it| !self.validity(&key, bound, it.files().is_none()).is_dropped(it.asked_at()));
         let may_be_cached = earlier.is_some() || target.extent != Extent::Table;
-        let growing = GrowingListing::new(Arc::clone(self.resident.memory()), Arc::clone(&self.in_flight_bytes));
+        let growing = self.growing();
         let earlier = earlier.and_then(Listed::files).map(|files| &files.listing);
         let began_at = Instant::now().into_std();
         let listed = meter.paying(Box::pin(target.read(earlier, growing, meter))).await;
@@ -182,6 +182,20 @@ impl ListingCache {
                 self.relist(target.table.url());
             }
         })
+    }
+
+    pub(super) fn growing(&self) -> GrowingListing {
+        GrowingListing::new(Arc::clone(self.resident.memory()), Arc::clone(&self.in_flight_bytes))
+    }
+
+    /// Caches a listing, unless a newer one is cached.
+    pub(super) fn offer(&self, target: &Listable, listed: Listed, meter: &ScanMeter) {
+        let key = ListingKey::of(target);
+        if self.resident.peek(&key).is_none_or(|cached| cached.listing.asked_at() < listed.asked_at()) {
+            let entry = ListingEntry::new(listed);
+            let bytes = key.url.len() as u64 + entry.bytes();
+            self.resident.put(&key, meter.number(), entry, bytes);
+        }
     }
 
     pub(super) fn room_bytes(&self) -> u64 {

@@ -10,12 +10,14 @@
 //! | `listed.rs` | Read a listing from the store. |
 //! | `partitions.rs`, `chosen.rs`, `sample.rs` | Prune, choose and sample files, as pure functions of listings. |
 //! | `entry.rs`, `peers.rs`, `listings.rs` | Cache listings with the results of those functions, and share them between nodes. |
+//! | `checks.rs` | List a directory in the background, without caching a half-written state. |
 //! | `tree.rs`, `large.rs`, `prefix.rs` | Hold the listings that one request uses. |
 //! | `footers.rs`, `scan.rs`, `files.rs` | Make a snapshot. An unreadable file stays in it, and fails the scans that need it. |
 //! | `lookup.rs`, `partial.rs` | Open a URL, and give SQL a schema before its filters are known. |
 //!
 //! Tests: `server/engine/src/engine/directory_tests.rs`, `ci/tests/test_large_directories.py`, `ci/tests/test_layouts.py`.
 
+mod checks;
 mod chosen;
 mod entry;
 mod extensions;

@@ -60,6 +60,7 @@ pub(crate) enum Subfolder {
 
 /// The entries of a folder that are relevant to discovery, classified by their names.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent findings")]
 pub(super) struct Folder {
     pub(super) folders: Vec<(String, Subfolder)>,
     /// Files that may be Parquet.
@@ -67,8 +68,10 @@ pub(super) struct Folder {
     /// Whether the folder is a Delta or Iceberg table.
     pub(super) is_versioned: bool,
     pub(super) has_iceberg_metadata: bool,
-    /// Whether the folder is a table of an unsupported format, whose Parquet files include deleted rows.
+    /// Whether the folder is a table that cannot be read by its URL, and whose Parquet files include deleted rows.
     pub(super) is_unsupported: bool,
+    /// Whether that table belongs to a `DuckLake`.
+    pub(super) is_of_ducklake: bool,
     pub(super) partitions: Partitions,
     /// A description of the limit that prevented some of the folder's entries from being examined.
     pub(super) gap: Option<String>,
@@ -76,6 +79,7 @@ pub(super) struct Folder {
 
 /// The results of listing the objects in a folder's partition subfolders.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent findings")]
 pub(super) struct Partitions {
     pub(super) evidence: Evidence,
     /// Globs for the named files and folders within the dated folders, such as `[0-9]*/seats.parquet`.
@@ -86,6 +90,8 @@ pub(super) struct Partitions {
     has_tables: bool,
     /// Whether some partition contains the output folders of several runs of a batch job.
     has_runs: bool,
+    /// Whether some partition holds the files of a `DuckLake`.
+    pub(super) has_ducklake: bool,
 }
 
 impl Subfolder {
@@ -146,7 +152,8 @@ impl Folder {
     }
 
     pub(super) fn add_file(&mut self, url: &str, name: &str) {
-        self.is_unsupported |= is_ducklake_file(url, name);
+        self.is_of_ducklake |= is_ducklake_file(url, name);
+        self.is_unsupported |= self.is_of_ducklake;
         self.has_iceberg_metadata |= is_of_iceberg(name);
         self.files.extend(FileKind::of(name, url).map(|kind| (name.to_owned(), kind)));
     }
@@ -203,7 +210,8 @@ impl Partitions {
 
     /// Classifies the files at `paths`, which are relative to the folder at `url`.
     pub(super) fn of(url: &str, paths: &[String]) -> Self {
-        let mut found = Self::default();
+        let has_ducklake = paths.iter().filter_map(|path| path.rsplit_once('/')).any(|(_, name)| is_ducklake_file(url, name));
+        let mut found = Self { has_ducklake, ..Self::default() };
         let format_of = |path: &'_ String| {
             let (folders, name) = path.rsplit_once('/')?;
             let of_iceberg = folders.strip_suffix("/metadata").filter(|_| is_of_iceberg(name)).map(str::len);

@@ -300,6 +300,12 @@ impl Discovery {
         }
     }
 
+    /// Returns a folder that satisfies `is_visible`, and belongs to a `DuckLake`, with the advice on how to read it.
+    pub(crate) fn ducklake_advice(&self, is_visible: impl Fn(&str) -> bool) -> Option<String> {
+        let path = self.report().paths.into_iter().find(|path| path.reason == verdict::OF_DUCKLAKE && is_visible(&path.url))?;
+        Some(format!("{} is not listed, because {}", path.url, path.reason))
+    }
+
     /// Waits for the searches in flight, however long they take.
     pub(crate) async fn finish(&self) {
         let running: Vec<_> = self.searches().iter().filter_map(|search| search.running.clone()).collect();

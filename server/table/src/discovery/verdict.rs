@@ -31,6 +31,10 @@ pub(crate) struct Verdict {
     pub(crate) runs: Option<Vec<String>>,
 }
 
+/// The reason for which the folder of a `DuckLake`'s table is no table.
+pub(crate) const OF_DUCKLAKE: &str =
+    "it is a table of a DuckLake: declare a [[catalog]] with kind = \"ducklake\" and the uri of its database";
+
 /// The decision of table discovery for each file and folder, by URL. The URL of a folder ends in `/`.
 pub(super) type Verdicts = BTreeMap<String, Verdict>;
 
@@ -49,7 +53,8 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
     let only = |standing, reason| Verdicts::from([(url.to_owned(), Verdict::new(standing, reason))]);
     let folder = match folders.get(url) {
         None => return Verdicts::new(),
-        Some(folder) if folder.is_unsupported => return only(Standing::NoTable, "Hudi, Paimon and DuckLake are not supported"),
+        Some(folder) if folder.is_of_ducklake => return only(Standing::NoTable, OF_DUCKLAKE),
+        Some(folder) if folder.is_unsupported => return only(Standing::NoTable, "Hudi and Paimon are not supported"),
         Some(folder) if folder.is_versioned => return only(Standing::Listed, "it has the metadata of Delta or Iceberg"),
         Some(folder) => folder,
     };
@@ -89,6 +94,7 @@ pub(super) fn judge(url: &str, is_root: bool, folders: &BTreeMap<String, Folder>
         _ if is_listed && is_of_runs && !are_runs_parts => (Standing::Listed, "it holds the folder of a run"),
         Evidence::Dated | Evidence::Keyed if is_listed => (Standing::Listed, "it has Parquet files in partitions"),
         _ if is_listed => (Standing::Listed, "its Parquet files are named as the parts of a table"),
+        Evidence::None if !is_of_runs && folder.partitions.has_ducklake => (Standing::NoTable, OF_DUCKLAKE),
         Evidence::None if !is_of_runs && folder.folders.is_empty() => (Standing::NoTable, "it has no Parquet file"),
         Evidence::None if !is_of_runs => (Standing::NoTable, "it has no Parquet file of its own, and none in a partition"),
         _ if is_root || has_neighbours => (Standing::Doubtful, "it holds several tables"),

@@ -260,9 +260,10 @@ impl TableMetadata {
                     (None, None) => return Err(not_found(format!("snapshot, tag or branch {:?}", excerpt(version)))),
                 }
             }
-            TimeTravel::Timestamp(ms) => {
-                let logged = self.snapshot_log.iter().rev().find(|logged| logged.timestamp_ms <= *ms);
-                let time = chrono::DateTime::from_timestamp_millis(*ms).unwrap_or_default();
+            TimeTravel::Timestamp(time_us) => {
+                let ms = time_us.div_euclid(1_000);
+                let logged = self.snapshot_log.iter().rev().find(|logged| logged.timestamp_ms <= ms);
+                let time = chrono::DateTime::from_timestamp_millis(ms).unwrap_or_default();
                 let id = logged.map(|logged| logged.snapshot_id).filter(|&id| self.snapshot(id).is_ok());
                 id.ok_or_else(|| not_found(format!("snapshot as of {time}")))?
             }

@@ -20,7 +20,7 @@ use super::metadata::TableMetadata;
 use super::ranges::CachingPruner;
 use super::transform::{PartitionField, Transform};
 use super::{FORMAT, values};
-use crate::nested_partitions;
+use crate::file_rules;
 use crate::versioned::{Cached, MetadataReader, PinnedAt, PinnedState, Pruner, Selection, StateHeader, StatedRows, TableState};
 use crate::{DataFile, PartitionValues};
 
@@ -251,7 +251,7 @@ fn identity_sources(metadata: &TableMetadata, schema: &Schema) -> HashMap<i32, (
         match (field.data_type(), last_field(&[field])) {
             (DataType::Struct(fields), _) => left.extend(fields.iter().map(|field| (field, false))),
             (_, Some((id, _))) if ids.contains(&id) && conflict(field).is_none() => {
-                let name = if is_column { field.name().clone() } else { nested_partitions::name_of(id) };
+                let name = if is_column { field.name().clone() } else { file_rules::name_of(id) };
                 sources.insert(id, (name, Arc::clone(field)));
             }
             _ => {}

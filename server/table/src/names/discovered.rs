@@ -134,7 +134,9 @@ impl TableRegistry {
             (false, _) => gaps,
             (true, false) => vec![NO_TABLES.to_owned()],
             (true, true) => {
-                vec!["there are no tables: the sources have no Parquet, Iceberg or Delta table that you may read".to_owned()]
+                let none = "there are no tables: the sources have no Parquet, Iceberg or Delta table that you may read";
+                let advice = exempt(|| self.discovery.ducklake_advice(|url| caller.may_read(url)));
+                std::iter::once(none.to_owned()).chain(advice).collect()
             }
         }
     }

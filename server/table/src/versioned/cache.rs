@@ -44,7 +44,7 @@ struct KnownTable {
     /// The format in which the directory is read, and when that format was detected.
     format: Option<(Format, Instant)>,
     /// The table's identity in each format, because one table may have both Iceberg and Delta metadata.
-    identities: [Option<u64>; 2],
+    identities: [Option<u64>; 3],
     /// When one of the identities last changed, or was first seen.
     known_since: Option<Instant>,
 }

@@ -6,12 +6,13 @@ use flightcache_base::telemetry::log::excerpt;
 use flightcache_proto::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 
-/// A table format. If a directory has both formats, it is read as Delta, which sorts last, because Delta's `UniForm` also writes
+/// A table format. If a directory has both formats, it is read as Delta, which sorts later, because Delta's `UniForm` also writes
 /// Iceberg metadata, which may be outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Format {
     Iceberg,
     Delta,
+    DuckLake,
 }
 
 impl Format {
@@ -41,6 +42,7 @@ impl fmt::Display for Format {
         f.write_str(match self {
             Self::Iceberg => "Iceberg",
             Self::Delta => "Delta",
+            Self::DuckLake => "DuckLake",
         })
     }
 }

@@ -1,5 +1,5 @@
-//! The code that Iceberg and Delta share. In both formats, metadata names the files of each table state, and no file is ever
-//! overwritten.
+//! The code that Iceberg, Delta and `DuckLake` share. In these formats, metadata names the files of each table state, and no file
+//! is ever overwritten.
 //!
 //! ```text
 //!  location --head: the newest metadata, within the freshness limit---> TableState --pruning.rs--> DataFiles --> Snapshot
@@ -53,7 +53,7 @@ pub(super) struct StateHeader {
     pub(super) summary: TableSummary,
 }
 
-/// One state of an Iceberg or Delta table.
+/// One state of an Iceberg, Delta or `DuckLake` table.
 pub(super) trait TableState: Send + Sync {
     fn header(&self) -> &StateHeader;
 
@@ -135,6 +135,7 @@ impl PinnedState {
         match self.at {
             PinnedAt::Iceberg { .. } => Format::Iceberg,
             PinnedAt::Delta { .. } => Format::Delta,
+            PinnedAt::DuckLake { .. } => Format::DuckLake,
         }
     }
 

@@ -104,6 +104,10 @@ impl MetadataReader {
         Self { is_current: at >= self.context.arrived_at, ..self }
     }
 
+    pub(crate) fn context(&self) -> &ReadContext {
+        &self.context
+    }
+
     pub(crate) fn location(&self) -> &str {
         &self.location
     }
@@ -136,10 +140,15 @@ impl MetadataReader {
 
     /// Resolves a Parquet file that is named in the metadata of the table with this `identity`.
     pub(crate) fn data_file(&self, identity: u64, url: &str, size: u64, partition_values: PartitionValues) -> Result<DataFile> {
+        Ok(self.file_of(identity, self.object(url)?, size, partition_values))
+    }
+
+    /// Like [`Self::data_file`], for an object that the caller is known to be allowed to read.
+    pub(crate) fn file_of(&self, identity: u64, object: ObjectRef, size: u64, partition_values: PartitionValues) -> DataFile {
         let known_since =
             self.context.cache.known_since(&self.location, self.format, identity).unwrap_or(self.context.arrived_at);
         let origin = FileOrigin::Metadata { is_current: self.is_current, table: TableIdentity { id: identity, known_since } };
-        Ok(DataFile { size: Some(size), partition_values, origin, ..DataFile::new(self.object(url)?) })
+        DataFile { size: Some(size), partition_values, origin, ..DataFile::new(object) }
     }
 
     /// Returns the `urls` that lie outside the table's location, and so need their own check of the caller's rights.

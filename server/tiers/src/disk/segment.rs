@@ -7,6 +7,10 @@
 //!
 //! A large record is followed by the checksums of its blocks (`blocks.rs`).
 //!
+//! A *hidden* record has contents that releases up to 0.1.5 cannot read. Its key is in a field of the index that they skip, and they
+//! see a byte range that no request reads. They still see the record's object, so their tombstones and erasures cover the record.
+//! They never copy the record, because its checksum covers its true key.
+//!
 //! The index is written after the records, and the file is renamed to its final name only after both are on the device.
 //! A file with a final name is therefore complete.
 //!
@@ -43,6 +47,7 @@ pub(super) struct Record {
     pub(super) position: u64,
     pub(super) bytes: u64,
     pub(super) checksum: u64,
+    pub(super) is_hidden: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -77,6 +82,9 @@ struct RecordMessage {
     bytes: u64,
     #[prost(fixed64, tag = "5")]
     checksum: u64,
+    /// The chunk that a hidden record holds. `chunk` is then a placeholder.
+    #[prost(message, optional, tag = "6")]
+    hidden_chunk: Option<ChunkMessage>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -171,7 +179,7 @@ impl SegmentWriter {
     }
 
     /// Appends a record that is the concatenation of `parts`.
-    pub(super) fn append(&mut self, key: RecordKey, number: u64, parts: &[Buffer]) -> io::Result<&Record> {
+    pub(super) fn append(&mut self, key: RecordKey, number: u64, is_hidden: bool, parts: &[Buffer]) -> io::Result<&Record> {
         let position = self.end.next_multiple_of(ALIGNMENT);
         let mut end = position;
         for part in parts {
@@ -185,7 +193,7 @@ impl SegmentWriter {
         }
         self.end = end + table_bytes;
         self.index_bytes += index_bytes(&key);
-        self.records.push(Record { key, number, position, bytes: end - position, checksum });
+        self.records.push(Record { key, number, position, bytes: end - position, checksum, is_hidden });
         Ok(&self.records[self.records.len() - 1])
     }
 
@@ -205,13 +213,15 @@ impl SegmentWriter {
                 objects.push(ObjectMessage { url, version, footer: object.footer, records: Vec::new() });
                 last = Some(object);
             }
-            let chunk = match record.key.part {
+            let mut chunk = match record.key.part {
                 RecordPart::Footer => None,
                 RecordPart::Chunk { row_group, column } => Some(ChunkMessage { row_group, column }),
             };
-            let Record { number, position, bytes, checksum, .. } = *record;
+            let Record { number, position, bytes, checksum, is_hidden, .. } = *record;
+            let placeholder = ChunkMessage { row_group: u32::MAX, column: number as u32 };
+            let hidden_chunk = if is_hidden { chunk.replace(placeholder) } else { None };
             if let Some(object) = objects.last_mut() {
-                object.records.push(RecordMessage { chunk, number, position, bytes, checksum });
+                object.records.push(RecordMessage { chunk, number, position, bytes, checksum, hidden_chunk });
             }
         }
         let mut index = IndexMessage { objects }.encode_to_vec();
@@ -256,10 +266,11 @@ pub(super) fn read_index_and_start(files: &Files, number: u32) -> io::Result<(Ve
     for ObjectMessage { url, version, footer, records: of_object } in index.objects {
         let version = version.parse().map_err(|_| invalid("an object has no version"))?;
         let object = Arc::new(ObjectId { url: url.into(), version, footer });
-        records.extend(of_object.into_iter().map(|RecordMessage { chunk, number, position, bytes, checksum }| {
+        records.extend(of_object.into_iter().map(|RecordMessage { chunk, number, position, bytes, checksum, hidden_chunk }| {
             let of_chunk = |ChunkMessage { row_group, column }| RecordPart::Chunk { row_group, column };
-            let key = RecordKey { object: Arc::clone(&object), part: chunk.map_or(RecordPart::Footer, of_chunk) };
-            Record { key, number, position, bytes, checksum }
+            let key =
+                RecordKey { object: Arc::clone(&object), part: hidden_chunk.or(chunk).map_or(RecordPart::Footer, of_chunk) };
+            Record { key, number, position, bytes, checksum, is_hidden: hidden_chunk.is_some() }
         }));
     }
     Ok((records, start))

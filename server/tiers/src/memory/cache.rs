@@ -22,6 +22,14 @@ const METADATA_SHELTER_DIVISOR: u64 = 128;
 /// of the memory capacity.
 const FAVOURED_DIVISOR: u64 = 8;
 
+/// A request whose id has this as its highest bit is left out of the counts of hits and misses.
+#[doc(hidden)]
+pub const UNCOUNTED_REQUEST: u64 = 1 << 62;
+
+pub(super) fn is_counted(request: u64) -> bool {
+    request / UNCOUNTED_REQUEST != 1
+}
+
 /// A type that can be used as the key of a cache.
 pub trait CacheKey: Clone + Eq + Hash + Send + Sync + 'static {
     /// Returns the hash that selects the key's partition, such as its hash slot.
@@ -168,7 +176,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     pub fn get(&self, key: &K, request: u64) -> Option<Pinned<V>> {
         let found = self.with_partition(key, |partition| self.touch(partition, key, request));
         let counter = if found.is_some() { &self.counters.hits } else { &self.counters.misses };
-        counter.fetch_add(1, Ordering::Relaxed);
+        counter.fetch_add(is_counted(request).into(), Ordering::Relaxed);
         found.map(|found| found.entry)
     }
 
@@ -219,6 +227,15 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     /// Evicts this cache's coldest entry, preferring entries on probation. Returns whether an entry was evicted.
     pub fn evict_coldest(&self) -> bool {
         self.evict_from(Segment::Probation) || self.evict_from(Segment::Protected)
+    }
+
+    /// Evicts one of this cache's coldest entries, if it was last used no later than the logical time `tick`.
+    #[doc(hidden)]
+    pub fn evict_before(&self, tick: u64) -> bool {
+        Segment::ALL
+            .into_iter()
+            .filter_map(|segment| self.coldest(segment))
+            .any(|victim| victim.tick <= tick && self.evict(victim))
     }
 
     /// Evicts this cache's entries until `room_bytes` more would fit within `share_bytes`. The policy chooses the

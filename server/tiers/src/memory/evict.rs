@@ -132,6 +132,22 @@ impl Memory {
         self.caches().into_iter().filter_map(|cache| Some((cache.candidate(segment)?, cache))).min_by_key(|(victim, _)| *victim)
     }
 
+    /// Evicts entries that were last used no later than the logical time `tick`, until `bytes` fit beside the loads in flight.
+    /// Returns whether they fit.
+    #[doc(hidden)]
+    pub fn make_room_before(&self, tick: u64, bytes: u64) -> bool {
+        loop {
+            let Usage { resident, in_flight, .. } = self.usage();
+            if bytes.saturating_add(resident + in_flight) <= self.capacity_bytes() {
+                return true;
+            }
+            let old =
+                Segment::ALL.into_iter().filter_map(|segment| self.coldest(segment)).find(|(victim, _)| victim.tick <= tick);
+            let Some((victim, cache)) = old.filter(|_| self.budget.may_admit(bytes)) else { return false };
+            cache.evict(victim);
+        }
+    }
+
     /// Evicts the entry that the policy chooses. Returns `false` if there is nothing to evict.
     pub(super) fn evict_one(&self) -> bool {
         // A partition can become empty between reading its tick and locking it. The loop then picks another victim.

@@ -64,7 +64,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
     /// For several keys there is [`Cache::lookup_all`].
     pub fn lookup(self: &Arc<Self>, key: &K, request: u64, populate: bool, group: &LoadGroup) -> Lookup<K, V, E> {
         let found = self.with_partition(key, |partition| self.find(partition, key, request, populate, group));
-        self.count(&found);
+        self.count(&found, request);
         found
     }
 
@@ -85,7 +85,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
             }
             found => (found, None),
         });
-        self.count(&found);
+        self.count(&found, request);
         (found, stale)
     }
 
@@ -103,7 +103,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
             });
         }
         for found in &found {
-            self.count(found);
+            self.count(found, request);
         }
         found
     }
@@ -151,8 +151,9 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         Lookup::Lead(permit, load)
     }
 
-    fn count(&self, found: &Lookup<K, V, E>) {
+    fn count(&self, found: &Lookup<K, V, E>, request: u64) {
         let counted = match found {
+            _ if !super::cache::is_counted(request) => return,
             Lookup::Hit { .. } => &self.counters.hits,
             Lookup::Wait { .. } => {
                 self.counters.joined.fetch_add(1, Ordering::Relaxed);

@@ -62,7 +62,7 @@ mod tests;
 mod walks;
 
 pub use budget::Usage;
-pub use cache::{Cache, CacheKey};
+pub use cache::{Cache, CacheKey, UNCOUNTED_REQUEST};
 pub use entry::{Entry, Pinned};
 pub use evict::{Memory, MemoryConfig};
 pub use flight::{LoadError, LoadGroup, SharedLoad};

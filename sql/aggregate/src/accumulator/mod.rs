@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, Float64Array, Int64Array};
 use arrow::buffer::{BooleanBuffer, NullBuffer, ScalarBuffer};
-use arrow::datatypes::{DataType, Decimal128Type, Float64Type, UInt64Type};
+use arrow::datatypes::{DataType, Decimal128Type, Float64Type, Int64Type, UInt64Type};
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::functions_aggregate::approx_distinct::approx_distinct_udaf;
 use datafusion::functions_aggregate::average::avg_udaf;
@@ -19,12 +19,12 @@ use datafusion::logical_expr::AggregateUDF;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::CastExpr;
-use flightcache_datafusion::aggregate::extremes::{self, max_udaf, min_udaf};
+use flightcache_datafusion::aggregate::extremes::{self, float_of_key, key_of_float, max_udaf, min_udaf};
 use flightcache_datafusion::checked;
 use flightcache_grouping::Targets;
 use flightcache_grouping::arrays::{array_of, gather};
 use flightcache_grouping::states::{Counts, Extremes, States, Sums, Totals};
-use flightcache_piece::{Integers, is_integer_like};
+use flightcache_piece::{Integers, Offsets, is_integer_like, vectorized};
 
 use self::pairs::SeenPairs;
 use crate::expression::{Call, Graph, NodeId, Scope, Step};
@@ -37,6 +37,8 @@ pub(crate) struct AccumulatorPlan {
     filter: Option<NodeId>,
     aggregate: Arc<AggregateFunctionExpr>,
     is_grouped: bool,
+    /// Whether the aggregate is `min` or `max`.
+    is_extreme: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,7 +88,7 @@ impl AccumulatorPlan {
             [_] if is(count_udaf) => Kind::Count,
             [_] if is_sum && state == DataType::Float64 => Kind::FloatSum,
             [argument] if is_sum && is_summable(&state) && is_summable(&argument.data_type(&scope.schema)?) => Kind::IntegerSum,
-            [argument] if is_extreme && is_integer_like(&state) && argument.data_type(&scope.schema)? == state => {
+            [argument] if is_extreme && has_integer_keys(&state) && argument.data_type(&scope.schema)? == state => {
                 Kind::Extreme { is_max: is(max_udaf) }
             }
             [_] => Kind::General {
@@ -118,7 +120,7 @@ impl AccumulatorPlan {
             kind = Kind::IntegerSum;
         }
         let filter = filter.map(|filter| graph.add(filter, scope)).transpose()?;
-        let plan = Self { kind, arguments, filter, aggregate: Arc::clone(aggregate), is_grouped };
+        let plan = Self { kind, arguments, filter, aggregate: Arc::clone(aggregate), is_grouped, is_extreme };
         Ok((plan, Output { data_type: state, has_count: is(avg_udaf), is_checked: replaced.is_some(), is_grouped }))
     }
 
@@ -127,6 +129,27 @@ impl AccumulatorPlan {
             && (self.kind, self.filter) == (other.kind, other.filter)
             && self.arguments[0].node == other.arguments[0].node
     }
+}
+
+/// Returns whether `min` and `max` can compare values of this type as integers.
+fn has_integer_keys(data_type: &DataType) -> bool {
+    is_integer_like(data_type) || *data_type == DataType::Float64
+}
+
+/// Converts floats to integers of the same order. The caller masks the NULL rows. The bounds exclude `i64::MIN` and `i64::MAX`,
+/// which keeps [`Extremes::add_integers`] on its fast path.
+fn float_keys(floats: &[f64]) -> Integers {
+    const BASE: i64 = i64::MIN + 1;
+    let mut offsets = vec![0; floats.len()];
+    vectorized(
+        #[inline(always)]
+        || {
+            for (offset, &value) in offsets.iter_mut().zip(floats) {
+                *offset = key_of_float(value).wrapping_sub(BASE) as u64;
+            }
+        },
+    );
+    Integers { base: BASE, max: i64::MAX - 1, offsets: Offsets::U64(offsets), nulls: None }
 }
 
 fn is_summable(data_type: &DataType) -> bool {
@@ -217,10 +240,16 @@ impl Accumulator {
             Self::IntegerSum(sums) if let Some(terms) = values[0].integers(step)? => sums.add_integers(&terms, mask, targets),
             Self::IntegerSum(sums) => sums.add(&values[0].wide(step)?, mask, targets),
             Self::FloatSum(sums) => sums.add(values[0].array(step)?.as_primitive::<Float64Type>().values(), mask, targets),
+            Self::Extreme(best) if *step.graph.data_type(plan.arguments[0].node) == DataType::Float64 => {
+                step.paths.insert(Path::NarrowAccumulator);
+                best.add_integers(&float_keys(values[0].array(step)?.as_primitive::<Float64Type>().values()), mask, targets);
+            }
             Self::Extreme(best) if let Some(integers) = values[0].integers(step)? => best.add_integers(&integers, mask, targets),
             Self::Extreme(best) => best.add(&values[0].wide(step)?, mask, targets),
             Self::General(states, seen) => {
+                // For `min` and `max`, comparing plain strings is faster than searching them for repeated values.
                 if let (Some(seen), &[Values::Node(node)]) = (seen, &values[..])
+                    && !(plan.is_extreme && matches!(step.vector(node)?, Vector::Array(_)))
                     && let Some(rows) = seen.new_rows(step, node, mask, targets)?
                 {
                     step.paths.insert(Path::DistinctPairs);
@@ -261,7 +290,7 @@ impl Accumulator {
                 let sums = || Arc::new(Float64Array::new(totals.values.clone().into(), totals.nulls()));
                 outputs.map(|output| output.columns(&totals, sums())).collect()
             }
-            Self::Extreme(mut extremes) => outputs.map(|output| Ok(vec![extremes.values(groups, &output.data_type)?])).collect(),
+            Self::Extreme(mut extremes) => outputs.map(|output| Ok(vec![output.extremes(&mut extremes, groups)?])).collect(),
             Self::General(mut states, _) => Ok(vec![states.take()?]),
         }
     }
@@ -284,6 +313,15 @@ impl Accumulator {
 }
 
 impl Output {
+    /// Returns the state column of `min` or `max`.
+    fn extremes(&self, extremes: &mut Extremes, groups: usize) -> Result<ArrayRef> {
+        if self.data_type != DataType::Float64 {
+            return extremes.values(groups, &self.data_type);
+        }
+        let keys = extremes.values(groups, &DataType::Int64)?;
+        Ok(Arc::new(keys.as_primitive::<Int64Type>().unary::<_, Float64Type>(float_of_key)))
+    }
+
     /// Returns the state columns of a sum or an average. An unchecked sum wraps around, as `DataFusion`'s does.
     fn columns<N>(&self, totals: &Totals<N>, sums: ArrayRef) -> Result<Vec<ArrayRef>> {
         if self.is_checked && totals.has_overflowed {

@@ -1,4 +1,4 @@
-//! Evaluates `+`, `-`, `*` and widening casts of integers and decimals with 64-bit arithmetic.
+//! Evaluates `+`, `-`, `*`, widening casts and casts to `DOUBLE` of integers and decimals with 64-bit arithmetic.
 //!
 //! The bounds of the operands determine the bounds of the result. If the result's bounds fit both 64 bits and the result's type,
 //! no row can overflow, and the result equals that of Arrow's checked 128-bit arithmetic. Otherwise the original expression is
@@ -7,6 +7,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use arrow::array::{ArrayRef, Float64Array};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DECIMAL128_MAX_SCALE, DataType, TimeUnit};
 use datafusion::common::Result;
@@ -15,6 +16,7 @@ use flightcache_grouping::arrays::{Offset as _, with_offsets};
 use flightcache_piece::{Integers, Offsets, vectorized};
 
 use super::{Graph, NodeId, Step};
+use crate::vector::Vector;
 
 pub(super) struct Arithmetic {
     operator: Operator,
@@ -128,6 +130,34 @@ impl Rescale {
         }
         let offsets = Offsets::U64(affine(&operand, self.factor, 0));
         Ok(Some(Arc::new(Integers { base, max, offsets, nulls: operand.nulls.clone() })))
+    }
+}
+
+/// A cast of integers or decimals to `DOUBLE`. Arrow converts decimals from 128 bits, with a function call for each row.
+pub(super) struct ToFloat {
+    operand: NodeId,
+    /// Ten to the power of the operand's scale.
+    divisor: f64,
+}
+
+impl ToFloat {
+    pub(super) fn new(operand: NodeId, from: &DataType, to: &DataType) -> Option<Self> {
+        let scale = if let DataType::Decimal128(_, scale) = from { *scale } else { integer_range(from).map(|_| 0)? };
+        (*to == DataType::Float64).then(|| Self { operand, divisor: 10_f64.powi(scale.into()) })
+    }
+
+    pub(super) fn evaluate(&self, step: &mut Step<'_>) -> Result<Option<ArrayRef>> {
+        let Vector::Integers(integers) = step.vector(self.operand)? else { return Ok(None) };
+        let base = integers.base;
+        let mut floats: Vec<f64> = with_offsets!(&integers.offsets, offsets => {
+            offsets.iter().map(|offset| base.wrapping_add_unsigned(offset.wide()) as f64).collect()
+        });
+        if self.divisor.to_bits() != 1_f64.to_bits() {
+            for float in &mut floats {
+                *float /= self.divisor;
+            }
+        }
+        Ok(Some(Arc::new(Float64Array::new(floats.into(), integers.nulls.clone()))))
     }
 }
 

@@ -1,8 +1,8 @@
-//! `CASE WHEN … THEN …` whose results are constants or narrow integers.
+//! `CASE WHEN … THEN …` whose results are constants, dictionaries or narrow integers.
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, new_null_array};
+use arrow::array::{Array as _, ArrayRef, new_null_array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::concat;
 use arrow::datatypes::DataType;
@@ -43,6 +43,7 @@ impl Case {
         let constant = |node| Ok(if let Vector::Constant(value) = step.vector(node)? { Some(value) } else { None });
         let vector = match self.results().map(constant).collect::<Result<Option<Vec<_>>>>()? {
             Some(constants) => self.of_constants(step, id, constants)?,
+            None if self.null.data_type().is_string() => self.of_dictionaries(step, id)?,
             None => self.of_integers(step)?,
         };
         if vector.is_some() {
@@ -69,7 +70,6 @@ impl Case {
         if self.otherwise.is_none() {
             constants.push(Arc::clone(&self.null));
         }
-        let joined = |constants: &[ArrayRef]| Ok(concat(&constants.iter().map(AsRef::as_ref).collect::<Vec<_>>())?);
         let Some(values) = step.cached(id, constants, joined) else { return Ok(None) };
         let taken = self.taken(step)?;
         let most = (0..taken.len()).max_by_key(|&branch| taken[branch].count_set_bits()).unwrap_or(0);
@@ -79,6 +79,38 @@ impl Case {
         }
         let codes = Integers { base: 0, max: self.branches.len() as i64, offsets: Offsets::U8(codes), nulls: None };
         Ok(Some(Vector::Dictionary(Dictionary { codes: Arc::new(codes), values })))
+    }
+
+    /// Evaluates a `CASE` whose results are constants or dictionaries, as one dictionary that has the values of all of them.
+    fn of_dictionaries(&self, step: &mut Step<'_>, id: NodeId) -> Result<Option<Vector>> {
+        let mut parts = Vec::new();
+        let mut own_codes = Vec::new();
+        for node in self.results() {
+            let (values, codes) = match step.vector(node)? {
+                Vector::Constant(value) => (value, None),
+                Vector::Dictionary(Dictionary { codes, values }) => (values, Some(codes)),
+                _ => return Ok(None),
+            };
+            parts.push(values);
+            own_codes.push(codes);
+        }
+        if self.otherwise.is_none() {
+            parts.push(Arc::clone(&self.null));
+            own_codes.push(None);
+        }
+        let Some(values) = step.cached(id, parts.clone(), joined) else { return Ok(None) };
+        let mut codes = vec![0; step.rows];
+        let mut first = 0;
+        for ((rows, own), part) in self.taken(step)?.into_iter().zip(own_codes).zip(parts) {
+            match own {
+                Some(own) => {
+                    with_offsets!(&own.offsets, own => rows.set_indices().for_each(|row| codes[row] = first + own[row].wide() as u32));
+                }
+                None => rows.set_indices().for_each(|row| codes[row] = first),
+            }
+            first += part.len() as u32;
+        }
+        Ok(Some(Vector::Dictionary(Dictionary::of_codes(codes, values))))
     }
 
     fn of_integers(&self, step: &mut Step<'_>) -> Result<Option<Vector>> {
@@ -100,4 +132,8 @@ impl Case {
         let nulls = Some(NullBuffer::new(valid)).filter(|nulls| nulls.null_count() > 0);
         Ok(Some(Vector::Integers(Arc::new(Integers { base, max, offsets: Offsets::U64(values), nulls }))))
     }
+}
+
+fn joined(arrays: &[ArrayRef]) -> Result<ArrayRef> {
+    Ok(concat(&arrays.iter().map(AsRef::as_ref).collect::<Vec<_>>())?)
 }

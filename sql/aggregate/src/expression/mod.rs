@@ -11,7 +11,6 @@ mod arithmetic;
 mod case;
 mod grain;
 mod step;
-mod strings;
 mod time;
 
 use std::collections::HashMap;
@@ -28,9 +27,11 @@ use datafusion::physical_expr::expressions::{
 };
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
+use flightcache_datafusion::by_value::is_costly;
 use flightcache_datafusion::checked::{Operation, as_binary};
+use flightcache_datafusion::kernels::{is_kernel, with_kernels};
 
-use self::arithmetic::{Arithmetic, Rescale};
+use self::arithmetic::{Arithmetic, Rescale, ToFloat};
 use self::case::Case;
 pub use self::grain::{Bucketed, Grain};
 pub(crate) use self::step::{Caches, Step};
@@ -69,6 +70,10 @@ pub(crate) struct Call {
     inputs: Vec<NodeId>,
     schema: SchemaRef,
     expr: Expr,
+    /// The form of `expr` that is evaluated, which has the faster kernels.
+    faster: Expr,
+    /// Whether the call costs more than a look-up of its input, so that it pays to search the input for repeated values.
+    is_costly: bool,
 }
 
 enum Shortcut {
@@ -79,6 +84,7 @@ enum Shortcut {
     Guard(NodeId),
     Arithmetic(Arithmetic),
     Rescale(Rescale),
+    ToFloat(ToFloat),
     Case(Case),
     /// `AND` or `OR` of two nodes.
     Logic(Operator, NodeId, NodeId),
@@ -209,7 +215,12 @@ impl Graph {
     fn call(&self, inputs: Vec<NodeId>, expr: Expr) -> Call {
         let field =
             |(at, &node): (usize, &NodeId)| Field::clone(&self.nodes[node].field).with_name(at.to_string()).with_nullable(true);
-        Call { schema: Arc::new(Schema::new(inputs.iter().enumerate().map(field).collect::<Vec<_>>())), inputs, expr }
+        let schema = Arc::new(Schema::new(inputs.iter().enumerate().map(field).collect::<Vec<_>>()));
+        let faster = with_kernels(&expr, &schema);
+        let reads_text = schema.fields().iter().any(|field| field.data_type().is_string());
+        let writes_text = expr.data_type(&schema).is_ok_and(|data_type| data_type.is_string());
+        let is_costly = writes_text || (is_costly(&expr, &schema) && (reads_text || !is_kernel(&faster)));
+        Call { inputs, schema, expr, faster, is_costly }
     }
 
     fn insert(&mut self, field: FieldRef, call: Call, shortcut: Shortcut) -> NodeId {
@@ -242,7 +253,9 @@ impl Graph {
             let from = self.data_type(input);
             let rescale = call.expr.is::<CastExpr>().then(|| Rescale::new(input, from, data_type)).flatten();
             let field = || field_position(&call.expr, from).map(Shortcut::Field);
-            rescale.map(Shortcut::Rescale).or_else(field).or_else(|| Buckets::new(&call.expr, from).map(Shortcut::Time))
+            let to_float = || call.expr.is::<CastExpr>().then(|| ToFloat::new(input, from, data_type))?.map(Shortcut::ToFloat);
+            let time = || Buckets::new(&call.expr, from).map(Shortcut::Time);
+            rescale.map(Shortcut::Rescale).or_else(to_float).or_else(field).or_else(time)
         } else {
             None
         };
@@ -257,7 +270,7 @@ impl Call {
     }
 
     fn evaluate(&self, inputs: Vec<ArrayRef>, rows: usize) -> Result<ArrayRef> {
-        self.expr.evaluate(&self.batch(inputs, rows)?)?.into_array_of_size(rows)
+        self.faster.evaluate(&self.batch(inputs, rows)?)?.into_array_of_size(rows)
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! 1. Arithmetic and casts run on narrow integers, if the bounds of the integers rule out an overflow.
 //! 2. The node is evaluated once per distinct value, if all inputs are constants or share the same dictionary codes. Integers in
-//!    a narrow range also count as a dictionary. An error here only falls through to the next way, because the failing value
-//!    might not occur in any selected row.
+//!    a narrow range also count as a dictionary, and a costly call's single input gets a dictionary if it has few distinct values.
+//!    An error here only falls through to the next way, because the failing value might not occur in any selected row.
 //! 3. `CASE`, `AND`, `OR` and time functions use specialized kernels.
 //! 4. `DataFusion` evaluates the node for each row.
 
@@ -12,13 +12,12 @@ use std::sync::Arc;
 use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{and_kleene, or_kleene};
-use arrow::datatypes::DataType;
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::logical_expr::Operator;
+use flightcache_grouping::ValueCache;
 use flightcache_grouping::arrays::array_of;
-use flightcache_piece::Integers;
+use flightcache_piece::{Integers, is_integer_like};
 
-use super::strings::StringDictionary;
 use super::time::BucketValues;
 use super::{Call, Graph, NodeId, Shortcut};
 use crate::path::{Path, Paths};
@@ -27,6 +26,8 @@ use crate::vector::{Dictionary, Vector, nulls_of, repeat, with_null_appended};
 /// Minimum ratio of a batch's rows to the width of an integer range at which an expression is evaluated once per integer in the
 /// range, instead of once per row.
 const MIN_ROWS_A_VALUE: u64 = 4;
+/// Maximum number of entries of a dictionary that is built for values without one. Each new entry invalidates the cached results.
+const MAX_FOUND_VALUES: usize = 1 << 10;
 
 /// Per-node caches that the batches of a row group share.
 pub(crate) struct Caches(Vec<NodeCache>);
@@ -38,7 +39,8 @@ struct NodeCache {
     /// An array of all integers in a range, keyed by the range's bounds and by whether a NULL is appended.
     range: Option<((i64, i64, bool), ArrayRef)>,
     buckets: Option<BucketValues>,
-    strings: Option<StringDictionary>,
+    /// The dictionary that `search_dictionary` builds for the node.
+    found: ValueCache,
     /// Whether evaluating this conditional expression's operands for all rows failed in an earlier batch. If so, `DataFusion`
     /// evaluates the whole expression instead.
     has_failed: bool,
@@ -117,7 +119,7 @@ impl<'a> Step<'a> {
     /// Evaluates a call only for the `selected` rows. The result is NULL in all other rows.
     pub(crate) fn evaluate_selected(&mut self, call: &Call, selected: BooleanBuffer) -> Result<ArrayRef> {
         let batch = call.batch(self.arrays(call)?, self.rows)?;
-        call.expr.evaluate_selection(&batch, &BooleanArray::new(selected, None))?.into_array_of_size(self.rows)
+        call.faster.evaluate_selection(&batch, &BooleanArray::new(selected, None))?.into_array_of_size(self.rows)
     }
 
     fn arrays(&mut self, call: &Call) -> Result<Vec<ArrayRef>> {
@@ -158,11 +160,21 @@ impl<'a> Step<'a> {
             Shortcut::Arithmetic(_) | Shortcut::Rescale(_) if self.has_only_coded_inputs(call)? => None,
             Shortcut::Arithmetic(arithmetic) => arithmetic.evaluate(self)?,
             Shortcut::Rescale(rescale) => rescale.evaluate(self)?,
+            Shortcut::ToFloat(cast) if let Some(floats) = cast.evaluate(self)? => {
+                self.paths.insert(Path::NarrowArithmetic);
+                return Ok(Some(Vector::Array(floats)));
+            }
             _ => None,
         };
         if let Some(integers) = narrow {
             self.paths.insert(Path::NarrowArithmetic);
             return Ok(Some(Vector::Integers(integers)));
+        }
+        if call.is_costly
+            && !matches!(shortcut, Shortcut::Time(_))
+            && let [input] = call.inputs[..]
+        {
+            self.search_dictionary(input)?;
         }
         if let Some(vector) = self.by_value(id, call)? {
             return Ok(Some(vector));
@@ -244,23 +256,33 @@ impl<'a> Step<'a> {
         result.clone()
     }
 
-    /// Returns the node's values as a dictionary if they already are one, are integers in a narrow range, or are strings with few
-    /// distinct values.
-    pub(crate) fn dictionary(&mut self, node: NodeId) -> Result<Option<Dictionary>> {
+    /// Returns the node's values as a dictionary. If needed, it scans the rows for a narrow range or for a few distinct values.
+    pub(crate) fn search_dictionary(&mut self, node: NodeId) -> Result<Option<Dictionary>> {
+        let data_type = self.graph.data_type(node);
+        if matches!(self.vector(node)?, Vector::Array(_)) {
+            self.integers(node)?;
+        }
+        let is_supported = (data_type.is_string() || is_integer_like(data_type)) && ValueCache::supports(data_type);
+        if self.dictionary(node)?.is_none() && is_supported && !matches!(self.vector(node)?, Vector::Constant(_)) {
+            let array = self.array(node)?;
+            if array.data_type() == data_type {
+                let found = self.caches.0[node].found.dictionary(&array, MAX_FOUND_VALUES)?;
+                self.forms[node].dictionary = found.map(|(codes, values)| Dictionary::of_codes(codes, values));
+            }
+        }
+        Ok(self.forms[node].dictionary.clone())
+    }
+
+    /// Returns the node's values as a dictionary if they already are one, or are known to be integers in a narrow range.
+    fn dictionary(&mut self, node: NodeId) -> Result<Option<Dictionary>> {
         if let Some(dictionary) = &self.forms[node].dictionary {
             return Ok(Some(dictionary.clone()));
         }
         let data_type = self.graph.data_type(node);
         let integers = match self.vector(node)? {
-            Vector::Dictionary(dictionary) => return Ok(Some(dictionary)),
+            Vector::Dictionary(dictionary) => return Ok(Some(self.forms[node].dictionary.insert(dictionary).clone())),
             Vector::Integers(integers) => Some(integers),
-            Vector::Array(array) if StringDictionary::takes(data_type) && array.data_type() == data_type => {
-                let strings = self.caches.0[node].strings.get_or_insert_with(|| StringDictionary::new(data_type));
-                self.forms[node].dictionary = strings.encode(&array)?;
-                return Ok(self.forms[node].dictionary.clone());
-            }
-            // Calendar functions are expensive enough to justify an extra pass that finds the range of the dates.
-            Vector::Array(_) if *data_type == DataType::Date32 => self.integers(node)?,
+            Vector::Array(_) => self.forms[node].integers.clone(),
             _ => None,
         };
         let Some(integers) = integers.filter(|integers| integers.span() < self.rows as u64 / MIN_ROWS_A_VALUE) else {

@@ -47,7 +47,8 @@ pub(super) struct Buckets {
 /// The cached results of a time function such as `date_trunc`, with one result for each time bucket in a range.
 pub(super) struct BucketValues {
     buckets: RangeInclusive<i64>,
-    /// The result for each bucket, followed by the result for NULL. `None` if the function is not constant within each bucket.
+    /// The result for each bucket. `None` if the function is not constant within each bucket. The result for NULL is appended only
+    /// if a row is NULL, because a NULL entry slows down each use of the dictionary.
     values: Option<ArrayRef>,
 }
 
@@ -81,17 +82,20 @@ impl Buckets {
         let first = low.checked_sub(self.origin)?.div_euclid(self.width);
         let last = high.checked_sub(self.origin)?.div_euclid(self.width);
         let count = last.checked_sub(first)?.checked_add(1)?;
-        cache.take_if(|BucketValues { buckets, .. }| {
-            !buckets.contains(&first) || !buckets.contains(&last) || (buckets.end() - buckets.start()) / MAX_EXCESS > count
+        let nulls = nulls_of(times);
+        cache.take_if(|BucketValues { buckets, values }| {
+            let span = buckets.end() - buckets.start();
+            let lacks_null = nulls.is_some() && values.as_ref().is_some_and(|values| values.len() as i64 == span + 1);
+            !buckets.contains(&first) || !buckets.contains(&last) || span / MAX_EXCESS > count || lacks_null
         });
         if cache.is_none() && count <= (times.len() as i64 / MIN_ROWS_A_BUCKET).max(1) {
             // Add a margin, because the next batches usually have slightly different bounds.
             let buckets = first.checked_sub(count / 16)?..=last.checked_add(count / 16)?;
-            *cache = Some(BucketValues { values: self.values(call, &buckets), buckets });
+            let values = self.values(call, &buckets).map(|values| values.slice(0, values.len() - usize::from(nulls.is_none())));
+            *cache = Some(BucketValues { buckets, values });
         }
         let BucketValues { buckets, values } = cache.as_ref()?;
         let values = values.as_ref()?;
-        let nulls = nulls_of(times);
         if count == 1 && nulls.is_none() {
             return Some(Vector::Constant(values.slice((first - buckets.start()) as usize, 1)));
         }

@@ -47,7 +47,7 @@ impl Domain {
     pub(crate) fn encode(&mut self, step: &mut Step<'_>, node: NodeId) -> Result<Option<Codes>> {
         let vector = match step.vector(node)? {
             Vector::Array(array) if array.data_type().is_string() => {
-                step.dictionary(node)?.map_or(Vector::Array(array), Vector::Dictionary)
+                step.search_dictionary(node)?.map_or(Vector::Array(array), Vector::Dictionary)
             }
             vector => vector,
         };

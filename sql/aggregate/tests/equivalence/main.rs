@@ -258,6 +258,26 @@ async fn each_shortcut_is_taken() {
 }
 
 #[tokio::test]
+async fn computed_values_stay_encoded() {
+    use Path::{ByRow, ByValue, NarrowAccumulator, NarrowArithmetic, NarrowCase};
+    let mut oracle = Oracle::checked(table(ROWS));
+    for (select, path) in [
+        ("coalesce(nullif(kind, 'beta'), CAST(small AS VARCHAR)), count(*) FROM t GROUP BY 1", NarrowCase),
+        ("CASE WHEN flag THEN word WHEN small > 0 THEN 'x' END, count(*) FROM t GROUP BY 1", NarrowCase),
+        ("CAST(sparse + 1 AS VARCHAR), count(*) FROM t GROUP BY 1", ByValue),
+        ("kind, min(CAST(price AS DOUBLE)), max(CAST(id AS DOUBLE)) FROM t GROUP BY 1", NarrowArithmetic),
+        (
+            "kind, min(fare), max(fare) FILTER (WHERE flag), max(fare) FILTER (WHERE small < -99) FROM t GROUP BY 1",
+            NarrowAccumulator,
+        ),
+    ] {
+        let outcome = oracle.check(&format!("SELECT {select}"), &oracle.all_rows(ENCODED)).await;
+        assert!(!outcome.has_failed && outcome.paths.contains(path), "{select}: {:?}", outcome.paths);
+        assert!(!outcome.paths.contains(ByRow), "{select}: {:?}", outcome.paths);
+    }
+}
+
+#[tokio::test]
 async fn only_rows_that_count_raise_errors() {
     let table = table(ROWS);
     let numbers = arrow::compute::kernels::cmp::eq(&table["kind"], &arrow::array::StringArray::new_scalar("17")).unwrap();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, AsArray as _, UInt64Array};
+use arrow::array::{Array as _, AsArray as _, ListArray, StructArray, UInt64Array};
 use arrow::compute::{cast, is_null, min, nullif, or, take};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::utils::list_ndims;
@@ -30,6 +30,7 @@ pub(super) fn replacement(function: &Arc<ScalarUDF>) -> Option<Arc<ScalarUDF>> {
         "array_concat" => amended(built_in, with_equal_lists, |_| true),
         "make_array" | "find_in_set" => amended(built_in, as_declared, |_| true),
         "array_add" | "array_subtract" | "array_scale" | "array_normalize" => amended(built_in, with_declared_items, |_| true),
+        "map_entries" => amended(built_in, with_declared_entries, |_| true),
         "map_extract" => amended(built_in, null_of_null, |_| true),
         "coalesce" | "greatest" | "least" => with_more_types(built_in, text_as_times),
         // Extend the signature of `octet_length` to accept binary values. Such calls are never executed, because `types.rs`
@@ -107,6 +108,19 @@ fn as_declared(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<Col
 fn with_declared_items(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     let result_type = call.return_type().clone();
     function.invoke_with_args(call)?.cast_to(&result_type, None)
+}
+
+/// Computes `map_entries`. `DataFusion` panics unless the map's fields are named `key` and `value`, and the value is nullable.
+fn with_declared_entries(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+    if let DataType::List(item) = call.return_type()
+        && let DataType::Struct(fields) = item.data_type()
+        && let Some(maps) = call.args[0].to_array(call.number_rows)?.as_map_opt()
+    {
+        let entries = Arc::new(StructArray::try_new(fields.clone(), maps.entries().columns().to_vec(), None)?);
+        let lists = ListArray::try_new(Arc::clone(item), maps.offsets().clone(), entries, maps.nulls().cloned())?;
+        return Ok(ColumnarValue::Array(Arc::new(lists)));
+    }
+    function.invoke_with_args(call)
 }
 
 fn with_checked_size(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {

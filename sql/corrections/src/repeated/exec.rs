@@ -52,7 +52,7 @@ enum Rows {
 
 /// Returns the shared result of a subplan that occurs several times. No filter, limit or sort is pushed into its input, because
 /// that input may serve all occurrences.
-pub(super) struct RepeatedExec {
+pub struct RepeatedExec {
     name: String,
     input: Arc<dyn ExecutionPlan>,
     rows: Arc<SharedRows>,

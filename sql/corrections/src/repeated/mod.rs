@@ -18,7 +18,8 @@ use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, Phy
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_macros::async_impl;
 
-use self::exec::{RepeatedExec, SharedRows};
+pub use self::exec::RepeatedExec;
+use self::exec::SharedRows;
 
 /// Marks `input` as one copy of an optimised subplan that occurs several times. All copies with the same `name` share one result,
 /// which stays in memory until the statement ends. If the result does not fit, each copy computes its own.

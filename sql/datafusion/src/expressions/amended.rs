@@ -95,10 +95,22 @@ pub(crate) fn get_field() -> Arc<ScalarUDF> {
     amended(datafusion::functions::core::get_field(), field_of, |_| true)
 }
 
-/// Computes `get_field`, but rejects a map key that is a list or a struct, on which `DataFusion` panics.
-fn field_of(function: &ScalarUDF, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+/// Computes `get_field`, but rejects a map key that is a list or a struct, on which `DataFusion` panics. Converts an integer to the
+/// type of the map's integer keys, with which `DataFusion` cannot compare it otherwise.
+fn field_of(function: &ScalarUDF, mut call: ScalarFunctionArgs) -> Result<ColumnarValue> {
     if call.args.iter().skip(1).any(|key| key.data_type().is_nested()) {
         return not_impl_err!("a list or a struct as the key in map[key]. Write map_extract(map, key)");
+    }
+    if let [maps, ColumnarValue::Scalar(key), ..] = &mut call.args[..]
+        && let map_type @ DataType::Map(..) = maps.data_type()
+        && item_type(&map_type).is_integer()
+        && key.data_type().is_integer()
+    {
+        // No map has a key that does not fit.
+        let Ok(converted) = key.cast_to(item_type(&map_type)) else {
+            return Ok(ScalarValue::try_new_null(call.return_type())?.into());
+        };
+        *key = converted;
     }
     null_of_null(function, call)
 }

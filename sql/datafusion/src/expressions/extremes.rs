@@ -57,7 +57,20 @@ fn converter(data_type: &DataType) -> Result<RowConverter> {
     Ok(RowConverter::new(vec![SortField::new_with_options(data_type.clone(), nulls_last)])?)
 }
 
+/// Returns an integer that sorts as `value` does in `min` and `max`. It lies strictly between `i64::MIN` and `i64::MAX`.
+#[inline]
+pub fn key_of_float(value: f64) -> i64 {
+    flip_negative(if value.is_nan() { f64::NAN.abs() } else { value }.to_bits() as i64)
+}
+
+/// Reverses [`key_of_float`].
+#[inline]
+pub fn float_of_key(key: i64) -> f64 {
+    f64::from_bits(flip_negative(key) as u64)
+}
+
 /// Turns the bits of a float into an integer of the same order, and back.
+#[inline]
 fn flip_negative(bits: i64) -> i64 {
     if bits < 0 { bits ^ i64::MAX } else { bits }
 }
@@ -71,14 +84,13 @@ impl Adapter for OverKeys {
         if !values.data_type().is_floating() {
             return ordered_bytes(values);
         }
-        let key = |value: f64| flip_negative(if value.is_nan() { f64::NAN.abs() } else { value }.to_bits() as i64);
-        Ok(Arc::new(cast(values, &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, Int64Type>(key)))
+        Ok(Arc::new(cast(values, &DataType::Float64)?.as_primitive::<Float64Type>().unary::<_, Int64Type>(key_of_float)))
     }
 
     fn decode(&self, keys: &ArrayRef) -> Result<ArrayRef> {
         let data_type = &self.0;
         if let Some(keys) = keys.as_primitive_opt::<Int64Type>() {
-            return Ok(cast(&keys.unary::<_, Float64Type>(|key| f64::from_bits(flip_negative(key) as u64)), data_type)?);
+            return Ok(cast(&keys.unary::<_, Float64Type>(float_of_key), data_type)?);
         }
         let converter = converter(data_type)?;
         let null = converter.convert_columns(&[new_null_array(data_type, 1)])?;

@@ -11,6 +11,7 @@ pub mod object_runs;
 mod offsets;
 pub(crate) mod output_size;
 mod reroute;
+mod shared_scans;
 pub(crate) mod top;
 
 use std::sync::Arc;
@@ -25,6 +26,8 @@ pub use file_functions::FileFunctions;
 #[doc(hidden)]
 pub use offsets::{SkipRowGroups, skip_sorted_row_groups};
 pub use reroute::Reroute;
+#[doc(hidden)]
+pub use shared_scans::share_scans;
 
 use self::fields::{FieldsPlanner, MergeFields, NumberParameters};
 use self::join_filters::JoinFilters;

@@ -59,7 +59,7 @@ pub fn pack(plan: Plan) -> Result<Plan> {
 fn in_one_partition(plan: &Plan) -> Option<Plan> {
     let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
     let has_structure = plan.output_ordering().is_some() || config.output_partitioning.is_some();
-    if source.cache.is_in_process() || has_structure || config.file_groups.len() < 2 {
+    if source.is_local() || has_structure || config.file_groups.len() < 2 {
         return None;
     }
     let mut config = config.clone();
@@ -73,7 +73,7 @@ fn in_one_partition(plan: &Plan) -> Option<Plan> {
 fn in_each_partition(plan: &Plan) -> Option<Plan> {
     let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
     let mut config = config.clone();
-    let is_shared = config.file_groups.len() > 1 && source.cache.is_in_process() && !has_many_states(source);
+    let is_shared = config.file_groups.len() > 1 && source.is_local() && !has_many_states(source);
     let max_bytes = if is_shared { MAX_RUN_BYTES } else { u64::MAX };
     // Order the files before combining them. A combined entry has only its first file's name and no statistics, so it cannot be
     // reordered later.
@@ -89,7 +89,7 @@ fn in_each_partition(plan: &Plan) -> Option<Plan> {
 /// from deciding file by file what to read, and for scans that return file names or row indices.
 fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
     let files = config.file_groups.iter().map(FileGroup::len).sum::<usize>();
-    let is_worthwhile = !source.cache.is_in_process()
+    let is_worthwhile = !source.is_local()
         || (files >= MIN_FILES || files > config.file_groups.len() && has_many_states(source))
             && config.limit.is_none()
             && source.dynamic.is_empty()

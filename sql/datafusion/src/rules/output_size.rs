@@ -40,7 +40,8 @@ fn returns_much_below(plan: &Arc<dyn ExecutionPlan>, min_bytes: u64, is_joined_s
     plan.children().into_iter().enumerate().any(is_large) && with_top_scan(plan).is_none()
 }
 
-fn has_filter(plan: &Arc<dyn ExecutionPlan>) -> bool {
+/// Returns whether any operator or scan of a plan filters its rows.
+pub fn has_filter(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.is::<FilterExec>()
         || cached_scan(&**plan).is_some_and(|(_, source)| !source.exact.is_empty())
         || plan.children().into_iter().any(has_filter)

@@ -92,7 +92,7 @@ fn top_scan(plan: &Plan, keys: &[Key], rows: usize) -> Option<Plan> {
     }
     let (config, source) = cached_scan(&**plan)?;
     let is_plain = source.routed.is_none() && source.aggregate.is_none() && source.join_filters.is_empty();
-    let is_supported = source.cache.is_in_process() || source.cache.finds_top_rows() && source.table.options_version > 0;
+    let is_supported = source.is_local() || source.cache.finds_top_rows() && source.table.options_version > 0;
     if !is_plain || !is_supported || source.top.is_some() || config.output_partitioning.is_some() || source.names_files() {
         return None;
     }

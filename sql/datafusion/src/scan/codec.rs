@@ -51,7 +51,7 @@ struct ScanMessage {
     dynamic: Vec<PhysicalExprNode>,
     #[prost(message, optional, tag = "8")]
     order: Option<OrderMessage>,
-    /// Indices of the columns for which the files carry statistics. These are the columns that dynamic filters compare.
+    /// Indices of the columns for which the files carry statistics. Dynamic filters and join filters compare them.
     #[prost(uint32, repeated, tag = "9")]
     compared: Vec<u32>,
     #[prost(message, optional, tag = "10")]
@@ -59,6 +59,10 @@ struct ScanMessage {
     /// The predicate version that all nodes support, including nodes that run no task.
     #[prost(uint32, tag = "11")]
     predicate_version: u32,
+    #[prost(bool, tag = "12")]
+    is_at_owner: bool,
+    #[prost(double, optional, tag = "13")]
+    most_states: Option<f64>,
 }
 
 /// The partial aggregate of a scan that returns states.
@@ -118,10 +122,11 @@ pub fn write(
         Ok(FileMessage { object, row_groups })
     };
     let files = config.file_groups.iter().flat_map(unpacked).map(file).collect::<Result<_>>()?;
-    // From here on, only dynamic filters are compared with statistics. Send statistics only for their columns, because the
-    // statistics of all columns would make up most of the message.
+    // From here on, only dynamic filters and join filters are compared with statistics. Send statistics only for their columns,
+    // because the statistics of all columns would make up most of the message.
     let mut compared: Vec<usize> =
         source.dynamic.iter().flat_map(collect_columns).filter_map(|column| table.schema.index_of(column.name()).ok()).collect();
+    compared.extend(&source.joined_columns);
     compared.sort_unstable();
     compared.dedup();
     let told = |file: &PartitionedFile| {
@@ -151,6 +156,8 @@ pub fn write(
         order,
         compared: compared.iter().map(|&column| column as u32).collect(),
         predicate_version: table.predicate_version,
+        is_at_owner: source.is_at_owner,
+        most_states: source.most_states,
         aggregate: source.aggregate.as_ref().map(|pushed| AggregateMessage {
             aggregation: pushed.aggregation.clone(),
             columns: pushed.columns.clone(),
@@ -188,6 +195,7 @@ pub fn read(
         let states = schema::read(&states).map_err(|e| unreadable(&e))?;
         source = source.aggregated(PushedAggregate::decode(aggregation, columns, &schema, states, display)?);
     }
+    (source.is_at_owner, source.most_states) = (scan.is_at_owner, scan.most_states);
     let config = scan.config.ok_or_else(|| unreadable(&"it has no files"))?;
     let mut config = parse_protobuf_file_scan_config(&config, context, converter, Arc::new(source))?;
     let mut told = scan.files.into_iter();

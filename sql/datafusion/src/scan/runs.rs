@@ -20,7 +20,7 @@ const MAX_REMOTE_RUN_OBJECTS: u64 = 4 << 10;
 /// Combines the files of one partition into groups (runs) that are read with one request each. A run ends once its files total
 /// `max_bytes`.
 pub(crate) fn runs(files: &FileGroup, source: &CachedSource, max_bytes: u64) -> FileGroup {
-    let max_objects = if source.cache.is_in_process() { MAX_RUN_OBJECTS } else { max_remote_objects(files) };
+    let max_objects = if source.is_local() { MAX_RUN_OBJECTS } else { max_remote_objects(files) };
     runs_of_equal_length(files, max_objects, max_bytes)
 }
 

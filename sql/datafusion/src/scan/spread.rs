@@ -1,7 +1,9 @@
 //! Splits a scan into several scans of disjoint row groups, for plans that run on several nodes.
 
+use std::any::Any;
 use std::sync::Arc;
 
+use datafusion::common::config::{ConfigEntry, ConfigExtension, ConfigOptions, ExtensionOptions};
 use datafusion::common::{Result, internal_err};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::FileGroup;
@@ -12,7 +14,48 @@ use flightcache_proto::action::TableObject;
 
 use super::opener::{RowGroups, row_groups_of};
 use super::runs::unpacked;
-use super::source::cached_scan;
+use super::source::{CachedSource, cached_scan};
+
+/// A session option which says that the plan will be cut into stages, whose scans run at the owners of their row groups.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct InStages {
+    pub nodes: usize,
+    /// Bytes of each node's memory that the plan may trade for speed. This is 0 after the statement has run out of memory.
+    pub spare_bytes: u64,
+}
+
+impl InStages {
+    pub fn of(config: &ConfigOptions) -> Option<Self> {
+        config.extensions.get().copied()
+    }
+}
+
+impl ConfigExtension for InStages {
+    const PREFIX: &'static str = "stages";
+}
+
+impl ExtensionOptions for InStages {
+    fn as_any(&self) -> &dyn Any {
+        self
+    }
+
+    fn as_any_mut(&mut self) -> &mut dyn Any {
+        self
+    }
+
+    fn cloned(&self) -> Box<dyn ExtensionOptions> {
+        Box::new(*self)
+    }
+
+    fn set(&mut self, key: &str, _: &str) -> Result<()> {
+        internal_err!("{key} cannot be set")
+    }
+
+    fn entries(&self) -> Vec<ConfigEntry> {
+        Vec::new()
+    }
+}
 
 /// The estimated size of a scan of a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +108,26 @@ pub fn parts(plan: &dyn ExecutionPlan, count: usize, part: impl Fn(&str, u32) ->
         DataSourceExec::from_data_source(of_part) as Arc<dyn ExecutionPlan>
     };
     Ok((0..count).map(of_part).collect())
+}
+
+/// Tells a scan that it runs on the node which owns all its row groups, so that it reads them as a single node would.
+#[doc(hidden)]
+pub fn at_owner(scan: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+    with_source(&*scan, |source| source.is_at_owner = true).unwrap_or(scan)
+}
+
+/// Returns a copy of a plan with a changed source, if it is a scan of a cache.
+pub(crate) fn with_source(plan: &dyn ExecutionPlan, change: impl FnOnce(&mut CachedSource)) -> Option<Arc<dyn ExecutionPlan>> {
+    let (mut config, mut source) = cached_scan(plan).map(|(config, source)| (config.clone(), source.clone()))?;
+    change(&mut source);
+    config.file_source = Arc::new(source);
+    Some(Arc::new(plan.downcast_ref::<DataSourceExec>()?.clone().with_data_source(Arc::new(config))))
+}
+
+/// Returns a hash of a scan's table, columns, aggregate and filters, without the filters' constants.
+#[doc(hidden)]
+pub fn shape(plan: &dyn ExecutionPlan) -> Option<u64> {
+    Some(cached_scan(plan)?.1.shape())
 }
 
 /// Returns a request for each scan of a cache in a plan. Each request comes with a flag for whether dynamic or join filters may

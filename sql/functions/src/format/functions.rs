@@ -73,10 +73,7 @@ pub(crate) const PARSE_TIME: Function = Function::new(
 .kernel(|arguments| read_times(arguments, |text| if text.contains('%') { Style::DuckDb } else { Style::PostgreSql }));
 
 fn by_day_if_enough(call: Call<'_>, style: Style) -> Result<ExprSimplifyResult> {
-    let is_of_date = |text: &str| {
-        let is_of_style = style == Style::DuckDb || !text.contains('%');
-        is_of_style && Pattern::new(style, text).is_ok_and(|pattern| pattern.is_of_date())
-    };
+    let is_of_date = |text: &str| super::grain::clock_parts(style, text).is_some_and(<[_]>::is_empty);
     if call.text(1).is_some_and(is_of_date) { by_day(call) } else { call.keep() }
 }
 

@@ -7,6 +7,7 @@
 //! ```
 
 pub(crate) mod functions;
+pub(crate) mod grain;
 mod number;
 mod percent;
 mod read;
@@ -33,6 +34,8 @@ enum Style {
 struct Pattern {
     style: Style,
     items: Vec<Item>,
+    /// Whether the pattern is for parsing, and has only the plain numbers of a date and a time, with single separators.
+    is_numeric: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -133,17 +136,6 @@ impl Pattern {
             Style::DuckDb | Style::Athena => percent::items(style, text)?,
             Style::PostgreSql => template::items(text)?,
         };
-        Ok(Self { style, items })
-    }
-
-    /// Returns whether the pattern's output depends only on the date, and not on the time of day or the zone.
-    fn is_of_date(&self) -> bool {
-        use Number::{Hour, Hour12, Minute, OffsetMinutes, Second, SecondOfDay};
-        self.items.iter().all(|item| match item {
-            Item::Literal(_) | Item::Ordinal(_) => true,
-            Item::Number(number, _) => !matches!(number, Hour | Hour12 | Minute | Second | SecondOfDay | OffsetMinutes),
-            Item::Name { of, .. } => matches!(of, Name::Month | Name::Day),
-            Item::Fraction(_) | Item::Offset | Item::OffsetHours | Item::Zone(_) => false,
-        })
+        Ok(Self { style, items, is_numeric: false })
     }
 }

@@ -6,6 +6,9 @@ use datafusion::common::{Result, not_impl_err};
 
 use super::{Item, Length, Name, Number, Pattern, Style};
 
+/// The fields that a numeric pattern may have. It must have the first three.
+const PLAIN_NUMBERS: [Number; 6] = [Number::Year, Number::Month, Number::Day, Number::Hour, Number::Minute, Number::Second];
+
 /// The date and time fields that have been parsed so far.
 #[derive(Default)]
 struct Fields {
@@ -35,13 +38,42 @@ impl Pattern {
             Some(_) => {
                 not_impl_err!("reading centuries, quarters, Julian days, short ISO years, or weeks other than ISO's from text")
             }
-            None => Ok(self),
+            None => Ok(Self { is_numeric: is_numeric(&self.items), ..self }),
         }
+    }
+
+    /// Parses a text in which each number of a numeric pattern has its full width. Returns `None` for any other text.
+    fn read_full_numbers(&self, mut text: &[u8]) -> Option<NaiveDateTime> {
+        let pair = |tens: u8, ones: u8| {
+            (tens.is_ascii_digit() && ones.is_ascii_digit()).then(|| u32::from((tens - b'0') * 10 + (ones - b'0')))
+        };
+        let mut values = [0; PLAIN_NUMBERS.len()];
+        for item in &self.items {
+            text = match (item, text) {
+                (Item::Literal(letter), [found, rest @ ..]) if char::from(*found) == *letter => rest,
+                (Item::Number(Number::Year, _), [thousands, hundreds, tens, ones, rest @ ..]) => {
+                    values[0] = pair(*thousands, *hundreds)? * 100 + pair(*tens, *ones)?;
+                    rest
+                }
+                (Item::Number(number, _), [tens, ones, rest @ ..]) if *number != Number::Year => {
+                    values[PLAIN_NUMBERS.iter().position(|plain| plain == number)?] = pair(*tens, *ones)?;
+                    rest
+                }
+                _ => return None,
+            };
+        }
+        let [year, month, day, hour, minute, second] = values;
+        NaiveDate::from_ymd_opt(year as i32, month, day).filter(|_| text.is_empty())?.and_hms_opt(hour, minute, second)
     }
 
     /// Parses `text`, and converts the time to UTC if the text has a zone or an offset. Returns `None` if the text does not match
     /// the pattern, or is not a valid date and time.
     pub(super) fn read(&self, text: &str) -> Option<NaiveDateTime> {
+        if self.is_numeric
+            && let Some(time) = self.read_full_numbers(text.as_bytes())
+        {
+            return Some(time);
+        }
         let is_lenient = self.style == Style::PostgreSql;
         let mut fields = Fields::default();
         let mut rest = text.trim();
@@ -83,6 +115,14 @@ impl Pattern {
         }
         rest.is_empty().then(|| fields.time(self.style))?
     }
+}
+
+/// Returns whether a pattern has a whole date, and consists of `PLAIN_NUMBERS` with at most one ASCII character between any two.
+fn is_numeric(items: &[Item]) -> bool {
+    let has = |wanted: &Number| items.iter().any(|item| matches!(item, Item::Number(number, _) if number == wanted));
+    let is_plain = |item: &Item| matches!(item, Item::Number(number, _) if PLAIN_NUMBERS.contains(number));
+    let mut runs = items.split(|item| matches!(item, Item::Literal(letter) if letter.is_ascii()));
+    PLAIN_NUMBERS[..3].iter().all(has) && runs.all(|run| !run.is_empty() && run.iter().all(is_plain))
 }
 
 fn most_digits(number: Number) -> usize {
@@ -186,5 +226,37 @@ impl Fields {
         }
         let offset = TimeDelta::minutes(self.offset_minutes.into());
         local.checked_add_signed(if self.is_west { offset } else { -offset })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numeric_patterns_read_damaged_texts_as_other_patterns_do() {
+        for (style, source, valid) in [
+            (Style::DuckDb, "%Y-%m-%d %H:%M:%S", "2024-02-29 23:59:50"),
+            (Style::DuckDb, "%d%m%YT%H", "29022024T23"),
+            (Style::Athena, "%e.%c.%Y %k:%i", "29.02.2024 23:00"),
+            (Style::PostgreSql, "YYYY-MM-DD HH24", "2024-02-29 23"),
+        ] {
+            let general = Pattern::new(style, source).unwrap();
+            let numeric = Pattern::new(style, source).unwrap().for_reading().unwrap();
+            assert!(numeric.is_numeric, "{source}");
+            let day = numeric.read_full_numbers(valid.as_bytes()).unwrap().date();
+            assert_eq!(Some(day), NaiveDate::from_ymd_opt(2_024, 2, 29));
+            for at in 0..=valid.len() {
+                for other in ["", " ", "0", "3", "6", "-", "x", "é"] {
+                    for end in [at, valid.len().min(at + 1), valid.len()] {
+                        let text = [&valid[..at], other, &valid[end..]].concat();
+                        assert_eq!(numeric.read(&text), general.read(&text), "{text}");
+                    }
+                }
+            }
+        }
+        for source in ["%Y-%m", "%Y-%m-%d ", "%Y-%m  %d", "%Y-%m-%d %I", "%Y年%m月%d"] {
+            assert!(!Pattern::new(Style::DuckDb, source).unwrap().for_reading().unwrap().is_numeric, "{source}");
+        }
     }
 }

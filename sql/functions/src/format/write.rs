@@ -13,6 +13,10 @@ const LONGEST_NAME: usize = 9;
 /// The Julian day before January 1 of the year 1.
 const JULIAN_DAY_OF_ERA: i32 = 1_721_425;
 
+/// The two digits of each number below 100.
+const PAIRS: &str = "0001020304050607080910111213141516171819202122232425262728293031323334353637383940414243444546474849\
+                     5051525354555657585960616263646566676869707172737475767778798081828384858687888990919293949596979899";
+
 impl Pattern {
     pub(super) fn write(&self, moment: Moment<'_>, text: &mut String) -> Result<()> {
         let offset_minutes = moment.offset_seconds.abs() / 60;
@@ -22,10 +26,10 @@ impl Pattern {
                 Item::Literal(letter) => text.push(letter),
                 Item::Number(number, width) => {
                     last_number = value(number, moment);
-                    write!(text, "{last_number:0width$}")?;
+                    push_number(text, last_number, width)?;
                 }
                 Item::Fraction(digits) => {
-                    write!(text, "{:01$}", moment.local.nanosecond() / 10_u32.pow(9 - digits), digits as usize)?;
+                    push_number(text, (moment.local.nanosecond() / 10_u32.pow(9 - digits)) as i32, digits as usize)?;
                 }
                 Item::Ordinal(letters) => push(text, ordinal(last_number), letters),
                 Item::Name { of, letters, length } => {
@@ -51,6 +55,19 @@ impl Pattern {
         }
         Ok(())
     }
+}
+
+/// Appends a number with at least `width` digits. The usual widths avoid `core::fmt`, which takes several times as long.
+#[inline]
+fn push_number(text: &mut String, number: i32, width: usize) -> std::fmt::Result {
+    let mut pair = |pair: i32| text.push_str(&PAIRS[2 * pair as usize..][..2]);
+    match (number, width) {
+        (0..100, 2) => pair(number),
+        (0..10_000, 4) => [number / 100, number % 100].into_iter().for_each(pair),
+        (0..1_000_000, 6) => [number / 10_000, number / 100 % 100, number % 100].into_iter().for_each(pair),
+        _ => return write!(text, "{number:0width$}"),
+    }
+    Ok(())
 }
 
 fn push(text: &mut String, name: &str, letters: Letters) {

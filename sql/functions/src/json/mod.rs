@@ -1,12 +1,12 @@
 //! Functions for JSON in text columns, with `DuckDB`'s names, path syntax and results.
 //!
-//! The library `datafusion-functions-json` locates the text of a value without building a tree. Its own `->` returns an Arrow
-//! union, which clients cannot read, so the functions here take the located text and return plain types.
+//! `find` locates the text of a value without building a tree. The `->` of the library `datafusion-functions-json` returns an
+//! Arrow union, which clients cannot read, so the functions here return plain types.
 //!
 //! Functions whose names begin with `_` are internal. The planners of both SQL dialects generate calls to them.
 
 mod build;
-mod flat;
+mod find;
 mod jsonb;
 mod marks;
 pub(crate) mod path;
@@ -16,7 +16,7 @@ mod text;
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray as _, BooleanArray, Int64Array};
+use arrow::array::{ArrayRef, AsArray as _, BooleanArray, Int64Array, ListArray};
 use arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue, exec_err, internal_datafusion_err};
 use datafusion::logical_expr::{Expr, ScalarUDF};
@@ -24,11 +24,12 @@ use datafusion_functions_json::udfs::{self, json_get_json_udf, json_length_udf, 
 use flightcache_frontend::error::{Because as _, Cause};
 
 pub(crate) use self::build::ENCODE;
+use self::find::{Step, find};
 pub(crate) use self::jsonb::SORT_KEY;
 pub use self::marks::Mark;
 pub(crate) use self::syntax::mark_arguments;
 use self::text::{minify, plain, unquoted};
-use crate::arguments::{Arguments, Integers, Texts, cast};
+use crate::arguments::{Arguments, Texts, cast};
 use crate::forms::Form::{self, Of};
 use crate::forms::Gives::{self, BigInt, Boolean};
 use crate::forms::Takes::{Integer, Text};
@@ -47,7 +48,7 @@ const fn with_optional_path(gives: Gives) -> [Form; 3] {
 pub(crate) const EXTRACT: Function =
     Function::new(&["json_extract", "json_extract_path"], "json, path", "The value at a path, as JSON.", &with_path(Gives::Text))
         .type_by_constants(list_for_wildcard)
-        .kernel(|arguments| write_values(arguments, false, |value, text| minify(value, text).map(|()| true)));
+        .kernel(|arguments| write_values(arguments, |value, text| minify(value, text).map(|()| true)));
 
 /// The operator `->>`.
 pub(crate) const EXTRACT_STRING: Function = Function::new(
@@ -57,7 +58,7 @@ pub(crate) const EXTRACT_STRING: Function = Function::new(
     &with_path(Gives::Text),
 )
 .type_by_constants(list_for_wildcard)
-.kernel(|arguments| write_values(arguments, true, as_text));
+.kernel(|arguments| write_values(arguments, as_text));
 
 pub(crate) const TABLES: [&[Function]; 3] = [FUNCTIONS, build::FUNCTIONS, jsonb::FUNCTIONS];
 
@@ -68,9 +69,8 @@ const FUNCTIONS: &[Function] = &[
     rows::LIST,
     // In PostgreSQL, `->` and `->>` preserve a value's whitespace and the spelling of its numbers.
     Function::new(&["_json_at"], "json, path", "The operator ->.", &with_path(Gives::Text)).marked(Mark::Json).kernel(values),
-    Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text)).kernel(|arguments| {
-        write_values(arguments, true, |value, text| Ok(plain(value)?.map(|value| *text += &value).is_some()))
-    }),
+    Function::new(&["_json_text_at"], "json, path", "The operator ->>.", &with_path(Gives::Text))
+        .kernel(|arguments| write_values(arguments, |value, text| Ok(plain(value)?.map(|value| *text += &value).is_some()))),
     Function::new(&["_json_items"], "json", "The items of an array.", &[Of(&[Text], Gives::Texts)])
         .kernel(|arguments| arguments.invoke(&udfs::json_get_array_udf(), arguments.array(0).clone(), Vec::new())),
     Function::new(
@@ -79,11 +79,11 @@ const FUNCTIONS: &[Function] = &[
         "Like json_extract_string, with NULL for arrays and objects.",
         &with_path(Gives::Text),
     )
-    .kernel(|arguments| write_values(arguments, true, |value, text| Ok(!value.starts_with(['[', '{']) && as_text(value, text)?))),
+    .kernel(|arguments| write_values(arguments, |value, text| Ok(!value.starts_with(['[', '{']) && as_text(value, text)?))),
     Function::new(&["json_type"], "json[, path]", "The type of a value.", &with_optional_path(Gives::Text))
         .type_by_constants(list_for_wildcard)
         .kernel(|arguments| {
-            write_values(arguments, false, |value, text| {
+            write_values(arguments, |value, text| {
                 text.push_str(type_of(value));
                 Ok(true)
             })
@@ -140,22 +140,26 @@ fn object_keys(arguments: &Arguments) -> Result<ArrayRef> {
     arguments.invoke(&json_object_keys_udf(), arguments.array(0).clone(), steps)
 }
 
-/// Returns the JSON text at each row's path, or NULL where the path does not exist.
+/// Returns the JSON text at each row's path, or `None` where the path does not exist. `documents` is the first argument.
+fn locate<'a>(arguments: &Arguments, documents: &'a Texts) -> Result<Vec<Option<&'a str>>> {
+    let paths = if arguments.count() == 1 { 0 } else { arguments.array(1).len() };
+    let mut steps = Vec::new();
+    let mut values = Vec::with_capacity(arguments.rows);
+    // An invalid constant path is an error even for a batch without rows.
+    for row in 0..arguments.rows.max(paths) {
+        if row < paths {
+            steps = path::steps(&ScalarValue::try_from_array(arguments.array(1), row)?)?.iter().map(Step::new).collect();
+        }
+        values.extend((row < arguments.rows).then(|| find(documents.get(row)?, &steps)));
+    }
+    Ok(values)
+}
+
+/// Returns the result of [`locate`] as an array.
 fn values(arguments: &Arguments) -> Result<ArrayRef> {
-    let documents = arguments.array(0);
-    let find = |documents: ArrayRef, steps| arguments.invoke(&json_get_json_udf(), documents, steps);
-    if arguments.count() == 1 {
-        return find(documents.clone(), Vec::new());
-    }
-    let paths = arguments.array(1);
-    let steps = |row: usize| path::steps(&ScalarValue::try_from_array(paths, row)?);
-    if paths.len() == 1 {
-        return find(documents.clone(), steps(0)?);
-    }
-    arguments.write(|row, text| {
-        let found = Texts::new(&find(documents.slice(row.min(documents.len() - 1), 1), steps(row)?)?)?;
-        Ok(found.get(0).map(|value| text.push_str(value)).is_some())
-    })
+    let documents = arguments.texts(0)?;
+    let values = locate(arguments, &documents)?;
+    arguments.write(|row, text| Ok(values[row].map(|value| text.push_str(value)).is_some()))
 }
 
 /// Returns the JSON documents in the argument at index `at`. Fails if a document is invalid, or exceeds the JSON parser's limit
@@ -175,15 +179,14 @@ fn list_for_wildcard(constants: &[Option<&ScalarValue>]) -> Option<DataType> {
     path::with_wildcards(constants.get(1).copied()??).map(|_| DataType::new_list(DataType::Utf8, true))
 }
 
-/// Looks up each row's JSON path, and converts the value to text with `write`. Set `unquotes` if `write` removes the quotes from
-/// a string, so that the fast path can do that directly.
-fn write_values(arguments: &Arguments, unquotes: bool, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
+/// Looks up each row's JSON path, and converts the value to text with `write`.
+fn write_values(arguments: &Arguments, write: fn(&str, &mut String) -> Result<bool>) -> Result<ArrayRef> {
+    let documents = arguments.texts(0)?;
     if arguments.returns.is_nested()
         && let Some(steps) = path::with_wildcards(&ScalarValue::try_from_array(arguments.array(1), 0)?)
     {
-        let documents = Texts::new(&arguments.invoke(&json_get_json_udf(), arguments.array(0).clone(), Vec::new())?)?;
         return lists(arguments, arguments.rows, |row, push| {
-            let Some(document) = documents.get(row) else { return Ok(false) };
+            let Some(document) = documents.get(row).and_then(|document| find(document, &[])) else { return Ok(false) };
             for value in path::matches(document, &steps)? {
                 let mut text = String::new();
                 push(write(value, &mut text)?.then_some(&text))?;
@@ -191,28 +194,8 @@ fn write_values(arguments: &Arguments, unquotes: bool, write: fn(&str, &mut Stri
             Ok(true)
         });
     }
-    let is_one_path = arguments.count() == 2 && arguments.array(1).len() == 1 && arguments.rows > 1;
-    let steps = if is_one_path { path::steps(&ScalarValue::try_from_array(arguments.array(1), 0)?)? } else { Vec::new() };
-    let keys = steps.iter().map(|step| step.try_as_str()?).collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty());
-    let flat = keys.map(|keys| arguments.texts(0).map(|documents| (documents, keys))).transpose()?;
-    let mut of_library = None;
-    arguments.write(|row, text| {
-        // Use the fast path until it fails for a document. The full JSON parser then handles the rest of the batch.
-        if let (Some((documents, keys)), None) = (&flat, &of_library)
-            && let Some(value) = documents.get(row).map_or(Some(""), |document| flat::find(document, keys))
-        {
-            if unquotes && let Some(string) = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-                text.push_str(string);
-                return Ok(true);
-            }
-            return Ok(!value.is_empty() && write(value, text)?);
-        }
-        let values = match &mut of_library {
-            Some(values) => values,
-            none => none.insert(Texts::new(&values(arguments)?)?),
-        };
-        values.get(row).map_or(Ok(false), |value| write(value, text))
-    })
+    let values = locate(arguments, &documents)?;
+    arguments.write(|row, text| values[row].map_or(Ok(false), |value| write(value, text)))
 }
 
 fn as_text(value: &str, text: &mut String) -> Result<bool> {
@@ -240,34 +223,29 @@ fn type_of(value: &str) -> &'static str {
 fn exists(arguments: &Arguments) -> Result<ArrayRef> {
     let documents = arguments.texts(0)?;
     let paths = arguments.texts(1)?;
-    let values = Texts::new(&values(arguments)?)?;
-    arguments.map::<_, BooleanArray>(|row| Ok(documents.get(row).and(paths.get(row)).map(|_| values.get(row).is_some())))
+    let values = locate(arguments, &documents)?;
+    arguments.map::<_, BooleanArray>(|row| Ok(documents.get(row).and(paths.get(row)).map(|_| values[row].is_some())))
 }
 
 /// Implements `json_valid`. A text is valid if the first JSON value in it spans the whole text.
 fn is_valid(arguments: &Arguments) -> Result<ArrayRef> {
     let documents = arguments.texts(0)?;
-    let values = Texts::new(&values(arguments)?)?;
-    let is_all = |row, document: &str| values.get(row).is_some_and(|value| value.len() == document.trim_ascii().len());
+    let values = locate(arguments, &documents)?;
+    let is_all = |row: usize, document: &str| values[row].is_some_and(|value| value.len() == document.trim_ascii().len());
     arguments.map::<_, BooleanArray>(|row| Ok(documents.get(row).map(|document| is_all(row, document))))
 }
 
 fn array_length(arguments: &Arguments) -> Result<ArrayRef> {
-    let values = values(arguments)?;
-    let lengths = Integers::new(&arguments.invoke(&json_length_udf(), values.clone(), Vec::new())?)?;
-    let values = Texts::new(&values)?;
-    arguments.map::<_, Int64Array>(|row| {
-        Ok(values.get(row).and_then(|value| if value.starts_with('[') { lengths.get(row) } else { Some(0) }))
-    })
+    let documents = arguments.texts(0)?;
+    let values = locate(arguments, &documents)?;
+    arguments.map::<_, Int64Array>(|row| Ok(values[row].map(|value| find::length(value.as_bytes()).unwrap_or(0))))
 }
 
 fn keys(arguments: &Arguments) -> Result<ArrayRef> {
     let values = values(arguments)?;
     let keys =
         cast(&arguments.invoke(&json_object_keys_udf(), values.clone(), Vec::new())?, &DataType::new_list(DataType::Utf8, true))?;
-    let values = Texts::new(&values)?;
-    lists(arguments, arguments.rows, |row, push| {
-        keys.as_list::<i32>().value(row).as_string::<i32>().iter().try_for_each(push)?;
-        Ok(values.get(row).is_some())
-    })
+    // A value that is not an object has an empty list of keys.
+    let (field, offsets, keys, _) = keys.as_list::<i32>().clone().into_parts();
+    Ok(Arc::new(ListArray::try_new(field, offsets, keys, values.logical_nulls())?))
 }

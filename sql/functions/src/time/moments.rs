@@ -59,6 +59,7 @@ impl Moments {
         self.ticks.get(row).map(|ticks| i128::from(ticks) * i128::from(self.tick_ns))
     }
 
+    #[inline]
     pub(crate) fn get(&self, row: usize) -> Result<Option<Moment<'_>>> {
         let Some(ticks) = self.ticks.get(row) else { return Ok(None) };
         self.moment(ticks)
@@ -66,17 +67,20 @@ impl Moments {
             .ok_or_else(|| exec_datafusion_err!("a date lies beyond the calendar: it is stored as {ticks}"))
     }
 
+    #[inline]
     fn moment(&self, ticks: i64) -> Option<Moment<'_>> {
-        let utc = if self.tick_ns >= SECOND_NS {
-            DateTime::from_timestamp(ticks.checked_mul(self.tick_ns / SECOND_NS)?, 0)
-        } else {
-            let per_second = SECOND_NS / self.tick_ns;
-            DateTime::from_timestamp(ticks.div_euclid(per_second), (ticks.rem_euclid(per_second) * self.tick_ns) as u32)
+        // A division by a constant takes far less time than one by a variable.
+        let split = |per_second: i64| (ticks.div_euclid(per_second), ticks.rem_euclid(per_second) * self.tick_ns);
+        let (seconds, nanoseconds) = match self.tick_ns {
+            1 => split(SECOND_NS),
+            1_000 => split(1_000_000),
+            1_000_000 => split(1_000),
+            _ => (ticks.checked_mul(self.tick_ns / SECOND_NS)?, 0),
         };
-        let utc = utc?.naive_utc();
+        let utc = DateTime::from_timestamp(seconds, nanoseconds as u32)?.naive_utc();
         let offset_seconds =
             self.zone.as_ref().map_or(0, |(_, zone)| zone.offset_from_utc_datetime(&utc).fix().local_minus_utc());
-        let local = utc.checked_add_signed(TimeDelta::seconds(offset_seconds.into()))?;
+        let local = if offset_seconds == 0 { utc } else { utc.checked_add_signed(TimeDelta::seconds(offset_seconds.into()))? };
         Some(Moment { local, offset_seconds, zone: self.zone.as_ref().map(|(name, _)| &**name) })
     }
 }

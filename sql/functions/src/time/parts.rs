@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, Date32Array};
 use arrow::datatypes::{DataType, Date32Type, Int64Type, IntervalMonthDayNanoType, TimeUnit};
-use chrono::Datelike as _;
+use chrono::{Datelike as _, NaiveDate};
 use datafusion::common::{Result, exec_datafusion_err, internal_err};
 use datafusion::functions::expr_fn::{date_part, round};
 use datafusion::logical_expr::expr::Case;
@@ -21,6 +21,9 @@ use crate::forms::Gives::{BigInt, Date, Double, Text, Timestamp};
 use crate::forms::INTERVAL;
 use crate::forms::Takes::{Integer, Interval, Moment, Time};
 use crate::function::{Call, Function, becomes};
+
+/// Day number of 1970-01-01, where 0001-01-01 is day 1.
+const EPOCH_DAY_OF_ERA: i32 = 719_163;
 
 const OF_DATE: &[Form] = &[Of(&[Moment], BigInt)];
 const OF_DATE_OR_INTERVAL: &[Form] = &[Of(&[Moment], BigInt), Of(&[Interval], BigInt)];
@@ -173,6 +176,13 @@ pub(super) fn scaled(count: Expr, factor: i64) -> Expr {
 }
 
 fn last_day(arguments: &Arguments) -> Result<ArrayRef> {
+    let end_of_month = |days: i32| {
+        let date = days.checked_add(EPOCH_DAY_OF_ERA).and_then(NaiveDate::from_num_days_from_ce_opt).ok_or(())?;
+        Ok::<_, ()>(days + i32::from(date.num_days_in_month()) - date.day() as i32)
+    };
+    if let Some(Ok(ends)) = arguments.array(0).as_primitive_opt::<Date32Type>().map(|days| days.try_unary(end_of_month)) {
+        return Ok(Arc::new(ends as Date32Array));
+    }
     let dates = Moments::new(arguments.array(0))?;
     arguments.map::<_, Date32Array>(|row| {
         let Some(date) = dates.get(row)?.map(|moment| moment.local.date()) else { return Ok(None) };

@@ -4,9 +4,12 @@
 //! one, or 0 for NULL. If all keys are known beforehand, a bitmap can close the gaps between their slots: the slots 1, 3 and 6
 //! give the bits `0101001`, and are replaced by their *ranks* 0, 1 and 2.
 
+use std::hint::select_unpredictable;
+
 use arrow::array::{Array as _, ArrayRef};
 use arrow::datatypes::DataType;
 use datafusion::common::Result;
+use flightcache_piece::vectorized;
 
 use crate::arrays::{bounds, fill_nulls, has_distinct_words, map_words, words};
 use crate::{MAX_ROWS, NONE};
@@ -41,6 +44,11 @@ impl KeyRanges {
         size_of_val(&self.ranks[..])
     }
 
+    /// Returns the number of bytes that [`KeyRanges::ranked`] would allocate.
+    pub fn ranked_bytes(&self) -> usize {
+        self.width().div_ceil(64) * size_of::<(u64, u32)>()
+    }
+
     /// Widens the range of a single integer key just enough to cover `values`.
     pub fn cover(&mut self, values: &ArrayRef) -> Result<()> {
         let both = bounds(&words(values)?, values.nulls()).into_iter().chain(self.ranges[0]);
@@ -48,17 +56,25 @@ impl KeyRanges {
         Ok(())
     }
 
-    /// Replaces the slots of a single key by their ranks. The range must cover `arrays`, and no other value may occur later.
-    pub(super) fn ranked(self, arrays: &[ArrayRef]) -> Result<Self> {
+    /// Replaces the slots of a single key by their ranks. The range must cover `arrays`, and only [`KeyRanges::find`] may
+    /// get other values later.
+    pub fn ranked(self, arrays: &[ArrayRef]) -> Result<Self> {
         let mut ranks = vec![(0_u64, 0_u32); self.width().div_ceil(64)];
         for values in arrays {
             for slot in self.covered_slots(values)? {
                 ranks[slot as usize / 64].0 |= 1 << (slot % 64);
             }
         }
-        for at in 1..ranks.len() {
-            ranks[at].1 = ranks[at - 1].1 + ranks[at - 1].0.count_ones();
-        }
+        vectorized(
+            #[inline(always)]
+            || {
+                let mut used = 0;
+                for (bits, earlier) in &mut ranks {
+                    *earlier = used;
+                    used += bits.count_ones();
+                }
+            },
+        );
         Ok(Self { ranks, ..self })
     }
 
@@ -97,17 +113,40 @@ impl KeyRanges {
         let mut slots = map_words(values, move |word| word.wrapping_sub(before_least) as u32)?;
         fill_nulls(&mut slots, values.nulls(), 0);
         if !self.ranks.is_empty() {
-            for slot in &mut slots {
-                let (bits, earlier) = self.ranks[*slot as usize / 64];
-                *slot = earlier + (bits & ((1 << (*slot % 64)) - 1)).count_ones();
-            }
+            self.rank(&mut slots);
         }
         Ok(slots)
     }
 
-    /// Returns the entry of `table` at the slot of each value of a single key, or [`NONE`] for a value outside the range.
+    /// Replaces each slot by its rank, or by [`NONE`] if the slot is not in use.
+    fn rank(&self, slots: &mut [u32]) {
+        let ranks = &self.ranks[..];
+        // Processors with vector instructions also count bits with one instruction.
+        vectorized(
+            #[inline(always)]
+            move || {
+                for slot in slots {
+                    let (bits, earlier) = ranks.get(*slot as usize / 64).copied().unwrap_or_default();
+                    let rank = earlier + (bits & ((1 << (*slot % 64)) - 1)).count_ones();
+                    *slot = select_unpredictable(bits >> (*slot % 64) & 1 == 1, rank, NONE);
+                }
+            },
+        );
+    }
+
+    /// Returns the entry of `table` at the slot of each value of a single key, or [`NONE`] for a value without a slot. The table
+    /// must not be empty.
     pub fn find(&self, values: &ArrayRef, table: &[u32]) -> Result<Vec<u32>> {
         let least = self.ranges[0].map_or(0, |(least, _)| least);
+        if !self.ranks.is_empty() {
+            let mut found = map_words(values, move |word| word.wrapping_sub(least).min(MAX_ROWS as u64) as u32 + 1)?;
+            fill_nulls(&mut found, values.nulls(), 0);
+            self.rank(&mut found);
+            for rank in &mut found {
+                *rank = select_unpredictable(*rank == NONE, NONE, table[(*rank as usize).min(table.len() - 1)]);
+            }
+            return Ok(found);
+        }
         let of_values = &table[1..];
         let mut found = map_words(values, move |word| of_values.get(word.wrapping_sub(least) as usize).copied().unwrap_or(NONE))?;
         fill_nulls(&mut found, values.nulls(), table[0]);

@@ -24,8 +24,6 @@ const MAX_ROWS_PER_KEY: usize = 4;
 const SMALL: usize = 1 << 16;
 /// Size of one group's key and group number, in bytes.
 const GROUP_BYTES: usize = 12;
-/// Number of possible keys for which the bitmap takes one byte.
-const WIDTH_PER_BYTE: usize = 4;
 
 /// Buffers `states` to find out whether their keys, which have the given `types`, are dense.
 ///
@@ -44,7 +42,7 @@ pub(super) async fn ranked(mut states: Batches, types: &[DataType], budget: &Bud
         }
     }
     let width = range.width();
-    let is_dense = width <= SMALL.max(MAX_WIDTH_PER_ROW * kept.rows) && budget.grow_to_finish(width / WIDTH_PER_BYTE);
+    let is_dense = width <= SMALL.max(MAX_WIDTH_PER_ROW * kept.rows) && budget.grow_to_finish(range.ranked_bytes());
     let keys: Vec<_> = kept.batches.iter().map(|batch| Arc::clone(batch.column(0))).collect();
     let keys = is_dense.then(|| GroupKeys::of_known(types, range, &keys)).transpose()?;
     Ok((cancellable(kept.followed_by(stream::empty().boxed())), keys))

@@ -4,6 +4,8 @@
 //! groups averaged fewer than two rows each, the aggregate stops grouping, and converts each further row to a state. With
 //! grouping sets, the aggregate groups by all keys, and emits each state once per set.
 //!
+//! A partial aggregate may also read states in place of rows, so that fewer of them cross a network ([`merging_states`]).
+//!
 //! A final aggregate that runs out of memory hands its states over to `DataFusion`'s operator, which is possible because the
 //! states have the schema of the input. A final aggregate with a dense integer key needs no hash table (`dense.rs`).
 
@@ -45,6 +47,7 @@ const REVISIT_SAMPLE_ROWS: usize = 2 << 10;
 #[derive(Debug)]
 pub(crate) struct Aggregate {
     pub(crate) is_partial: bool,
+    reads_rows: bool,
     keys: Vec<Expr>,
     key_types: Vec<DataType>,
     functions: Vec<Arc<AggregateFunctionExpr>>,
@@ -60,23 +63,24 @@ impl Aggregate {
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
         let plan = plan.downcast_ref::<AggregateExec>()?;
         let is_partial = match plan.mode() {
-            AggregateMode::Partial => true,
+            AggregateMode::Partial | AggregateMode::PartialReduce => true,
             AggregateMode::Final | AggregateMode::FinalPartitioned => false,
             _ => return None,
         };
+        let reads_rows = *plan.mode() == AggregateMode::Partial;
         let input = plan.input().schema();
         let grouping = plan.group_expr();
         let faster = |expr: &Expr| with_shortcuts(expr, &input);
         let keys: Vec<Expr> = grouping.expr().iter().map(|(key, _)| faster(key)).collect();
         let key_types = keys.iter().map(|key| key.data_type(&input).ok()).collect::<Option<Vec<_>>>()?;
         let qualifies = KeyTable::supports(&key_types)
-            && (is_partial || grouping.is_single())
+            && (reads_rows || grouping.is_single())
             && *plan.input_order_mode() == InputOrderMode::Linear
             && plan.properties().output_ordering().is_none()
             && plan.limit_options().is_none()
             && plan.aggr_expr().iter().all(|function| function.order_bys().is_empty() || own_accumulator(function).is_some());
         let inputs = aggregate_expressions(plan.aggr_expr(), plan.mode(), keys.len()).ok().filter(|_| qualifies)?;
-        let inputs = inputs.iter().zip(plan.filter_expr()).filter(|_| is_partial);
+        let inputs = inputs.iter().zip(plan.filter_expr()).filter(|_| reads_rows);
         let inputs =
             inputs.map(|(arguments, filter)| (arguments.iter().map(faster).collect(), filter.as_ref().map(faster))).collect();
         let mut states = if is_partial { plan.schema() } else { Arc::clone(&input) };
@@ -88,7 +92,7 @@ impl Aggregate {
             let columns = (0..keys.len()).map(|at| (Arc::new(Column::new("", at)) as Expr, String::new())).collect();
             PhysicalGroupBy::new(columns, grouping.null_expr().to_vec(), grouping.groups().to_vec(), true)
         });
-        Some(Self { is_partial, keys, key_types, functions: plan.aggr_expr().to_vec(), inputs, states, sets })
+        Some(Self { is_partial, reads_rows, keys, key_types, functions: plan.aggr_expr().to_vec(), inputs, states, sets })
     }
 
     fn inputs(&self, function: usize, batch: &RecordBatch) -> Result<Inputs> {
@@ -98,6 +102,9 @@ impl Aggregate {
 
     /// Converts each row of `batch` to a partial aggregation result of its own, without combining rows that have equal keys.
     fn ungrouped(&self, accumulators: &[Box<dyn GroupsAccumulator>], batch: &RecordBatch) -> Result<RecordBatch> {
+        if !self.reads_rows {
+            return batch_of(&self.states, batch.columns().to_vec(), batch.num_rows());
+        }
         let mut columns = evaluate(&self.keys, batch)?;
         for (at, accumulator) in accumulators.iter().enumerate() {
             let (arguments, filter) = self.inputs(at, batch)?;
@@ -129,8 +136,6 @@ impl Aggregate {
         let mut input = input.try_filter(|batch| std::future::ready(batch.num_rows() > 0)).fuse();
         let batches = async_stream::try_stream! {
             let schema = task.original.schema();
-            // Read the group limit from the session, because it is higher for a task that sends its partial results over the
-            // network.
             let max_groups = task.context.session_config().options().execution.skip_partial_aggregation_probe_rows_threshold;
             let budget = task.budget();
             let mut has_rows = false;
@@ -141,7 +146,7 @@ impl Aggregate {
                 while let Some(batch) = input.try_next().await? {
                     has_rows = true;
                     rows += batch.num_rows();
-                    let ids = task.timed(|| groups.update(&evaluate(&self.keys, &batch)?, |at| self.inputs(at, &batch)))?;
+                    let ids = task.timed(|| self.add(&mut groups, &batch))?;
                     if is_full(&groups.keys, &ids, max_groups) || !budget.resize(groups.bytes()) {
                         break;
                     }
@@ -201,9 +206,28 @@ impl Aggregate {
         self.emit(groups, true, task)
     }
 
+    /// Adds a batch to a partial aggregate. Returns the group of each row, or nothing for a batch of states.
+    fn add(&self, groups: &mut Groups, batch: &RecordBatch) -> Result<Vec<usize>> {
+        if self.reads_rows {
+            groups.update(&evaluate(&self.keys, batch)?, |at| self.inputs(at, batch))
+        } else {
+            self.merge(groups, batch).map(|()| Vec::new())
+        }
+    }
+
     fn merge(&self, groups: &mut Groups, states: &RecordBatch) -> Result<()> {
         groups.merge(&[&evaluate(&self.keys, states)?, &states.columns()[self.keys.len()..]].concat())
     }
+}
+
+/// Returns an operator that merges the `states` of equal groups before they reach the final aggregate `last`. Returns `None` if
+/// this crate has no algorithm for it.
+pub fn merging_states(last: &AggregateExec, states: &Plan) -> Option<Plan> {
+    let (keys, functions, filters) = (last.group_expr().clone(), last.aggr_expr().to_vec(), last.filter_expr().to_vec());
+    let merging =
+        AggregateExec::try_new(AggregateMode::PartialReduce, keys, functions, filters, Arc::clone(states), last.input_schema());
+    let merging: Plan = Arc::new(merging.ok()?);
+    (merging.schema().fields().contains(states.schema().fields()) && Aggregate::of(&merging).is_some()).then_some(merging)
 }
 
 /// Returns whether a partial aggregate should emit its groups now. `ids` has the groups of the last batch.

@@ -11,7 +11,8 @@
 //!
 //! The strings are then hashed once for each build row and copied once for each group, instead of for each joined row. Equal
 //! values have equal codes, so duplicate build keys need no care. The operators in between see an ordinary integer column, and
-//! can repartition and spill it. The dictionary is in the memory of one process, so a plan that runs in stages is not rewritten.
+//! can repartition and spill it. Each task has its own dictionary, so a task that ends with a partial aggregate decodes the keys
+//! of its states before they cross the network.
 //!
 //! `route.rs` carries a code up to the aggregate, and `exec.rs` has the dictionary and both operators.
 //! `values.rs` assigns the codes.
@@ -46,8 +47,20 @@ use self::route::{build_side_of, columns_in, with_code};
 use crate::{CompactBatchesExec, Expr, Plan, TopRowsExec};
 
 /// Makes aggregates group by integer dictionary codes in place of the strings of a join's build side.
-pub(crate) fn group_by_codes(plan: Plan) -> Result<Plan> {
-    rewritten(plan, true)
+pub fn group_by_codes(plan: Plan) -> Result<Plan> {
+    let plan = rewritten(plan, true)?;
+    let coded = plan.downcast_ref::<AggregateExec>().and_then(|aggregate| match aggregate.mode() {
+        AggregateMode::Partial => over_coded_rows(aggregate),
+        AggregateMode::PartialReduce => {
+            let coded = CodedRows::of_states(aggregate, aggregate.input())?;
+            Some((regrouped(aggregate, coded.keys, coded.rows)?, coded.dictionaries))
+        }
+        _ => None,
+    });
+    Ok(match coded {
+        Some((states, dictionaries)) => CodesExec::decode(states, dictionaries, &plan),
+        None => plan,
+    })
 }
 
 /// Returns whether a plan holds a dictionary of codes, which cannot spill.
@@ -94,17 +107,7 @@ fn by_codes(plan: &Plan) -> Option<Plan> {
     matches!(last.mode(), AggregateMode::Final | AggregateMode::FinalPartitioned).then_some(())?;
     let exchange = Some(last.input()).filter(|input| is_exchange(input) && input.fetch().is_none());
     let states = exchange.map_or(last.input(), |exchange| exchange.children()[0]);
-    let state_columns = last.group_expr().expr().len()..states.schema().fields().len();
-    let (states, dictionaries) = if let Some(partial) = as_partial(states) {
-        over_coded_rows(partial)?
-    } else {
-        // The partial aggregate was pushed below the join, so the join's output feeds the final aggregate directly.
-        // Dictionary-encode the group keys in that output.
-        let coded = CodedRows::new(states, last.group_expr(), state_columns.clone().collect())?;
-        let columns = coded.keys.into_iter().chain(state_columns.clone().map(|at| column(states, at)));
-        (Arc::new(ProjectionExec::try_new(columns, coded.rows).ok()?) as Plan, coded.dictionaries)
-    };
-    let keys: Vec<_> = (0..states.schema().fields().len() - state_columns.len()).map(|at| column(&states, at)).collect();
+    let CodedRows { rows: states, keys, dictionaries } = CodedRows::of_states(last, states)?;
     let states: Plan = match exchange.map(|exchange| exchange.output_partitioning().partition_count()) {
         None => states,
         Some(1) => Arc::new(CoalescePartitionsExec::new(states)),
@@ -126,7 +129,7 @@ fn over_coded_rows(aggregate: &AggregateExec) -> Option<(Plan, Vec<Arc<Dictionar
 
 /// Returns a copy of `aggregate` that groups `input` by `keys`. Returns `None` if the aggregate has grouping sets or a limit,
 /// or depends on the row order.
-fn regrouped(aggregate: &AggregateExec, keys: Vec<(Expr, String)>, input: Plan) -> Option<Plan> {
+pub(crate) fn regrouped(aggregate: &AggregateExec, keys: Vec<(Expr, String)>, input: Plan) -> Option<Plan> {
     let is_plain = !aggregate.group_expr().has_grouping_set()
         && *aggregate.input_order_mode() == InputOrderMode::Linear
         && aggregate.limit_options().is_none()
@@ -146,6 +149,21 @@ struct CodedRows {
 }
 
 impl CodedRows {
+    /// Dictionary-encodes the group keys of the `states` that the aggregate `merging` reads.
+    fn of_states(merging: &AggregateExec, states: &Plan) -> Option<Self> {
+        let state_columns = merging.group_expr().expr().len()..states.schema().fields().len();
+        let (rows, dictionaries) = if let Some(partial) = as_partial(states) {
+            over_coded_rows(partial)?
+        } else {
+            // The partial aggregate was pushed below the join, so the states are the join's output.
+            let coded = Self::new(states, merging.group_expr(), state_columns.clone().collect())?;
+            let columns = coded.keys.into_iter().chain(state_columns.clone().map(|at| column(states, at)));
+            (Arc::new(ProjectionExec::try_new(columns, coded.rows).ok()?) as Plan, coded.dictionaries)
+        };
+        let keys = (0..rows.schema().fields().len() - state_columns.len()).map(|at| column(&rows, at)).collect();
+        Some(Self { rows, keys, dictionaries })
+    }
+
     /// Dictionary-encodes the group keys that come from a join's build side, for each build side that supplies a string key.
     /// `read` lists the other columns that the aggregate reads.
     fn new(rows: &Plan, grouping: &PhysicalGroupBy, mut read: Vec<usize>) -> Option<Self> {

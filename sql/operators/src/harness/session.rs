@@ -19,7 +19,7 @@ use flightcache_datafusion::checked;
 
 use super::table::typed;
 use super::{Rows, StdRng, Table, pick, rounded};
-use crate::{InsertCompactBatches, KeepTopRows, Plan, for_one_node, substitute};
+use crate::{InsertCompactBatches, KeepTopRows, Plan, group_by_codes, keep_top_groups, sort_once, substitute};
 
 pub(crate) struct Session {
     config: SessionConfig,
@@ -79,7 +79,7 @@ impl Session {
         }
         tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
             let plan = context.sql(sql).await?.create_physical_plan().await?;
-            let plan = substitute(for_one_node(plan)?, &|_| false)?;
+            let plan = substitute(sort_once(keep_top_groups(group_by_codes(plan)?)?)?)?;
             let rows = concat_batches(&plan.schema(), &collect(Arc::clone(&plan), context.task_ctx()).await?)?;
             // The output of a test is shown only if the test fails.
             println!("{sql}\n{}", DisplayableExecutionPlan::with_metrics(&*plan).indent(false));

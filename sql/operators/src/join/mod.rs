@@ -1,35 +1,47 @@
 //! Hash joins: inner, outer, semi and anti. The left input is the build side (`table.rs`), and each batch of the right one probes
 //! it (`probe.rs`).
 //!
-//! Partitions that share a table also share the future that builds it. Every waiting partition polls the future, so dropping one
-//! partition does not block the others, and a build error reaches all partitions. The table is freed when the plan is dropped.
+//! A table that several partitions share is built by a task of its own, which starts when the first partition is polled. So the
+//! batches of the build side wake no waiting partition, and dropping one partition does not block the others. An error or a panic
+//! of the task reaches all partitions. Dropping the plan aborts the task and frees the table.
+//!
+//! Once a large build side has ended, its keys can filter the scans of the probe side. Each partition then fetches its first
+//! batch while the table is built.
 
 mod probe;
 mod table;
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::{DataFusionError, JoinType, NullEquality, Result};
+use datafusion::common::{DataFusionError, JoinSide, JoinType, NullEquality, Result};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::physical_plan::ExecutionPlanProperties as _;
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_join_schema};
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use flightcache_grouping::keys::KeyTable;
-use futures::future::{BoxFuture, Shared};
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, Shared, try_join};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 
 use self::probe::{Pairs, Probe, gather};
-use self::table::JoinTable;
+use self::table::{BuildSide, JoinTable};
 use crate::compact_batches::coalesced;
 use crate::shortcuts::with_shortcuts;
 use crate::substitute::Algorithm;
-use crate::task::Task;
+use crate::task::{Task, spawned_if};
 use crate::{Batches, Expr, Plan};
 
-type Building = Shared<BoxFuture<'static, Result<Arc<JoinTable>, Arc<DataFusionError>>>>;
+/// A table that is being built.
+#[derive(Clone)]
+struct Building {
+    table: Shared<BoxFuture<'static, Result<Arc<JoinTable>, Arc<DataFusionError>>>>,
+    /// Succeeds when a large, shared build side has ended. In any other case its sender is dropped.
+    may_prefetch: Shared<oneshot::Receiver<()>>,
+}
 
 #[derive(Clone, Debug)]
 struct Join {
@@ -47,6 +59,18 @@ impl Join {
     /// Returns whether the output depends on which build rows have a match.
     fn tracks_build_rows(&self) -> bool {
         matches!(self.kind, JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti | JoinType::Full)
+    }
+
+    /// Returns whether a build row is emitted by the partition that first matches it. Otherwise, the last partition emits all
+    /// build rows, and the operators above the join process them on one thread.
+    fn emits_first_matches(&self, table: &JoinTable) -> bool {
+        self.kind == JoinType::LeftSemi && table.is_parallel
+    }
+
+    /// Returns whether the output or the filter has the build side's column `index`.
+    fn reads_build_column(&self, index: usize) -> bool {
+        let mut columns = self.columns.iter().chain(self.filter.iter().flat_map(JoinFilter::column_indices));
+        columns.any(|column| column.side == JoinSide::Left && column.index == index)
     }
 }
 
@@ -112,14 +136,22 @@ impl HashJoin {
     /// partitions that will use the table.
     fn build(&self, task: &Task, partition: usize, partitions: usize) -> Building {
         let left = task.original.children()[0];
-        let schema = left.schema();
         let input = left.execute(partition, Arc::clone(&task.context));
         let reservation = MemoryConsumer::new(format!("HashJoinInput[{partition}]")).register(task.context.memory_pool());
         let join = Arc::clone(&self.join);
         let compute_time = task.compute_time.clone();
-        let build =
-            async move { JoinTable::build(&join, (schema, input?.boxed()), partitions, reservation, &compute_time).await };
-        build.map(|table| table.map(Arc::new).map_err(Arc::new)).boxed().shared()
+        let (allow_prefetch, may_prefetch) = oneshot::channel();
+        let build = spawned_if(partitions > 1, async move {
+            let side = BuildSide::read(&join, input?.boxed(), partitions, reservation, compute_time).await?;
+            if side.is_parallel() {
+                _ = allow_prefetch.send(());
+            }
+            side.into_table(join).await
+        });
+        Building {
+            table: build.map(|table| table.map(Arc::new).map_err(Arc::new)).boxed().shared(),
+            may_prefetch: may_prefetch.shared(),
+        }
     }
 }
 
@@ -143,15 +175,19 @@ impl Algorithm for HashJoin {
             Some(shared) => shared.get_or_init(|| self.build(&task, 0, right.output_partitioning().partition_count())).clone(),
             None => self.build(&task, task.partition, 1),
         };
-        let mut input = right.execute(task.partition, Arc::clone(&task.context))?;
+        let mut input = right.execute(task.partition, Arc::clone(&task.context))?.peekable();
         let join = Arc::clone(&self.join);
         let batch_rows = task.batch_rows();
         let batches = async_stream::try_stream! {
-            let table = building.await.map_err(DataFusionError::Shared)?;
-            if table.is_direct() {
-                task.count("direct_table");
-            }
-            let needs_probe = table.rows.num_rows() > 0 || matches!(join.kind, JoinType::Right | JoinType::RightAnti | JoinType::Full);
+            let prefetch = async {
+                if building.may_prefetch.await.is_ok() {
+                    Pin::new(&mut input).peek().await;
+                }
+                Ok(())
+            };
+            let (table, ()) = try_join(building.table, prefetch).await.map_err(DataFusionError::Shared)?;
+            table.counters().for_each(|name| task.count(name));
+            let needs_probe = table.rows > 0 || matches!(join.kind, JoinType::Right | JoinType::RightAnti | JoinType::Full);
             while let Some(batch) = if needs_probe { input.try_next().await? } else { None } {
                 let mut probe = task.timed(|| Probe::new(&join, &table, batch))?;
                 while !probe.has_ended() {
@@ -160,7 +196,7 @@ impl Algorithm for HashJoin {
                 }
             }
             drop(input);
-            if join.tracks_build_rows() && table.is_last_to_end() {
+            if join.tracks_build_rows() && !join.emits_first_matches(&table) && table.is_last_to_end() {
                 let wants_match = join.kind == JoinType::LeftSemi;
                 for (first, matched) in (0..).step_by(batch_rows).zip(table.matched.chunks(batch_rows)) {
                     let rows = (first..).zip(matched).filter(|(_, matched)| matched.load(Ordering::Relaxed) == wants_match);

@@ -53,13 +53,18 @@ impl<'a> Probe<'a> {
 
     /// Advances the probe by about `max_pairs` pairs of rows with equal keys, and returns the resulting output.
     pub(super) fn step(&mut self, max_pairs: usize) -> Result<RecordBatch> {
-        if self.table.next_rows.is_empty() && self.join.filter.is_none() {
+        let emits_first_matches = self.join.emits_first_matches(self.table);
+        if self.table.next_rows.is_empty() && self.join.filter.is_none() && !emits_first_matches {
             return self.with_unique_keys();
         }
         let first_row = self.row;
         let mut pairs = self.pairs(max_pairs);
         if let Some(filter) = self.join.filter.as_ref().filter(|_| !pairs.build.is_empty()) {
             pairs = self.filtered(&pairs, filter)?;
+        }
+        if emits_first_matches {
+            let output = Pairs { build: self.table.newly_matched(pairs.build), probe: Vec::new() };
+            return gather(&self.join.schema, &self.join.columns, self.table, None, output);
         }
         self.table.mark_matched(&pairs.build);
         let output = match self.join.kind {
@@ -179,12 +184,12 @@ pub(super) fn gather(
     let has_each_once = batch.is_some_and(|batch| {
         batch.num_rows() == rows && pairs.probe.iter().zip(0..rows as u32).fold(0, |bits, (row, at)| bits | (row ^ at)) == 0
     });
-    let has_build_rows = table.rows.num_rows() > 0;
+    let has_build_rows = table.rows > 0;
     let build = LazyCell::new(|| indices(pairs.build));
     let probe = UInt32Array::from(pairs.probe);
     let column = |(column, field): (&ColumnIndex, &FieldRef)| -> Result<ArrayRef> {
         Ok(match (column.side, batch) {
-            (JoinSide::Left, _) if has_build_rows => take(table.rows.column(column.index), &build)?,
+            (JoinSide::Left, _) if has_build_rows => take(&table.columns[column.index], &build)?,
             (JoinSide::Right, Some(batch)) if has_each_once => batch.column(column.index).clone(),
             (JoinSide::Right, Some(batch)) => take(batch.column(column.index), &probe)?,
             _ => new_null_array(field.data_type(), rows),

@@ -1,11 +1,23 @@
 //! Hash joins have the rows of nested loops.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use datafusion::common::DataFusionError;
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use datafusion::common::{DataFusionError, JoinType};
+use datafusion::datasource::memory::MemorySourceConfig;
+use datafusion::execution::TaskContext;
+use datafusion::physical_expr::expressions::col;
+use datafusion::physical_plan::joins::{HashJoinExecBuilder, PartitionMode};
+use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use futures::{FutureExt as _, TryStreamExt as _};
 use rand::Rng as _;
 
+use super::HashJoin;
+use crate::Batches;
 use crate::harness::{KEYS, Rows, Run, Session, Table, for_cases, groups, sample, seeded};
+use crate::substitute::Algorithm as _;
+use crate::task::Task;
 
 /// Checks a join whose build side is `t`. `matches` evaluates `condition` for a row of `t` and a row of `u`.
 fn check(session: &Session, [t, u]: [&Table; 2], kind: &str, condition: &str, matches: &dyn Fn(usize, usize) -> bool) -> Run {
@@ -86,4 +98,67 @@ fn only_the_build_side_must_fit_the_memory() {
     // This kind of error has the server plan the statement again.
     let error = session.try_run(&[&large, &small], "SELECT t.long FROM t JOIN u ON t.id = u.id").err().unwrap();
     assert!(matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)), "{error}");
+}
+
+#[test]
+fn a_large_shared_table_ranks_keys_with_gaps() {
+    let rng = &mut seeded(0);
+    // The build side has duplicates and NULLs. The probe side also has keys in the gaps, and just beyond both ends.
+    let t = Table::uniform(rng, 17_000, 9).with("narrow", |row| (row % 1_000 != 7).then_some(row % 12_000 * 64 - 640));
+    let keys =
+        [None, Some(-641), Some(-640), Some(-640), Some(1), Some(64), Some(767_296), Some(767_297), Some(1 << 30), Some(-9_999)];
+    let u = Table::uniform(rng, keys.len(), 9).with("narrow", |row| keys[row as usize]);
+    let session = Session::new(3, 4_096).set("optimizer.hash_join_single_partition_threshold", 1 << 30);
+    for (kind, nulls_match) in
+        [("INNER", true), ("FULL", false), ("LEFT SEMI", true), ("LEFT SEMI", false), ("RIGHT ANTI", false)]
+    {
+        let condition = format!("t.narrow {} u.narrow", if nulls_match { "IS NOT DISTINCT FROM" } else { "=" });
+        let built = &t["narrow"];
+        let run = check(&session, [&t, &u], kind, &condition, &|a, b| built[a] == keys[b] && (nulls_match || keys[b].is_some()));
+        assert!(run.count("HashJoin", "ranked_table") > 0 && run.count("HashJoin", "parallel_table") > 0);
+    }
+}
+
+/// Returns the two partitions of a semi join with a large table. They probe it with the keys `0..300` and `200..400`.
+fn semi_join(context: &Arc<TaskContext>) -> [Batches; 2] {
+    let batch = |keys| RecordBatch::try_from_iter([("k", Arc::new(Int64Array::from_iter_values(keys)) as ArrayRef)]).unwrap();
+    let schema = batch(0..0).schema();
+    let source = |batches: &[Vec<RecordBatch>]| MemorySourceConfig::try_new_exec(batches, Arc::clone(&schema), None).unwrap();
+    let on = vec![(col("k", &schema).unwrap(), col("k", &schema).unwrap())];
+    let probe = source(&[vec![batch(0..300)], vec![batch(200..400)]]);
+    let plan = HashJoinExecBuilder::new(source(&[vec![batch(0..20_000)]]), probe, on, JoinType::LeftSemi);
+    let plan = plan.with_partition_mode(PartitionMode::CollectLeft).build_exec().unwrap();
+    let join = Arc::new(HashJoin::of(&plan).unwrap());
+    let task = |partition| Task::new(Arc::clone(&plan), partition, Arc::clone(context), &ExecutionPlanMetricsSet::new());
+    [0, 1].map(|partition| Arc::clone(&join).run(task(partition)).unwrap())
+}
+
+#[tokio::test]
+async fn each_partition_of_a_semi_join_emits_the_rows_that_it_matches_first() {
+    for (partition, rows) in semi_join(&Arc::default()).into_iter().zip([300, 100]) {
+        assert_eq!(partition.try_collect::<Vec<_>>().await.unwrap().iter().map(RecordBatch::num_rows).sum::<usize>(), rows);
+    }
+}
+
+#[test]
+fn a_join_that_is_cancelled_at_any_step_leaves_no_task_and_no_memory() {
+    // This runtime polls one task for each yield of the test.
+    let runtime = tokio::runtime::Builder::new_current_thread().event_interval(1).build().unwrap();
+    let run_tasks = async |polls| {
+        for _ in 0..polls {
+            tokio::task::yield_now().await;
+        }
+        runtime.metrics().num_alive_tasks()
+    };
+    let cancel_after = async |polls| {
+        let context = Arc::default();
+        let mut partitions = semi_join(&context);
+        assert!(partitions[0].try_next().now_or_never().is_none());
+        let tasks = run_tasks(polls).await;
+        drop(partitions);
+        assert_eq!((run_tasks(10).await, context.memory_pool().reserved()), (0, 0));
+        tasks
+    };
+    // The task that has read the build side waits for the tasks of the column and of the index.
+    assert_eq!((0..6).map(|polls| runtime.block_on(cancel_after(polls))).max(), Some(3));
 }

@@ -189,8 +189,7 @@ impl Algorithm for Sort {
 
 /// Replaces per-partition sorts that are followed by a merge with a single sort of all partitions.
 ///
-/// The merge also runs on one thread, and takes longer per row than the radix sort. Use this only for a plan that runs on one
-/// node.
+/// The merge runs on one thread, and takes longer per row than the radix sort, which also uses all cores.
 pub fn sort_once(plan: Plan) -> Result<Plan> {
     fn as_one(plan: &Plan) -> Result<Option<Plan>> {
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {

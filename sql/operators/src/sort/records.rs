@@ -3,8 +3,6 @@
 //! Each row becomes a record of up to four words: its keys, in as few bits as their ranges need, and then its position. With ages
 //! from 20 to 70 and 200 countries, `ORDER BY country, age DESC` takes 8 bits for the country's rank and 6 for `70 - age`.
 
-use std::collections::VecDeque;
-
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::SortOptions;
 use datafusion::common::Result;
@@ -27,12 +25,13 @@ pub(super) struct Records {
 
 /// A bit field of each record, which encodes either the values or the NULL flags of one key.
 struct Field {
-    /// The key's arrays for the batches whose records are not yet built.
-    arrays: VecDeque<ArrayRef>,
+    /// The key's array for each batch.
+    arrays: Vec<ArrayRef>,
     bits: u32,
     code: Code,
 }
 
+#[derive(Clone, Copy)]
 enum Code {
     /// One bit that orders NULL before or after all values.
     Null { is_first: bool },
@@ -72,12 +71,23 @@ impl Records {
         (self.position_bits + self.fields.iter().map(|field| field.bits).sum::<u32>()).div_ceil(64)
     }
 
-    /// Encodes the sort keys of the next batch as fixed-width records. The bits for the row positions are left unset.
-    pub(super) fn next_keys<const N: usize>(&mut self, rows: usize) -> Result<Vec<[u64; N]>> {
+    /// Moves the keys of each of the `batches` into a value of its own, so that they can be encoded and freed separately.
+    pub(super) fn split(&mut self, batches: usize) -> Vec<Self> {
+        let mut parts: Vec<_> = (0..batches).map(|_| Self { fields: Vec::new(), ..*self }).collect();
+        for Field { arrays, bits, code } in self.fields.drain(..) {
+            for (part, array) in parts.iter_mut().zip(arrays) {
+                part.fields.push(Field { arrays: vec![array], bits, code });
+            }
+        }
+        parts
+    }
+
+    /// Encodes the sort keys of the first batch as fixed-width records. The bits for the row positions are left unset.
+    pub(super) fn keys<const N: usize>(&self, rows: usize) -> Result<Vec<[u64; N]>> {
         let mut records = vec![[0; N]; rows];
         let mut used_bits = 0;
-        for field in &mut self.fields {
-            put(&mut records, &field.next_codes()?, used_bits, field.bits);
+        for field in &self.fields {
+            put(&mut records, &field.codes()?, used_bits, field.bits);
             used_bits += field.bits;
         }
         Ok(records)
@@ -112,18 +122,18 @@ fn add_fields(fields: &mut Vec<Field>, arrays: Vec<ArrayRef>, options: SortOptio
         }
     }
     if arrays.iter().any(|array| array.null_count() > 0) {
-        fields.push(Field { arrays: arrays.clone().into(), bits: 1, code: Code::Null { is_first: options.nulls_first } });
+        fields.push(Field { arrays: arrays.clone(), bits: 1, code: Code::Null { is_first: options.nulls_first } });
     }
     if least < greatest {
         let first = if options.descending { greatest } else { least };
-        fields.push(Field { arrays: arrays.into(), bits: bits_of(greatest - least), code: Code::Value { first } });
+        fields.push(Field { arrays, bits: bits_of(greatest - least), code: Code::Value { first } });
     }
     Ok(())
 }
 
 impl Field {
-    fn next_codes(&mut self) -> Result<Vec<u64>> {
-        let Some(array) = &self.arrays.pop_front() else { return Ok(Vec::new()) };
+    fn codes(&self) -> Result<Vec<u64>> {
+        let array = &self.arrays[0];
         match self.code {
             Code::Null { is_first } => Ok((0..array.len()).map(|row| u64::from(array.is_valid(row) == is_first)).collect()),
             Code::Value { first } => {

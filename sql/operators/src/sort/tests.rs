@@ -69,3 +69,15 @@ fn a_sort_without_memory_hands_over() {
     let page = check(&Session::limited(1, 2 << 20), &table, &order, 6_000, Some(30));
     assert!(page.count("SortExec", "handed_over") > 0);
 }
+
+#[test]
+fn only_a_large_sort_with_idle_cores_is_parallel() {
+    let rng = &mut seeded(0);
+    // One value of `flag` has nearly half of the rows, so its bucket fills many batches.
+    for (rows, cores, keys, sorts) in
+        [(100_000, 16, &["flag", "id"][..], 1), (70_000, 3, &["flag"], 1), (70_000, 1, &["id"], 0), (9_000, 16, &["id"], 0)]
+    {
+        let run = check(&Session::new(cores, 4_096), &Table::uniform(rng, rows, 9_000), &Order::by(rng, keys), 0, None);
+        assert_eq!(run.count("SortExec", "parallel_sorts"), sorts);
+    }
+}

@@ -25,11 +25,12 @@ use datafusion::physical_expr::{PhysicalSortExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, aggregate_expressions};
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
-use datafusion::physical_plan::{ExecutionPlanProperties as _, InputOrderMode};
+use datafusion::physical_plan::{ExecutionPlanProperties as _, InputOrderMode, Partitioning};
 use flightcache_grouping::arrays::has_words;
 use flightcache_grouping::keys::KeyTable;
 
@@ -43,8 +44,8 @@ use crate::{Expr, Plan, TopRows, TopRowsExec};
 const MAX_PLACES: usize = 1 << 10;
 
 /// Inserts a pruning operator below each aggregate whose output is sorted and limited to the top k groups. The operator compares
-/// the rows of all partitions, so the plan must run on one node.
-pub(crate) fn keep_top_groups(plan: Plan) -> Result<Plan> {
+/// the rows of all partitions, so it is inserted only where this process sees all rows of each group.
+pub fn keep_top_groups(plan: Plan) -> Result<Plan> {
     plan.transform_down(|plan| {
         if plan.is::<RecursiveQueryExec>() {
             return Ok(Transformed::new(plan, false, TreeNodeRecursion::Jump));
@@ -75,6 +76,9 @@ fn below(plan: &Plan, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
         let key = PhysicalSortExpr::new(projection.projection_expr().unproject_expr(&key.expr).ok()?, key.options);
         return with_input(plan, below(projection.input(), &key, places)?);
     }
+    if let Some(limit) = plan.downcast_ref::<LocalLimitExec>().filter(|limit| limit.fetch() >= places) {
+        return with_input(plan, below(limit.input(), key, places)?);
+    }
     if let Some(sort) = plan.downcast_ref::<SortExec>().filter(|sort| sort.expr().first() == key) {
         return with_input(plan, below(sort.input(), key, places)?);
     }
@@ -83,17 +87,27 @@ fn below(plan: &Plan, key: &PhysicalSortExpr, places: usize) -> Option<Plan> {
         return with_input(plan, first_rows(plan.children()[0], column, key, places)?);
     }
     let last = plan.downcast_ref::<AggregateExec>()?;
-    // Require an exchange operator, which polls all partitions concurrently. The pruning operator makes partitions wait for
-    // each other, and could deadlock otherwise.
-    let exchange = Some(last.input()).filter(|input| is_exchange(input) && input.fetch().is_none())?;
-    let states = exchange.children()[0];
     let is_final = matches!(last.mode(), AggregateMode::Final | AggregateMode::FinalPartitioned);
     let function = column.checked_sub(last.group_expr().expr().len()).filter(|_| is_final)?;
+    // The pruning operator makes partitions wait for each other, so they must be polled concurrently. An exchange operator does
+    // that, and so does every reader of a shuffle, whose partitions share their connections.
+    if is_shuffled(last.input()) {
+        return with_input(plan, TopGroupsExec::plan(last.input(), ranking(last, function, key, places)?));
+    }
+    let exchange = Some(last.input()).filter(|input| is_exchange(input) && input.fetch().is_none())?;
+    let states = exchange.children()[0];
     let states = match as_partial(states) {
         Some(partial) => with_input(states, TopGroupsExec::plan(partial.input(), ranking(partial, function, key, places)?))?,
         None => TopGroupsExec::plan(states, ranking(last, function, key, places)?),
     };
     with_input(plan, with_input(exchange, states)?)
+}
+
+/// Returns whether the rows of `plan` arrive from other tasks, which have partitioned them by a hash.
+fn is_shuffled(plan: &Plan) -> bool {
+    matches!(plan.output_partitioning(), Partitioning::Hash(..))
+        && !is_exchange(plan)
+        && plan.children().into_iter().all(is_shuffled)
 }
 
 /// Returns the column that a sort key reads. A float is sorted by its canonical value, which has one zero and one NaN.

@@ -18,6 +18,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
 use flightcache_corrections::RepeatedPlanner;
+use flightcache_datafusion::spread::InStages;
 use flightcache_macros::async_impl;
 
 use super::estimate::Estimate;
@@ -37,32 +38,31 @@ const MIN_PARTITIONED_ROWS: f64 = 250_000.0;
 const MAX_SHARED_BYTES: f64 = (512 << 20) as f64;
 /// Size up to which a build side is always broadcast to all nodes of a cluster.
 const MIN_BROADCAST_BYTES: f64 = (1 << 20) as f64;
-/// Size up to which a build side is broadcast if the probe side is at least [`BROADCAST_FACTOR`] times as large. The probe side
-/// then needs no shuffle.
-const MAX_BROADCAST_BYTES: f64 = (16 << 20) as f64;
-const BROADCAST_FACTOR: f64 = 8.0;
+/// Bounds on the size of the largest hash table that each node builds from a broadcast. Between them, the table may take the
+/// node's spare memory divided by `BROADCAST_SHARE`.
+const MAX_BROADCAST_BYTES: [u64; 2] = [16 << 20, 512 << 20];
+const BROADCAST_SHARE: u64 = 4;
 
 /// `DataFusion`'s physical planner, with the joins' build sides and partition modes chosen by [`Estimate`]s.
 #[derive(Debug)]
-pub(crate) struct JoinPlanner {
-    pub(crate) is_cluster: bool,
-}
+pub(crate) struct JoinPlanner;
 
 #[async_impl]
 impl QueryPlanner for JoinPlanner {
     async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
         let mut extensions: Vec<Arc<dyn ExtensionPlanner + Send + Sync>> =
             vec![Arc::new(RepeatedPlanner::default()), Arc::new(BarrierPlanner)];
-        // The copies of a repeated subplan share their rows through the memory of one process. So sharing is off in a cluster,
-        // and for plans that are meant to spill to disk.
-        let may_share = !self.is_cluster && session.config_options().optimizer.prefer_hash_join;
+        let stages = InStages::of(session.config_options());
+        // The copies of a repeated subplan share their rows through the memory of one process. So sharing is off after a
+        // statement has run out of memory.
+        let may_share = stages.is_none_or(|stages| stages.spare_bytes > 0) && session.config_options().optimizer.prefer_hash_join;
         let repeated = if may_share { RepeatedPlans::of(plan)? } else { RepeatedPlans::default() };
         let plan = repeated.mark(plan.clone())?.data;
         if !super::has_join(&plan)? {
             return DefaultPhysicalPlanner::with_extension_planners(extensions).create_physical_plan(&plan, session).await;
         }
         let partitions = session.config().target_partitions();
-        let mut chooser = Chooser { is_cluster: self.is_cluster, partitions, table_bytes: Vec::new() };
+        let mut chooser = Chooser { stages, partitions, table_bytes: Vec::new() };
         let (chosen, _) = chooser.choose(plan)?;
         let budget = JoinBudget::new(session.config(), chooser.table_bytes.into_iter().map(|bytes| bytes as f64));
         extensions.push(Arc::new(ApplyChoices(budget)));
@@ -71,7 +71,7 @@ impl QueryPlanner for JoinPlanner {
 }
 
 struct Chooser {
-    is_cluster: bool,
+    stages: Option<InStages>,
     partitions: usize,
     /// Estimated size of the hash table of each join visited so far.
     table_bytes: Vec<u64>,
@@ -94,9 +94,8 @@ impl Chooser {
             return Ok((plan, output));
         };
         let is_swapped = should_swap(join, left, right);
-        let (join_type, build, probe) =
-            if is_swapped { (join.join_type.swap(), right, left) } else { (join.join_type, left, right) };
-        let is_partitioned = !join.on.is_empty() && !join.null_aware && self.should_partition(join_type, build, probe);
+        let (build, probe) = if is_swapped { (right, left) } else { (left, right) };
+        let is_partitioned = !join.on.is_empty() && !join.null_aware && self.should_partition(build, probe);
         let is_sized = build.is_known && !join.on.is_empty();
         let table_bytes = if is_sized { hash_table_bytes(build.rows, build.bytes()) as u64 } else { 0 };
         self.table_bytes.push(table_bytes);
@@ -106,15 +105,13 @@ impl Chooser {
         Ok((LogicalPlan::Extension(Extension { node: Arc::new(choice) }), output))
     }
 
-    fn should_partition(&self, join_type: JoinType, build: &Estimate, probe: &Estimate) -> bool {
-        if self.is_cluster {
-            // A join that emits build rows without a probe row needs each build row on exactly one node, so it cannot broadcast.
-            let may_broadcast = matches!(
-                join_type,
-                JoinType::Inner | JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark
-            );
-            let worthwhile = if may_broadcast { probe.bytes() / BROADCAST_FACTOR } else { 0.0 };
-            return build.bytes() > worthwhile.clamp(MIN_BROADCAST_BYTES, MAX_BROADCAST_BYTES);
+    fn should_partition(&self, build: &Estimate, probe: &Estimate) -> bool {
+        if let Some(InStages { nodes, spare_bytes }) = self.stages {
+            // A broadcast sends each build row to all nodes, and saves the shuffle of the probe side. A join that emits build
+            // rows alone is still partitioned when the plan is cut, and only its keys are broadcast.
+            let [table, shuffled] = [build, probe].map(|side| hash_table_bytes(side.rows, side.bytes()));
+            let max_bytes = (spare_bytes / BROADCAST_SHARE).clamp(MAX_BROADCAST_BYTES[0], MAX_BROADCAST_BYTES[1]);
+            return build.bytes() > MIN_BROADCAST_BYTES && (table * nodes as f64 > shuffled || table > max_bytes as f64);
         }
         // One thread builds a shared hash table while the others wait. Partitioning avoids the wait, but copies each row of both
         // sides.

@@ -31,8 +31,7 @@ impl Pipeline {
     pub(crate) fn new(is_postgres: bool) -> Self {
         let config = SessionConfig::new().with_default_catalog_and_schema("flightcache", "public").with_target_partitions(2);
         Self {
-            state: flightcache_pipeline::session(Profile::Server { is_cluster: false, spills: false }, config, Arc::default())
-                .unwrap(),
+            state: flightcache_pipeline::session(Profile::Server { spills: false }, config, Arc::default()).unwrap(),
             is_postgres,
             zone: is_postgres.then(|| "UTC".to_owned()),
             runtime: Builder::new_current_thread().build().unwrap(),
@@ -75,8 +74,9 @@ impl Pipeline {
             plan => state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})?,
         };
         let plan = flightcache_pipeline::optimize(plan, &state).await?;
-        let operators = flightcache_operators::for_one_node(state.query_planner().create_physical_plan(&plan, &state).await?)?;
-        let operators = flightcache_operators::substitute(operators, &|_| false)?;
+        let operators = state.query_planner().create_physical_plan(&plan, &state).await?;
+        let operators =
+            flightcache_pipeline::rewrite_task(operators, flightcache_pipeline::Memory::Ample, false, state.config_options())?;
         let batches = datafusion::physical_plan::collect(operators, state.task_ctx()).await?;
         let Some(name) = new_table else { return Ok(batches) };
         let schema = plan.schema().inner();

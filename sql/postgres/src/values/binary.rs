@@ -1,5 +1,6 @@
 //! `PostgreSQL`'s binary wire format. Numbers are big-endian, and dates and timestamps count from 2000-01-01.
 
+use flightcache_datafusion::kernels::digits::write_prefix;
 use flightcache_proto::Error;
 use flightcache_proto::cause::{Cause, Result};
 
@@ -8,18 +9,16 @@ use super::{DAY_S, Interval, IntervalStyle, Value};
 use crate::types::{Scalar, Type};
 
 /// Number of days from the Unix epoch to `PostgreSQL`'s epoch, 2000-01-01.
-const EPOCH_DAYS: i64 = 10_957;
+pub(super) const EPOCH_DAYS: i64 = 10_957;
 /// The special values of a binary `numeric`'s sign field, each with the text of the value that it encodes.
 const NOT_FINITE: [(u16, &str); 3] = [(0xc000, "NaN"), (0xd000, "Infinity"), (0xf000, "-Infinity")];
 const NEGATIVE: u16 = 0x4000;
 
 impl Value<'_> {
-    /// Appends a value with its length before it, or the length -1 for NULL.
-    pub fn write_field(self, sent_as: Type, is_binary: bool, out: &mut Vec<u8>) -> Result<()> {
-        out.extend_from_slice(&(-1_i32).to_be_bytes());
-        let start = out.len();
+    /// Appends the value in the binary or the text format. Returns `false`, and appends nothing, for NULL.
+    pub(super) fn write(self, sent_as: Type, is_binary: bool, out: &mut Vec<u8>) -> Result<bool> {
         match self {
-            Self::Null => return Ok(()),
+            Self::Null => return Ok(false),
             _ if is_binary => self.write_binary(sent_as, out).ok_or_else(|| {
                 let text = self.text(sent_as).unwrap_or_default();
                 Error::invalid(format!("{:.100} is out of range for type {sent_as}", String::from_utf8_lossy(&text)))
@@ -27,9 +26,7 @@ impl Value<'_> {
             })?,
             _ => self.write_text(sent_as, out),
         }
-        let length = (out.len() - start) as u32;
-        out[start - 4..start].copy_from_slice(&length.to_be_bytes());
-        Ok(())
+        Ok(true)
     }
 
     fn write_binary(self, sent_as: Type, out: &mut Vec<u8>) -> Option<()> {
@@ -39,7 +36,7 @@ impl Value<'_> {
                 let has_null = items.values(from..to).any(|item| matches!(item, Self::Null));
                 let header = [u32::from(to > from), has_null.into(), scalar as u32, (to - from) as u32, 1];
                 out.extend(header.iter().take(if to > from { 5 } else { 3 }).flat_map(|word| word.to_be_bytes()));
-                items.values(from..to).try_for_each(|item| item.write_field(scalar.into(), true, out).ok())?;
+                items.values(from..to).try_for_each(|item| write_field(out, |out| item.write(scalar.into(), true, out)).ok())?;
             }
             (_, Scalar::Text | Scalar::Json) => self.write_text(sent_as, out),
             (Self::Bool(value), Scalar::Bool) => out.push(value.into()),
@@ -76,6 +73,33 @@ impl Value<'_> {
         }
         Some(())
     }
+}
+
+/// Appends the bytes of `write` with their length before them. The length is -1, for NULL, if `write` returns `false`.
+#[inline]
+pub(super) fn write_field<E>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Result<bool, E>) -> Result<(), E> {
+    out.extend_from_slice(&(-1_i32).to_be_bytes());
+    let start = out.len();
+    if write(out)? {
+        let length = (out.len() - start) as u32;
+        out[start - 4..start].copy_from_slice(&length.to_be_bytes());
+    }
+    Ok(())
+}
+
+/// Appends the same encoding as [`append_numeric`], for the number `digits / 10^places`. Returns `None`, and appends nothing, if
+/// the number has more than four base-10,000 digits.
+pub(super) fn write_small_numeric(out: &mut Vec<u8>, digits: i64, places: u16) -> Option<()> {
+    let aligned = digits.unsigned_abs().checked_mul([1, 1_000, 100, 10][usize::from(places % 4)])?;
+    let aligned = Some(aligned).filter(|aligned| *aligned < 10_u64.pow(16))?;
+    let groups =
+        [1_000_000_000_000, 100_000_000, 10_000, 1].iter().fold(0_u64, |groups, unit| (groups << 16) | (aligned / unit % 10_000));
+    let leading = groups.leading_zeros() / 16;
+    let count = 4_u32.saturating_sub(leading + groups.trailing_zeros() / 16) as u16;
+    let weight = if count == 0 { 0 } else { (3 - leading as u16).wrapping_sub(places.div_ceil(4)) };
+    out.extend_from_slice([count, weight, if digits < 0 { NEGATIVE } else { 0 }, places].map(u16::to_be_bytes).as_flattened());
+    write_prefix(out, groups.unbounded_shl(leading * 16).to_be_bytes(), usize::from(count) * 2);
+    Some(())
 }
 
 /// Appends the binary encoding of the `numeric` whose text is in `out[start..]`. The encoding has a header followed by

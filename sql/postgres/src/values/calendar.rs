@@ -2,8 +2,9 @@
 //! shifted by whole cycles to support years outside `chrono`'s range.
 
 use arrow::array::timezone::Tz;
-use chrono::{DateTime, Datelike as _, NaiveDate, Offset as _, TimeDelta, TimeZone as _};
+use chrono::{DateTime, Datelike as _, NaiveDate, Offset as _, TimeZone as _};
 use flightcache_datafusion::calendar::offset_of_abbreviation;
+use flightcache_datafusion::kernels::digits::write_padded;
 
 use super::{DAY_NS, DAY_S, SECOND_NS};
 
@@ -23,17 +24,10 @@ fn offset_of_local(zone: Tz, seconds: i64) -> i32 {
     local.map_or_else(|| offset_at(zone, seconds - DAY_S), |offset| offset.fix().local_minus_utc())
 }
 
-pub(super) fn write_padded(out: &mut Vec<u8>, value: u64, width: usize) {
-    let mut digits = itoa::Buffer::new();
-    let digits = digits.format(value);
-    out.resize(out.len() + width.saturating_sub(digits.len()), b'0');
-    out.extend_from_slice(digits.as_bytes());
-}
-
 /// Appends a date, given in days since 1970. Returns the era suffix, which the caller must append after any time and offset. The
 /// suffix is empty except for years BC, which start at 1 because there is no year 0.
 pub(super) fn write_date(out: &mut Vec<u8>, days: i64) -> &'static [u8] {
-    let date = NaiveDate::default() + TimeDelta::days(days.rem_euclid(CYCLE_DAYS));
+    let date = NaiveDate::from_epoch_days(days.rem_euclid(CYCLE_DAYS) as i32).unwrap_or_default();
     let year = i64::from(date.year()) + days.div_euclid(CYCLE_DAYS) * CYCLE_YEARS;
     write_padded(out, if year > 0 { year } else { 1 - year } as u64, 4);
     for part in [date.month(), date.day()] {

@@ -5,6 +5,7 @@
 //!  array --Column--> Value --+-- text.rs --> text --input.rs, interval.rs--> constant
 //!                            +-- binary.rs <--> bytes
 //!                            +-- json.rs --> JSON
+//!  batch --Column--> rows/ --> messages
 //! ```
 
 mod binary;
@@ -12,12 +13,13 @@ mod calendar;
 mod input;
 mod interval;
 mod json;
+pub mod rows;
 mod text;
 
 use std::ops::Range;
 
 use arrow::array::timezone::Tz;
-use arrow::array::{Array, ArrayRef, AsArray as _, LargeBinaryArray, LargeStringArray};
+use arrow::array::{Array, ArrayRef, AsArray as _, LargeBinaryArray, StringViewArray};
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::compute::cast;
 use arrow::datatypes::{
@@ -97,8 +99,8 @@ enum Values {
     Float8(ScalarBuffer<f64>),
     Decimal(ScalarBuffer<i128>, i8),
     WideDecimal(ScalarBuffer<i256>, i8),
-    Text(LargeStringArray),
-    Json(LargeStringArray),
+    Text(StringViewArray),
+    Json(StringViewArray),
     Bytes(LargeBinaryArray),
     Uuid(LargeBinaryArray),
     /// Dates, and the number of stored units per day.
@@ -142,7 +144,7 @@ impl Column {
             T::Decimal128(_, scale) => Values::Decimal(array.as_primitive::<Decimal128Type>().values().clone(), *scale),
             T::Decimal256(_, scale) => Values::WideDecimal(array.as_primitive::<Decimal256Type>().values().clone(), *scale),
             T::Utf8 | T::LargeUtf8 | T::Utf8View => {
-                let texts = cast(array, &T::LargeUtf8)?.as_string().clone();
+                let texts = cast(array, &T::Utf8View)?.as_string_view().clone();
                 if scalar == Scalar::Json { Values::Json(texts) } else { Values::Text(texts) }
             }
             T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => {
@@ -242,8 +244,12 @@ impl Column {
         Self { is_truncated, ..self }
     }
 
+    fn is_null(&self, row: usize) -> bool {
+        self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
+    }
+
     pub fn value(&self, row: usize) -> Value<'_> {
-        if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+        if self.is_null(row) {
             return Value::Null;
         }
         match &self.values {

@@ -6,12 +6,13 @@
 //! | a job's thread | from a poll until the thread parks or its slice ends. A slice also ends within a poll, when the thread allocates |
 //! | a [`scheduled`] future | for one poll |
 //! | a closure | during [`Core::run`] |
+//! | a large read of the store | only to start, in [`Share::admit_read`] |
 //!
 //! `queue.rs` decides which work runs next. Work on a thread that already holds a core runs immediately.
 //!
 //! One lock guards the queue. Threads take the lock only while exempt from memory accounting, and release it before calling
-//! wakers. Dropping a [`Core`] removes it from the queue, which covers cancellation, errors and panics. The watchdog also
-//! checks the queue, so work that blocks while holding a core delays other work only for a bounded time.
+//! wakers. Dropping a [`Core`] or a waiting read removes it from the queue, which covers cancellation, errors and panics. The
+//! watchdog also checks the queue, so work that blocks while holding a core delays other work only for a bounded time.
 
 mod queue;
 #[cfg(test)]
@@ -33,6 +34,12 @@ use crate::{exempt, lock, watchdog};
 
 /// How long a job's thread keeps its core before it queues again.
 const SLICE: Duration = Duration::from_millis(5);
+/// Estimated CPU time to receive one byte from the store, in nanoseconds.
+const READ_NS_PER_BYTE: u64 = 1;
+/// Estimated CPU time to receive, decode and send one byte, in nanoseconds.
+const SCAN_NS_PER_BYTE: u64 = 2;
+/// Maximum CPU time that is charged for one read in advance. It bounds how long the read delays the other work of its lane.
+const MAX_READ_CHARGE: Duration = Duration::from_millis(20);
 
 static QUEUE: Mutex<Queue> = Mutex::new(Queue::new(usize::MAX / 2));
 
@@ -53,6 +60,8 @@ pub struct Share {
     /// A hash of `user`.
     pub(crate) key: u64,
     used_ns: AtomicU64,
+    used_by_jobs_ns: AtomicU64,
+    expected_bytes: AtomicU64,
 }
 
 /// A handle to the request that work is charged to. It stays alive until all of that work has been charged.
@@ -62,12 +71,46 @@ impl Share {
     pub fn new(user: impl Into<Arc<str>>, weight: f64, memory_bytes: Option<usize>) -> Self {
         let user = user.into();
         let key = BuildHasherDefault::<DefaultHasher>::default().hash_one(&user);
-        Self { user, weight, memory_bytes, key, used_ns: AtomicU64::new(0) }
+        Self { user, weight, memory_bytes, key, used_ns: 0.into(), used_by_jobs_ns: 0.into(), expected_bytes: 0.into() }
+    }
+
+    /// Records that the request will process at least `bytes` in all, so that it ranks as long before it has used any CPU time.
+    #[doc(hidden)]
+    pub fn expect_bytes(&self, bytes: u64) {
+        self.expected_bytes.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the largest value that was passed to [`Self::expect_bytes`].
+    #[doc(hidden)]
+    pub fn expected_bytes(&self) -> u64 {
+        self.expected_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the request's priority class, from 0 for the shortest requests to 3 for the longest. The rank never falls.
+    #[doc(hidden)]
+    pub fn rank(&self) -> usize {
+        queue::lane_of(self.used().max(Duration::from_nanos(self.expected_bytes().saturating_mul(SCAN_NS_PER_BYTE))))
+    }
+
+    /// Waits until the request may start to read `bytes` from the store. Returns immediately if a core is free.
+    ///
+    /// The kernel and the HTTP client receive those bytes without holding a core. So the read queues for a core once, and its
+    /// lane is charged an estimate. The estimate is not part of [`Self::used`].
+    #[doc(hidden)]
+    pub async fn admit_read(&self, bytes: u64) {
+        let read = QueuedRead(change(|queue| queue.push_prepaid(self, read_charge(bytes))));
+        std::future::poll_fn(|cx| poll_granted(&read.0, cx.waker())).await;
     }
 
     /// Returns the CPU time that the request has used so far.
     pub fn used(&self) -> Duration {
         Duration::from_nanos(self.used_ns.load(Ordering::Relaxed))
+    }
+
+    /// Returns the part of [`Self::used`] that was spent on the threads of jobs, where a statement's operators run.
+    #[doc(hidden)]
+    pub fn used_by_jobs(&self) -> Duration {
+        Duration::from_nanos(self.used_by_jobs_ns.load(Ordering::Relaxed))
     }
 }
 
@@ -75,6 +118,28 @@ impl AsRef<Self> for Share {
     fn as_ref(&self) -> &Self {
         self
     }
+}
+
+/// Returns the CPU time that is charged for a read of `bytes` from the store.
+fn read_charge(bytes: u64) -> Duration {
+    Duration::from_nanos(bytes.saturating_mul(READ_NS_PER_BYTE)).min(MAX_READ_CHARGE)
+}
+
+/// A read's place in the queue, which is given up when this value is dropped.
+struct QueuedRead(Arc<Ticket>);
+
+impl Drop for QueuedRead {
+    fn drop(&mut self) {
+        change(|queue| queue.remove(&self.0, Duration::ZERO));
+    }
+}
+
+fn poll_granted(ticket: &Arc<Ticket>, waker: &Waker) -> Poll<()> {
+    if ticket.is_granted() || exempt(|| !lock(&QUEUE).set_waker(ticket, waker)) {
+        return Poll::Ready(());
+    }
+    exempt(watchdog::wake);
+    Poll::Pending
 }
 
 /// Sets the number of cores that the scheduler shares out. Until this is called, no work waits.
@@ -111,6 +176,7 @@ pub(crate) fn interrupt(share: &Share) {
 pub struct Core {
     ticket: Arc<Ticket>,
     payer: Payer,
+    is_of_job: bool,
     /// The wall-clock time and the thread's CPU time when the work began.
     began: Option<(Instant, Duration)>,
 }
@@ -119,7 +185,7 @@ impl Core {
     /// Requests a CPU core by joining the scheduler's queue. The CPU time will be attributed to `payer`.
     pub fn request(payer: Payer) -> Self {
         let ticket = change(|queue| queue.push((*payer).as_ref()));
-        Self { ticket, payer, began: None }
+        Self { ticket, payer, is_of_job: false, began: None }
     }
 
     pub fn is_granted(&self) -> bool {
@@ -128,16 +194,8 @@ impl Core {
 
     /// Waits until the scheduler grants the requested CPU core.
     pub async fn granted(self) -> Self {
-        std::future::poll_fn(|cx| self.poll_granted(cx.waker())).await;
+        std::future::poll_fn(|cx| poll_granted(&self.ticket, cx.waker())).await;
         self
-    }
-
-    fn poll_granted(&self, waker: &Waker) -> Poll<()> {
-        if self.is_granted() || exempt(|| !lock(&QUEUE).set_waker(&self.ticket, waker)) {
-            return Poll::Ready(());
-        }
-        exempt(watchdog::wake);
-        Poll::Pending
     }
 
     /// Runs `work` on the current thread, and then releases the core.
@@ -163,7 +221,11 @@ impl Drop for Core {
             HAS_CORE.set(false);
             ThreadClock::current().read().saturating_sub(began)
         });
-        (*self.payer).as_ref().used_ns.fetch_add(used.as_nanos().try_into().unwrap_or(0), Ordering::Relaxed);
+        let (share, used_ns) = ((*self.payer).as_ref(), used.as_nanos().try_into().unwrap_or(0));
+        share.used_ns.fetch_add(used_ns, Ordering::Relaxed);
+        if self.is_of_job {
+            share.used_by_jobs_ns.fetch_add(used_ns, Ordering::Relaxed);
+        }
         change(|queue| queue.remove(&self.ticket, used));
     }
 }
@@ -179,7 +241,7 @@ pub async fn scheduled<T>(payer: Payer, work: impl Future<Output = T>) -> T {
             return work.as_mut().poll(cx);
         }
         let core = core.unwrap_or_else(|| Core::request(Arc::clone(&payer)));
-        if core.poll_granted(cx.waker()).is_pending() {
+        if poll_granted(&core.ticket, cx.waker()).is_pending() {
             queued = Some(core);
             return Poll::Pending;
         }
@@ -208,13 +270,14 @@ pub(crate) fn hold(payer: &Payer, account: &Account) {
         let mut core = Core::request(Arc::clone(payer));
         if !core.is_granted() {
             let waker = Waker::from(Arc::new(Unpark(thread::current())));
-            while core.poll_granted(&waker).is_pending() {
+            while poll_granted(&core.ticket, &waker).is_pending() {
                 if account.is_stopped() {
                     return;
                 }
                 thread::park();
             }
         }
+        core.is_of_job = true;
         core.begin();
         HELD.set(Some(core));
     });

@@ -2,9 +2,9 @@
 //!
 //! 1. Each user has a *virtual time*, which is their CPU time divided by their weight. The waiting user with the lowest virtual
 //!    time goes first.
-//! 2. A user's requests are sorted into priority classes, called *lanes*, by the CPU time that they have used. Lanes share the
-//!    user's time in the same way, and lanes of short requests have higher weights. Within a lane, work runs in order of
-//!    arrival, so nothing starves.
+//! 2. A user's requests are sorted into priority classes, called *lanes*, by the CPU time that they have used, or that their
+//!    bytes will take if that is more. Lanes share the user's time in the same way, and lanes of short requests have higher
+//!    weights. Within a lane, work runs in order of arrival, so nothing starves.
 //! 3. Waiting work *outranks* the running work of a user, or of a lane of longer requests, whose virtual time is much higher.
 //!    It then starts immediately, and the outranked work yields its cores as soon as it can.
 //! 4. If only one user is active, two work items may run per core, so that no core is idle while one thread wakes the next.
@@ -27,8 +27,8 @@ const CREDIT: f64 = 0.1;
 /// Running work is preempted once its weighted CPU time exceeds that of waiting work by this many seconds. This is longer than
 /// a time slice, so equal users take turns.
 const SLACK: f64 = 0.01;
-/// The priority classes (lanes) of requests. Each has the maximum CPU time that its requests have used so far, and its
-/// scheduling weight.
+/// The priority classes (lanes) of requests. Each has the maximum CPU time that its requests have used or are expected to
+/// use, and its scheduling weight.
 const LANES: [(Duration, f64); 4] = [
     (Duration::from_millis(10), 1.0),
     (Duration::from_millis(100), 0.5),
@@ -46,12 +46,19 @@ const ALONE_AFTER: Duration = Duration::from_millis(100);
 /// Number of tracked users at which idle users are removed.
 const MAX_USERS: usize = 64;
 
+/// Returns the lane of a request that takes `cpu_time`.
+pub(super) fn lane_of(cpu_time: Duration) -> usize {
+    LANES.iter().position(|(limit, _)| cpu_time <= *limit).unwrap_or_default()
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Ticket {
     user: u64,
     lane: usize,
     /// The address of the request's `Share`, which identifies the request.
     request: usize,
+    /// The CPU time that is charged to the lane when the core is granted.
+    prepaid: Duration,
     is_granted: AtomicBool,
     has_begun: AtomicBool,
     is_outranked: AtomicBool,
@@ -119,9 +126,14 @@ impl Queue {
     }
 
     pub(super) fn push(&mut self, share: &Share) -> Arc<Ticket> {
-        let spent = share.used();
-        let lane = LANES.iter().position(|(limit, _)| spent <= *limit).unwrap_or_default();
-        let ticket = Arc::new(Ticket { user: share.key, lane, request: std::ptr::from_ref(share).addr(), ..Ticket::default() });
+        self.push_prepaid(share, Duration::ZERO)
+    }
+
+    /// Queues work whose CPU time cannot be measured, and is estimated as `prepaid`.
+    pub(super) fn push_prepaid(&mut self, share: &Share, prepaid: Duration) -> Arc<Ticket> {
+        let lane = share.rank();
+        let request = std::ptr::from_ref(share).addr();
+        let ticket = Arc::new(Ticket { user: share.key, lane, request, prepaid, ..Ticket::default() });
         let at = self.users.iter().position(|user| user.key == share.key).unwrap_or_else(|| {
             if self.users.len() >= MAX_USERS {
                 self.users.retain(|user| user.tickets > 0);
@@ -181,6 +193,7 @@ impl Queue {
             let user = &mut self.users[at];
             let Some((ticket, waker)) = user.lanes[lane].waiting.pop_front() else { break };
             user.clock = user.clock.max(user.lanes[lane].time);
+            user.lanes[lane].time += ticket.prepaid.as_secs_f64() / LANES[lane].1;
             self.clock = self.clock.max(user.time);
             if std::mem::replace(&mut self.last_user, user.key) != user.key {
                 self.shared_at = Some(now);

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::queue::{Queue, Ticket};
-use super::{SLICE, Share};
+use super::{SLICE, Share, read_charge};
 
 /// A simulated machine with two cores, on which each request keeps one thread busy forever.
 struct Machine {
@@ -116,4 +116,53 @@ fn holders_that_never_return_delay_others_for_a_bounded_time() {
     machine.now += Duration::from_secs(1);
     machine.dispatch();
     assert_eq!(machine.holders(), 4);
+}
+
+fn expecting(bytes: u64) -> Share {
+    let share = Share::new("etl", 1.0, None);
+    share.expect_bytes(bytes);
+    share
+}
+
+/// Runs queued work items one at a time, each for its CPU time. Returns their labels in the order in which they ran.
+fn drain(queue: &mut Queue, mut items: Vec<(char, Arc<Ticket>, Duration)>) -> String {
+    let now = Instant::now();
+    let run_next = || {
+        queue.dispatch(|| now);
+        let (label, ticket, used) = items.remove(items.iter().position(|(_, ticket, _)| ticket.is_granted())?);
+        queue.remove(&ticket, used);
+        Some(label)
+    };
+    std::iter::from_fn(run_next).collect()
+}
+
+#[test]
+fn small_requests_pass_large_ones_that_have_not_run_yet() {
+    let mut queue = Queue::new(1);
+    let requests = [('L', 100 << 20); 5].into_iter().chain([('s', 1 << 20); 16]);
+    let items = requests.map(|(label, bytes)| (label, queue.push(&expecting(bytes)), SLICE)).collect();
+    let order = drain(&mut queue, items);
+    // The lanes' weights are 8 to 1, so 16 small requests leave two turns to the large requests.
+    assert_eq!(order.trim_end_matches('L').matches('L').count(), 2, "{order}");
+}
+
+#[test]
+fn large_reads_start_one_by_one_while_small_requests_wait_for_cores() {
+    let mut queue = Queue::new(1);
+    let large = expecting(100 << 20);
+    let mut items: Vec<_> = (0..7).map(|_| ('L', queue.push_prepaid(&large, read_charge(15_000_000)), Duration::ZERO)).collect();
+    items.extend((0..60).map(|_| ('s', queue.push(&expecting(1 << 20)), SLICE)));
+    let order = drain(&mut queue, items);
+    // A read of 15 ms starts after each 120 ms of the small requests, which take 300 ms. Then all other reads start.
+    assert!(order.ends_with("sLLLL") && order.len() == 67, "{order}");
+}
+
+#[test]
+fn a_rank_follows_bytes_and_cpu_time_and_never_falls() {
+    assert_eq!([1 << 20, 10 << 20, 100 << 20, u64::MAX].map(|bytes| expecting(bytes).rank()), [0, 1, 2, 3]);
+    let share = expecting(100 << 20);
+    share.expect_bytes(1);
+    assert_eq!(share.rank(), 2);
+    share.used_ns.store(2_000_000_000, Ordering::Relaxed);
+    assert_eq!(share.rank(), 3);
 }

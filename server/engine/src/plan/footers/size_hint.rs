@@ -10,7 +10,7 @@ const MIN_TAIL_BYTES: u64 = 16 << 10;
 /// Maximum size in bytes of the first read for a footer, when that size is estimated from the footers of other objects.
 const MAX_TAIL_BYTES: u64 = 4 << 20;
 /// Maximum size in bytes of an object that is downloaded whole when its footer is read. This applies only in directories that
-/// are known to hold small objects. At 100 MB/s, the extra bytes take less time than a second request would.
+/// are expected to hold small objects. At 100 MB/s, the extra bytes take less time than a second request would.
 const MAX_WHOLE_BYTES: u64 = 2 << 20;
 /// Number of consecutive large objects after which a directory is no longer expected to hold small objects.
 const MAX_SMALL_LEAD: u8 = 6;
@@ -41,6 +41,9 @@ pub(super) struct SizeHint {
 }
 
 impl SizeHint {
+    /// The estimate for a directory whose objects are presumed small. One large object ends the presumption.
+    pub(super) const SMALL: Self = Self { tail_bytes: 0, small_size: MAX_WHOLE_BYTES / 5 * 4, small_lead: 1 };
+
     /// Returns the directory under which the footer size estimate for `url` is stored. All `key=value` partitions of a table
     /// share the estimate of their common parent directory.
     pub(super) fn directory_of(url: &str) -> &str {

@@ -15,6 +15,7 @@ use datafusion_proto::logical_plan::DefaultLogicalExtensionCodec;
 use datafusion_proto::logical_plan::to_proto::serialize_expr;
 use flightcache_base::opaque::Opaque;
 use flightcache_datafusion::checked;
+use flightcache_datafusion::kernels::with_kernels;
 use flightcache_frontend::markers::Marker;
 use flightcache_piece::SoughtValues;
 use flightcache_proto::cause::CausedError;
@@ -34,6 +35,8 @@ pub(crate) struct Conjunct {
     expr: Opaque<Expr>,
     /// The physical expression, bound to `schema`.
     physical: Arc<dyn PhysicalExpr>,
+    /// The form of `physical` that is evaluated, which has the faster kernels.
+    faster: Arc<dyn PhysicalExpr>,
     /// The table columns that the conjunct refers to, in ascending order.
     columns: Vec<usize>,
     /// The fields of `columns`.
@@ -67,6 +70,7 @@ impl Conjunct {
             shape: if columns.iter().any(may_fail) { ConjunctShape::General } else { ConjunctShape::of(&expr, &schema) },
             is_open_ended: is_open_ended(&expr),
             expr: Opaque::new(expr),
+            faster: with_kernels(&physical, schema.inner()),
             physical,
             columns,
             schema: Arc::clone(schema.inner()),
@@ -184,7 +188,7 @@ impl Conjunct {
     /// Evaluates all operands of `AND` and `OR` for all rows, which is fastest. If that fails, retries with short-circuit
     /// evaluation.
     fn evaluate_lazily(&self, batch: &RecordBatch) -> Result<ColumnarValue, DataFusionError> {
-        self.physical.evaluate(batch).or_else(|error| checked::guarded(&self.physical)?.ok_or(error)?.evaluate(batch))
+        self.faster.evaluate(batch).or_else(|error| checked::guarded(&self.physical)?.ok_or(error)?.evaluate(batch))
     }
 
     /// Records how many rows an evaluation tested, and how many of them matched. The earlier counts are halved each time.

@@ -266,6 +266,12 @@ impl Predicate {
         self.conjuncts.iter().enumerate().filter(move |(at, _)| proven >> at & 1 == 0).map(|(_, conjunct)| conjunct)
     }
 
+    /// Returns the conjuncts over the whole table's schema, unless there are hints or deeply nested expressions.
+    pub(crate) fn exact_conjuncts(&self) -> Option<Vec<Arc<dyn PhysicalExpr>>> {
+        let over_table = |conjunct: &Arc<Conjunct>| reassign_expr_columns(Arc::clone(conjunct.physical()), &self.table).ok();
+        if self.has_hints() || self.is_deep() { None } else { self.conjuncts.iter().map(over_table).collect() }
+    }
+
     /// Returns whether any conjunct comes from a join or a top-k.
     pub(crate) fn has_hints(&self) -> bool {
         self.conjuncts.iter().any(|conjunct| conjunct.is_hint())

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::super::ScanPlanner;
 use super::super::packed::FooterSummary;
+use super::footer_reads::FooterReads;
 use super::{ObjectPlan, ScanPlan};
 
 /// Runs `attempt`, and repeats it a limited number of times while it fails with `Changed` and `may_restart` returns true.
@@ -127,9 +128,22 @@ impl ScanPlanner {
                 && object.id.is_some()
                 && self.footers.resident_of(object.object.url()).is_none_or(|(_, confirmed_at)| confirmed_at < since)
         };
-        // The files of an Iceberg or Delta table are never overwritten.
-        plan.snapshot.header.pinned.is_none()
-            && plan.objects.iter().filter(|object| !object.row_groups.is_empty()).any(is_unconfirmed)
+        // The files that a table's metadata names are never overwritten, but a DuckLake's maintenance may have replaced them.
+        if plan.snapshot.header.pinned.is_some() {
+            return plan.snapshot.definition.as_ref().is_some_and(|table| self.tables.is_unconfirmed(table, since));
+        }
+        plan.objects.iter().filter(|object| !object.row_groups.is_empty()).any(is_unconfirmed)
+    }
+
+    /// Fails with `Changed` if a check of the table's catalog, no earlier than `since`, shows that the planned files were replaced.
+    pub(crate) async fn confirm_with_catalog(
+        self: &Arc<Self>,
+        plan: &ScanPlan,
+        since: Instant,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<()> {
+        let (Some(table), Some(pinned)) = (&plan.snapshot.definition, &plan.snapshot.header.pinned) else { return Ok(()) };
+        self.tables.confirm(table, pinned, since, &FooterReads::new(self, meter)).await
     }
 
     /// Fails with `Changed` unless the store has confirmed the planned versions no earlier than `since`. That takes one listing, or one

@@ -337,6 +337,12 @@ impl ScanPlan {
         }
     }
 
+    /// Returns whether the scan returns every row of its row groups.
+    #[doc(hidden)]
+    pub fn returns_all_rows(&self) -> bool {
+        objects::wants_all_rows(&self.request)
+    }
+
     /// Estimates the bytes of the output columns as Arrow, ignoring the filter and the limit.
     pub fn estimated_bytes(&self) -> u64 {
         self.row_groups().map(|group| group.decoded_bytes).sum()

@@ -62,8 +62,16 @@ impl OpenTable {
 /// Returns the request's row limit if it does not matter which rows are returned, that is, if the request has no filter, row
 /// numbers or aggregate.
 pub(super) fn bare_limit(request: &ScanRequest) -> Option<u64> {
-    let picks_rows = request.filter.is_some() || request.predicate.is_some() || request.rows.is_some();
-    request.limit.filter(|_| !picks_rows && request.aggregation.is_none())
+    request.limit.filter(|_| is_bare(request))
+}
+
+/// Returns whether the request has no filter, row numbers, aggregate or limit.
+pub(super) fn wants_all_rows(request: &ScanRequest) -> bool {
+    request.limit.is_none() && is_bare(request)
+}
+
+fn is_bare(request: &ScanRequest) -> bool {
+    request.filter.is_none() && request.predicate.is_none() && request.rows.is_none() && request.aggregation.is_none()
 }
 
 /// Reads the footer of each file, and returns the files with their footers.
@@ -100,6 +108,19 @@ pub(super) async fn with_footers(
 }
 
 impl ScanPlanner {
+    /// Notes that a client expects `request` to be small. If the request needs all of one remote object, the object is then fetched
+    /// together with its footer. A wrong guess wastes at most 2 MiB.
+    #[doc(hidden)]
+    pub fn expect_small(&self, request: &ScanRequest, caller: &Caller) {
+        if request.columns.is_none()
+            && wants_all_rows(request)
+            && let Ok(UrlTarget::Object(object)) = self.sources().resolve(&request.url, caller)
+            && object.source().is_remote()
+        {
+            self.footers.presume_small(&object);
+        }
+    }
+
     /// Opens a table, within its source's freshness bound.
     pub async fn open_table(self: &Arc<Self>, table: &str, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<OpenTable> {
         self.open_table_since(table, Instant::now(), caller, meter).await
@@ -119,6 +140,9 @@ impl ScanPlanner {
         let table =
             self.tables.open(table, caller, &footers).await.inspect_err(|error| footers.note_failure_of(OPENING, error))?;
         footers.note_success(table.definition(), |problem| problem.subject == OPENING);
+        if !meter.is_speculative() {
+            self.seen_states.note(&table, arrived_at);
+        }
         Ok(OpenTable { table, footers })
     }
 

@@ -155,7 +155,7 @@ impl Store {
     }
 
     fn count_parts(&self, group: &RowGroupRef, columns: &[usize], rows: &Selection) {
-        self.metrics.disk_chunks.inc_by(columns.len() as u64);
+        self.metrics.disk_chunks.inc_by(group.meter.as_demand(columns.len() as u64));
         group.meter.chunks_from_disk.fetch_add(columns.len() as u64, Ordering::Relaxed);
         group.meter.chunks_missed.fetch_add(columns.len() as u64, Ordering::Relaxed);
         group.looked_up(columns, std::iter::repeat(false));

@@ -169,7 +169,7 @@ impl Store {
         let read = |(number, ranges): (usize, Vec<Range<u64>>)| async move {
             let (found, ranges) = on_disk.read(ranges).await;
             group.tally.fetched(reads_of(&ranges));
-            self.metrics.miss_bytes.inc_by(length(&ranges));
+            self.metrics.miss_bytes.inc_by(group.meter.as_demand(length(&ranges)));
             let mut read = Ok(ByteSegments::default());
             let footer = &group.footer;
             footer

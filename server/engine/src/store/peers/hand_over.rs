@@ -247,7 +247,7 @@ impl Store {
         let has_to_move = |key: &RecordKey, is_hot: bool| {
             let slot = Slot::of(&key.object.url, part_of(key));
             let is_chunk = key.part != RecordPart::Footer;
-            match takes_moves.get(&*map.owner(slot).id) {
+            match takes_moves.get(&*map.owner(slot).id).filter(|_| !flightcache_object::is_generated(&key.object.url)) {
                 // Transfer everything in the hash slots that this node used to own. From other slots, transfer chunks but no
                 // footers, because most nodes already have most footers.
                 Some(true) => owed.contains(&slot) || of_all_slots && is_chunk && map.owners(slot).all(|owner| owner.id != me),

@@ -93,7 +93,7 @@ impl PeerPool {
             self.metrics.peer_pulls.with_label_values(&[kind.as_str(), outcome]).inc();
             match pulled {
                 Ok(pulled) => {
-                    self.metrics.peer_chunks.inc_by(pulled.len() as u64);
+                    self.metrics.peer_chunks.inc_by(group.meter.as_demand(pulled.len() as u64));
                     group.meter.pulled(pulled.len() as u64);
                     left.retain(|column| !pulled.contains_key(column));
                     chunks.extend(pulled);

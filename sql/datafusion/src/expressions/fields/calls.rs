@@ -2,6 +2,8 @@
 //!
 //! A call takes a text argument and constants. The text is a column, a field or another such call. So `payload ->> 'plan'` is the
 //! column `payload |> [["json_extract_string","Utf8",[["Utf8","plan"]]]]`. Only the server's own SQL requests such columns.
+//!
+//! The innermost call may instead take a list or a map (`lists.rs`).
 
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use datafusion::physical_expr::expressions::{Column, Literal, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_proto::predicate::FIELDS_VERSION;
 
+use super::lists::{constants_of, is_of_lists, without_widening};
 use super::path::MAX_NAME_BYTES;
 use super::{FieldPath, access_of, position};
 
@@ -22,8 +25,12 @@ pub(crate) const CALLS_VERSION: u32 = FIELDS_VERSION + 1_000;
 
 const MAX_REPLACEMENT_BYTES: usize = 16;
 const SEPARATOR: &str = " |> ";
-const TYPES: [DataType; 6] =
-    [DataType::Utf8, DataType::Utf8View, DataType::LargeUtf8, DataType::Int64, DataType::Float64, DataType::Boolean];
+const TYPES: [DataType; 15] = {
+    use DataType::{
+        Boolean, Date32, Float32, Float64, Int8, Int16, Int32, Int64, LargeUtf8, UInt8, UInt16, UInt32, UInt64, Utf8, Utf8View,
+    };
+    [Utf8, Utf8View, LargeUtf8, Int64, Float64, Boolean, UInt64, Int32, Int16, Int8, UInt32, UInt16, UInt8, Float32, Date32]
+};
 /// Space-separated names of the functions whose calls can become columns.
 ///
 /// Each function returns NULL for NULL, and fails only because of its constants, so it is safe to compute for rows that a
@@ -36,8 +43,8 @@ const FUNCTIONS: &str = "_json_at _json_text_at json_array_length json_as_text j
 /// argument. It becomes part of the name of the column that holds the call's results.
 type Written = (String, String, Vec<(String, String)>);
 
-/// A function to apply to a text value, with its constant arguments. The text is the function's first argument, and is not
-/// stored here.
+/// A function to apply to a text, a list or a map, with its constant arguments. That value is the function's first argument, and
+/// is not stored here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     pub function: String,
@@ -56,7 +63,7 @@ impl Call {
         let data_type = |name: &str| TYPES.into_iter().find(|known| known.to_string() == name);
         let constant = |(of, text): (String, String)| ScalarValue::try_from_string(text, &data_type(&of)?).ok();
         let constants = constants.into_iter().map(constant).collect::<Option<_>>()?;
-        is_costly(&function).then_some(Self { function, returns: data_type(&returns)?, constants })
+        Some(Self { function, returns: data_type(&returns)?, constants })
     }
 }
 
@@ -72,13 +79,18 @@ fn is_costly(function: &str) -> bool {
     FUNCTIONS.split(' ').any(|known| known == function)
 }
 
-fn as_costly(expr: &Arc<dyn PhysicalExpr>) -> Option<&ScalarFunctionExpr> {
-    expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| is_costly(call.name()))
+fn as_call(expr: &Arc<dyn PhysicalExpr>) -> Option<&ScalarFunctionExpr> {
+    expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| is_costly(call.name()) || is_of_lists(call.name()))
+}
+
+/// Returns whether an expression calls a function whose calls can become columns, with any arguments.
+pub(crate) fn may_have_call(expr: &Arc<dyn PhysicalExpr>) -> bool {
+    expr.exists(|part| Ok(as_call(part).is_some())).unwrap_or(false)
 }
 
 /// Returns whether an expression calls one of `FUNCTIONS`, with any arguments.
 pub(crate) fn has_costly_call(expr: &Arc<dyn PhysicalExpr>) -> bool {
-    expr.exists(|part| Ok(as_costly(part).is_some())).unwrap_or(false)
+    expr.exists(|part| Ok(as_call(part).is_some_and(|call| is_costly(call.name())))).unwrap_or(false)
 }
 
 impl FieldPath {
@@ -88,8 +100,12 @@ impl FieldPath {
         let (text, calls) = name.split_once(SEPARATOR).filter(|_| name.len() <= MAX_NAME_BYTES)?;
         let path = position(columns, text).map(Self::whole).or_else(|| Self::parse(columns, text))?;
         let calls: Vec<Written> = serde_json::from_str(calls).ok()?;
-        let is_valid = path.field(columns, text).data_type().is_string() && !path.may_fail() && !calls.is_empty();
         let calls = calls.into_iter().map(Call::read).collect::<Option<Vec<_>>>()?;
+        let (first, later) = calls.split_first()?;
+        let input = path.field(columns, text);
+        let takes_input =
+            input.data_type().is_string() && is_costly(&first.function) || first.of_lists(input.data_type()).is_some();
+        let is_valid = takes_input && !path.may_fail() && later.iter().all(|call| is_costly(&call.function));
         (is_valid && grows_little(&calls) && position(columns, name).is_none()).then_some(Self { calls, ..path })
     }
 
@@ -104,10 +120,11 @@ impl FieldPath {
 pub(crate) fn name_of_call(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Option<String> {
     let mut calls = Vec::new();
     let mut text = expr;
-    while let Some(call) = as_costly(text) {
+    while let Some(call) = as_call(text).filter(|_| access_of(text, columns).is_none()) {
         let (first, constants) = call.args().split_first()?;
         let constants = constants.iter().map(|constant| Some(constant.downcast_ref::<Literal>()?.value().clone()));
-        let constants = constants.collect::<Option<_>>()?;
+        let constants = constants_of(call.name(), constants.collect::<Option<_>>()?)?;
+        let (first, constants) = without_widening(call.name(), first, &constants, columns).unwrap_or((first, constants));
         calls.push((text, Call { function: call.name().to_owned(), returns: call.return_type().clone(), constants }));
         text = first;
     }
@@ -126,7 +143,10 @@ pub(crate) fn name_of_call(expr: &Arc<dyn PhysicalExpr>, columns: &Fields) -> Op
     // lose that metadata.
     let is_plain = expr.return_field(&schema).ok()?.metadata().is_empty();
     let is_same = FieldPath::parse_calls(columns, &name) == Some(FieldPath { calls, ..path });
-    (is_plain && is_same && exprs.into_iter().all(|call| accepts_constants(call, &schema).is_some())).then_some(name)
+    (is_plain
+        && is_same
+        && exprs.into_iter().filter(|call| has_costly_call(call)).all(|call| accepts_constants(call, &schema).is_some()))
+    .then_some(name)
 }
 
 /// Evaluates a call on a sample text, and returns `None` if that fails. A call with an invalid pattern or path stays in the plan,

@@ -13,12 +13,13 @@
 mod calls;
 mod columns;
 mod items;
+mod lists;
 mod path;
 
 pub use flightcache_variant::EXTRACT_FUNCTION;
 
 pub use self::calls::Call;
-pub(crate) use self::calls::{CALLS_VERSION, has_costly_call, name_of_call};
+pub(crate) use self::calls::{CALLS_VERSION, has_costly_call, may_have_call, name_of_call};
 pub use self::columns::{FieldColumns, access_of};
 pub(crate) use self::columns::{guards_a_cast, is_access};
 pub use self::items::{FIELD_OF_ITEMS, field_of_items};

@@ -11,6 +11,9 @@
 //! above the join with a calendar table, and below the joins with a few small tables. The later joins, and the group keys from
 //! their tables, are then computed once per group instead of once per row.
 //!
+//! An `unnest` repeats rows as a join does. So to count the words of `unnest(string_split(message, ' '))`, the messages are counted
+//! first, and each distinct message is split once.
+//!
 //! The states are `DataFusion`'s own, so no aggregate is rewritten and no result changes its type.
 
 use std::sync::Arc;
@@ -27,6 +30,7 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_join_schema};
 use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::unnest::{ListUnnest, UnnestExec};
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan as _, ReplaceChildrenOptions};
 
 use super::cases::by_cases;
@@ -35,6 +39,7 @@ use super::expressions::{cannot_fail, column, columns, inlined, is_finer_key, is
 use super::grouping::{FinerKeys, Grouping, Measure, replace_parts};
 use super::scan_rows::ScanRows;
 use super::{Expr, Plan};
+use crate::scan::spread::InStages;
 
 /// Minimum estimated number of input rows per group at which the aggregate is moved down to the scan. The join's selectivity does
 /// not matter: its filter reaches the scan either way, and reduces rows and groups alike.
@@ -57,7 +62,8 @@ impl PhysicalOptimizerRule for EagerAggregation {
     flightcache_dialect::schema_preserving_rule!("flightcache_eager_aggregation");
 
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        let ways = [false, true].map(|between_joins| Eager { partitions: config.execution.target_partitions, between_joins });
+        let (partitions, in_stages) = (config.execution.target_partitions, InStages::of(config).is_some());
+        let ways = [false, true].map(|between_joins| Eager { partitions, in_stages, between_joins });
         let rewrite = |node: Plan| match ways.iter().find_map(|eager| eager.input_of_final(&node)) {
             Some(states) => {
                 let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
@@ -71,6 +77,7 @@ impl PhysicalOptimizerRule for EagerAggregation {
 
 struct Eager {
     partitions: usize,
+    in_stages: bool,
     /// Whether the partial aggregate may be placed above a lower join, instead of directly above the scan.
     between_joins: bool,
 }
@@ -97,7 +104,7 @@ impl Eager {
             let over_table = grouping.inlined(&scan.columns)?;
             // If there would be very many groups, joining first is cheaper than aggregating first. A remote scan is the
             // exception, because aggregating there also saves network traffic.
-            let joins_first = scan.source.cache.is_in_process() && estimator.has_many_combinations(&over_table);
+            let joins_first = (self.in_stages || scan.source.is_local()) && estimator.has_many_combinations(&over_table);
             let pays = estimator.rows >= MIN_ROWS && estimator.least_reduction(&over_table) >= MIN_REDUCTION && !joins_first;
             estimator.is_in_range(&over_table).then_some(())?;
             // Require a group key. Without one, the new aggregate would emit a row even for an empty input, and the join would
@@ -113,6 +120,9 @@ impl Eager {
         }
         if let Some(filter) = rows.downcast_ref::<FilterExec>() {
             return self.below_filter(grouping, filter);
+        }
+        if let Some(unnest) = rows.downcast_ref::<UnnestExec>() {
+            return self.below_unnest(grouping, unnest);
         }
         let join = rows.downcast_ref::<HashJoinExec>()?;
         let below = |grouping: &Grouping| {
@@ -144,6 +154,34 @@ impl Eager {
         let keys = grouping.keys.iter().map(|(key, _)| finer.split(key, &is_key)).collect::<Option<_>>()?;
         let states = FilterExec::try_new(predicate, self.states(&grouping.by(&finer), filter.input())?).ok()?;
         grouping.projected(keys, finer.states(&states.schema()), Arc::new(states))
+    }
+
+    /// Aggregates before one computed list is unnested, if no aggregate reads its items.
+    fn below_unnest(&self, grouping: &Grouping, unnest: &UnnestExec) -> Option<Plan> {
+        let &[ListUnnest { index_in_input_schema: list, depth }] = unnest.list_column_indices() else { return None };
+        let projection = unnest.input().downcast_ref::<ProjectionExec>().filter(|_| unnest.struct_column_indices().is_empty())?;
+        let inputs: Vec<_> = projection.projection_expr().expr_iter().collect();
+        let schema = projection.input().schema();
+        let measures = Some(grouping.by(&FinerKeys::default())).filter(|it| !it.columns().contains(&list))?.inlined(&inputs)?;
+        measures.operands().all(|operand| cannot_fail(operand, &schema)).then_some(())?;
+        // The columns keep their positions, so the keys stay as they are. A column that no key reads becomes a placeholder.
+        let read = Grouping { keys: grouping.keys.clone(), measures: Vec::new() }.columns();
+        let mut finer = FinerKeys::default();
+        let mut kept = Vec::new();
+        for (at, input) in projection.expr().iter().enumerate() {
+            let expr = if at == list || read.contains(&at) { inlined(&input.expr, &[])? } else { lit(false) };
+            kept.push((finer.split(&expr, &|part| is_finer_key(part, &schema))?, unnest.schema().field(at).name().clone()));
+        }
+        let states = self.states(&measures.by(&finer), projection.input())?;
+        kept.extend(finer.states(&states.schema()).into_iter().zip((0..).map(|at| format!("__state_{at}"))));
+        kept[list].1.clone_from(&projection.expr()[list].alias);
+        let lists: Plan = Arc::new(ProjectionExec::try_new(kept, states).ok()?);
+        let mut fields = lists.schema().fields().to_vec();
+        fields[list] = Arc::clone(&unnest.schema().fields()[list]);
+        let unnested = vec![ListUnnest { index_in_input_schema: list, depth }];
+        let items = UnnestExec::new(lists, unnested, Vec::new(), Arc::new(Schema::new(fields)), unnest.options().clone()).ok()?;
+        let keys = grouping.keys.iter().map(|(key, _)| Arc::clone(key)).collect();
+        grouping.projected(keys, columns(&items.schema()).split_off(inputs.len()), Arc::new(items))
     }
 
     /// Builds a plan that is equivalent to applying the partial aggregate `grouping` to `join`, but aggregates the input on

@@ -26,7 +26,8 @@ use super::grouping::{FinerKeys, Grouping, replace_parts};
 use super::scan_rows::{ScanRows, passed_on};
 use super::{Expr, Plan};
 use crate::expressions::calendar::may_reach_distant_times;
-use crate::expressions::fields::{has_costly_call, name_of_call};
+use crate::expressions::fields::{has_costly_call, may_have_call, name_of_call};
+use crate::scan::spread::InStages;
 use crate::wire::aggregate::{PushedAggregate, can_say};
 
 /// Minimum number of input rows per group for pushing an aggregate into a scan. If there are known to be fewer, the scan returns
@@ -53,7 +54,7 @@ pub struct AggregatePushdown;
 impl PhysicalOptimizerRule for AggregatePushdown {
     flightcache_dialect::schema_preserving_rule!("flightcache_aggregate_pushdown");
 
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
+    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
         let mut dropped_filters = Vec::new();
         plan.apply(|node| {
             if node.is::<SortExec>() || node.is::<AggregateExec>() {
@@ -62,7 +63,7 @@ impl PhysicalOptimizerRule for AggregatePushdown {
             Ok(TreeNodeRecursion::Continue)
         })?;
         let push = |node: Plan| {
-            Ok(match node.downcast_ref::<AggregateExec>().and_then(|aggregate| pushed(aggregate, &dropped_filters)) {
+            Ok(match node.downcast_ref::<AggregateExec>().and_then(|aggregate| pushed(aggregate, &dropped_filters, config)) {
                 Some(pushed) => Transformed::yes(pushed),
                 None => Transformed::no(node),
             })
@@ -72,7 +73,7 @@ impl PhysicalOptimizerRule for AggregatePushdown {
 }
 
 /// Returns a replacement for `aggregate` in which the cache does the partial aggregation, or `None` if the cache cannot.
-fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64]) -> Option<Plan> {
+fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64], config: &ConfigOptions) -> Option<Plan> {
     let merging = match aggregate.mode() {
         AggregateMode::Partial => None,
         AggregateMode::Single => Some(AggregateMode::Final),
@@ -84,6 +85,7 @@ fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64]) -> Option<Plan> {
         dropped_filters,
         enough_groups: aggregate.limit_options().filter(|limit| limit.descending().is_none()).map(|limit| limit.limit()),
         is_ordered: order.is_some(),
+        in_stages: InStages::of(config).is_some(),
     };
     let mut states = pushdown.states(&Grouping::of(aggregate)?, aggregate.input())?;
     // An operator above may rely on the order of the groups, so sort the partial results. The original sort expressions still
@@ -122,6 +124,7 @@ struct Pushdown<'a> {
     enough_groups: Option<usize>,
     /// Whether the aggregate returns its groups in order.
     is_ordered: bool,
+    in_stages: bool,
 }
 
 impl Pushdown<'_> {
@@ -161,13 +164,14 @@ impl Pushdown<'_> {
             |known: &Estimator<'_>| known.rows >= SMALL_REQUEST_ROWS && known.most_reduction(&over_table) < MIN_REDUCTION;
         let column_statistics = |column: usize| scan.config.statistics().column_statistics.get(column).cloned();
         let mut computed = over_table.keys.iter().map(|(key, _)| key).chain(over_table.operands()).chain(&scan.filters);
+        let is_local = self.in_stages || scan.source.is_local();
         if scan.has_hidden_rows
             || computed.any(|expr| may_reach_distant_times(expr, &column_statistics))
             || self.enough_groups.is_some_and(may_end_early)
             || estimator.as_ref().is_some_and(hardly_reduces)
             // Skip the pushdown for a local cache if a key is sparse, like a random id. The cache groups such keys no faster,
             // and there is no network transfer to save.
-            || (scan.source.cache.is_in_process() && estimator.as_ref().is_some_and(|known| known.has_sparse_key(&over_table)))
+            || (is_local && estimator.as_ref().is_some_and(|known| known.has_sparse_key(&over_table)))
             || (self.is_ordered && !is_known_to_reduce(&over_table, MIN_SORTED_REDUCTION))
         {
             return None;
@@ -222,7 +226,7 @@ impl Pushdown<'_> {
         let mut inputs = inputs.to_vec();
         let mut fields = rows.fields().to_vec();
         let mut as_input = |part: &Expr| {
-            if !has_costly_call(part) {
+            if !may_have_call(part) {
                 return Some(Arc::clone(part));
             }
             let call = inlined(part, &inputs).filter(|call| name_of_call(call, scan.source.table.schema.fields()).is_some())?;

@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, ready};
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::RecordBatch;
 use arrow::datatypes::DataType;
 use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::{DataFusionError, Result, Statistics};
@@ -31,7 +31,7 @@ use futures::future::Shared;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
 
-use crate::scan::join_keys::{JoinFilter, Keys};
+use crate::scan::join_keys::{JoinFilter, KeysBuilder};
 
 /// One bitmap of join keys may take at most the memory pool's size divided by this number.
 const POOL_SHARE: usize = 32;
@@ -80,10 +80,9 @@ impl CollectKeysExec {
             MemoryLimit::Infinite | MemoryLimit::Unknown => KeySet::MAX_BYTES,
         };
         let collection = Arc::new(Mutex::new(Collection {
-            keys: keys.into_iter().map(|key| (key, Vec::new())).collect(),
+            keys: keys.into_iter().map(|key| (KeysBuilder::new(&key.data_type, max_bytes), key)).collect(),
             partitions_left: partitions,
             nulls_match: self.nulls_match,
-            max_bytes,
             reservation: reservation.new_empty(),
         }));
         let (start, started) = oneshot::channel();
@@ -101,37 +100,34 @@ impl CollectKeysExec {
     }
 }
 
-/// The keys that have been collected so far. Its lock is held while one batch is added, and while the last partition builds the
-/// sets.
+/// The keys that have been collected so far. Its lock is held while one batch is added, and while the last partition finishes
+/// the sets.
 struct Collection {
-    /// The keys that may still yield a filter, each with its collected arrays. The arrays of plain columns share their buffers
-    /// with the join's batches.
-    keys: Vec<(BuildKey, Vec<ArrayRef>)>,
+    /// The keys that may still yield a filter, each with its values so far.
+    keys: Vec<(KeysBuilder, BuildKey)>,
     partitions_left: usize,
     nulls_match: bool,
-    max_bytes: usize,
     /// Memory reserved for the arrays of computed keys.
     reservation: MemoryReservation,
 }
 
 impl Collection {
     fn add(&mut self, batch: &RecordBatch) {
-        self.keys.retain_mut(|(key, arrays)| {
+        self.keys.retain_mut(|(values, key)| {
             // If the key's expression fails, drop the key. The join itself reports the error.
             let Ok(array) = key.expr.evaluate(batch).and_then(|value| value.into_array(batch.num_rows())) else { return false };
             let is_accounted = key.expr.is::<Column>() || self.reservation.try_grow(array.get_array_memory_size()).is_ok();
             // A join filter always removes NULLs, so it cannot be used if NULL keys must match.
             let needs_nulls = self.nulls_match && array.logical_null_count() > 0;
-            arrays.push(array);
-            is_accounted && !needs_nulls
+            is_accounted && !needs_nulls && values.add(array)
         });
     }
 
     fn end_partition(&mut self) {
         self.partitions_left -= 1;
         if self.partitions_left == 0 {
-            for (key, arrays) in self.keys.drain(..) {
-                key.filter.set_keys(Keys::of(&arrays, &key.data_type, self.max_bytes, self.reservation.new_empty()));
+            for (values, key) in self.keys.drain(..) {
+                key.filter.set_keys(values.finish(self.reservation.new_empty()));
             }
             self.reservation.free();
         }

@@ -62,6 +62,12 @@ pub(super) fn origins(plan: &dyn ExecutionPlan, column: usize, config: &ConfigOp
     only_origin(plan, column, config).into_iter().collect()
 }
 
+/// Returns the input and its column from which all values of the output column `column` come, if a filter can be pushed there.
+pub fn source_of(plan: &dyn ExecutionPlan, column: usize, config: &ConfigOptions) -> Option<(usize, usize)> {
+    let is_union = plan.is::<UnionExec>() || plan.is::<InterleaveExec>();
+    origins(plan, column, config).first().filter(|_| !is_union).map(|origin| (origin.child, origin.column))
+}
+
 fn only_origin(plan: &dyn ExecutionPlan, column: usize, config: &ConfigOptions) -> Option<Origin> {
     let input = plan.children().first()?.schema();
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
@@ -149,7 +155,7 @@ fn equal_keys(join: &HashJoinExec, key: Origin) -> Vec<Origin> {
 
 /// Returns the index of the column that an expression refers to, looking through casts that keep each value's raw integer or
 /// bytes.
-pub(super) fn column_of(expr: &Arc<dyn PhysicalExpr>, input: &Schema) -> Option<usize> {
+pub fn column_of(expr: &Arc<dyn PhysicalExpr>, input: &Schema) -> Option<usize> {
     if let Some(cast) = expr.downcast_ref::<CastExpr>() {
         let from = cast.expr().data_type(input).ok()?;
         return if keeps_values(plain(&from), plain(cast.cast_type())) { column_of(cast.expr(), input) } else { None };

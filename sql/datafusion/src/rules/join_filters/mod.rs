@@ -18,4 +18,5 @@ mod route;
 #[cfg(test)]
 mod tests;
 
-pub use self::route::JoinFilters;
+pub use self::columns::{column_of, source_of};
+pub use self::route::{JoinFilters, add_join_filters, drops_unmatched_probe_rows};

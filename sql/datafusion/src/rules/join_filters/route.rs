@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{JoinType, NullEquality, Result};
-use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr_common::physical_expr::is_volatile;
@@ -21,6 +21,7 @@ use super::columns::{column_of, origins};
 use super::recheck::rechecked;
 use crate::scan::join_keys::{self, JoinFilter, ScanFilter};
 use crate::scan::source::cached_scan;
+use crate::scan::spread::{InStages, with_source};
 
 /// Filters the cache's scans by the keys of the hash joins above them.
 ///
@@ -37,8 +38,34 @@ impl PhysicalOptimizerRule for JoinFilters {
     flightcache_dialect::schema_preserving_rule!("flightcache_join_filters");
 
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        if config.optimizer.enable_dynamic_filter_pushdown { route(plan, &[], config) } else { Ok(plan) }
+        let filtered = add_join_filters(Arc::clone(&plan), config)?;
+        if InStages::of(config).is_some() { with_joined_columns(plan, &filtered) } else { Ok(filtered) }
     }
+}
+
+/// Applies [`JoinFilters`] to a plan that runs in one process. Joins that already have their filters stay as they are.
+pub fn add_join_filters(plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    if config.optimizer.enable_dynamic_filter_pushdown { route(plan, &[], config) } else { Ok(plan) }
+}
+
+/// Tells each scan of `plan` which of its columns have join filters in `filtered`. Tasks add those filters themselves.
+fn with_joined_columns(plan: Arc<dyn ExecutionPlan>, filtered: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let mut columns: Vec<Vec<usize>> = Vec::new();
+    filtered.apply(|plan| {
+        columns.extend(cached_scan(&**plan).map(|(_, source)| source.join_filters.iter().map(|it| it.column.index()).collect()));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let mut columns = columns.into_iter();
+    plan.transform_up(|plan| {
+        let scan = with_source(&*plan, |source| source.joined_columns = columns.next().unwrap_or_default());
+        Ok(scan.map_or(Transformed::no(plan), Transformed::yes))
+    })
+    .data()
+}
+
+/// Returns whether a join's result is the same without the probe rows whose keys are absent from its build side.
+pub fn drops_unmatched_probe_rows(join: &HashJoinExec) -> bool {
+    !join.null_aware && !matches!(join.join_type(), JoinType::Right | JoinType::Full | JoinType::RightAnti | JoinType::RightMark)
 }
 
 /// A join filter that is being pushed down the plan.
@@ -107,9 +134,7 @@ fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions)
 /// Creates a filter for each key of a join, to be pushed down its probe side. Returns no filters if the join's result depends on
 /// unmatched probe rows.
 fn own_routes(join: &HashJoinExec) -> Vec<(Route, BuildKey)> {
-    let emits_unmatched =
-        matches!(join.join_type(), JoinType::Right | JoinType::Full | JoinType::RightAnti | JoinType::RightMark);
-    if emits_unmatched || join.null_aware || join.left().is::<CollectKeysExec>() {
+    if !drops_unmatched_probe_rows(join) || join.left().is::<CollectKeysExec>() {
         return Vec::new();
     }
     let replaces = join.dynamic_expressions_produced().first().and_then(|filter| filter.expression_id());
@@ -152,7 +177,5 @@ fn filtered_scan(plan: &dyn ExecutionPlan, routes: &[Route]) -> Option<Arc<dyn E
     if filtered.join_filters.len() == source.join_filters.len() {
         return None;
     }
-    let mut config = config.clone();
-    config.file_source = Arc::new(filtered);
-    Some(Arc::new(plan.downcast_ref::<DataSourceExec>()?.clone().with_data_source(Arc::new(config))))
+    with_source(plan, |source| *source = filtered)
 }

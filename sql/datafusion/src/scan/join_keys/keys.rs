@@ -12,7 +12,7 @@ use datafusion::functions_aggregate::min_max::{MaxAccumulator, MinAccumulator};
 use datafusion::logical_expr::{Accumulator, Operator, ScalarUDF};
 use datafusion::physical_expr::expressions::{BinaryExpr, Column, InListExpr, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use flightcache_piece::{KeySet, compact, is_integer_like};
+use flightcache_piece::{KeySet, KeySetBuilder, compact, is_integer_like};
 
 use crate::wire::predicate::{InBloom, InKeySet};
 
@@ -65,31 +65,56 @@ pub(crate) enum Members {
     Unknown,
 }
 
-impl Keys {
-    /// Summarises the arrays of a key. A bitmap takes at most `max_bytes`.
-    pub(crate) fn of(
-        arrays: &[ArrayRef],
-        data_type: &DataType,
-        max_bytes: usize,
-        reservation: MemoryReservation,
-    ) -> Option<Self> {
-        let data_type = plain(data_type).clone();
+/// Collects the values of a join key. It fills the bitmap while the build side still runs, because scans wait for all later work.
+pub(crate) struct KeysBuilder {
+    /// The type of the values, which is never a dictionary.
+    data_type: DataType,
+    /// The arrays of a plain column share their buffers with the join's batches.
+    arrays: Vec<ArrayRef>,
+    set: KeySetBuilder,
+}
+
+impl KeysBuilder {
+    /// Creates a builder whose bitmap takes at most `max_bytes`.
+    pub(crate) fn new(data_type: &DataType, max_bytes: usize) -> Self {
+        Self { data_type: plain(data_type).clone(), arrays: Vec::new(), set: KeySetBuilder::new(max_bytes) }
+    }
+
+    /// Adds the values of `array`. Returns false if they cannot be converted, in which case the builder must be dropped.
+    pub(crate) fn add(&mut self, array: ArrayRef) -> bool {
+        let Ok(values) = cast(&array, &self.data_type) else { return false };
+        self.set.add(&values);
+        self.arrays.push(array);
+        true
+    }
+
+    pub(crate) fn finish(self, reservation: MemoryReservation) -> Option<Keys> {
+        let Self { data_type, arrays, set } = self;
         let arrays = arrays.iter().map(|array| cast(array, &data_type).ok()).collect::<Option<Vec<_>>>()?;
         let rows: usize = arrays.iter().map(|array| array.len() - array.logical_null_count()).sum();
         if rows == 0 {
-            return Some(Self { data_type, count: 0, bounds: None, members: Members::Unknown, _reservation: reservation });
+            return Some(Keys { data_type, count: 0, bounds: None, members: Members::Unknown, _reservation: reservation });
         }
-        let least = bound(MinAccumulator::try_new(&data_type).ok()?, &arrays)?;
-        let greatest = bound(MaxAccumulator::try_new(&data_type).ok()?, &arrays)?;
-        let set = KeySet::from_arrays(&arrays, max_bytes).filter(|set| reservation.try_grow(set.weight_bytes()).is_ok());
+        let set = set.finish().filter(|set| reservation.try_grow(set.weight_bytes()).is_ok());
+        let integers = set.as_ref().filter(|_| data_type.is_signed_integer());
+        let typed = |value: i64| ScalarValue::from(value).cast_to(&data_type).ok();
+        let (least, greatest) = match integers {
+            Some(set) => (typed(KeySet::min(set)?)?, typed(KeySet::max(set)?)?),
+            None => (
+                bound(MinAccumulator::try_new(&data_type).ok()?, &arrays)?,
+                bound(MaxAccumulator::try_new(&data_type).ok()?, &arrays)?,
+            ),
+        };
         let count = set.as_ref().map_or(rows, KeySet::len);
         let members = match set.map(Arc::new) {
             Some(set) => Members::Set(Arc::clone(&set), Arc::new(ScalarUDF::new_from_impl(InKeySet::new(set)))),
             None => sparse_members(&arrays, &reservation).unwrap_or(Members::Unknown),
         };
-        Some(Self { data_type, count, bounds: Some((least, greatest)), members, _reservation: reservation })
+        Some(Keys { data_type, count, bounds: Some((least, greatest)), members, _reservation: reservation })
     }
+}
 
+impl Keys {
     /// Returns the conditions `column >= least` and `column <= greatest`, omitting a bound that does not fit the column's type.
     pub(crate) fn bound_conditions(&self, column: &Column, table: &Schema) -> Vec<Arc<dyn PhysicalExpr>> {
         let Some((least, greatest)) = &self.bounds else { return Vec::new() };

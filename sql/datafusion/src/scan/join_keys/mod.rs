@@ -12,7 +12,7 @@ use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Shared;
 
-pub(crate) use self::keys::{Keys, Members, is_supported, plain};
+pub(crate) use self::keys::{Keys, KeysBuilder, Members, is_supported, plain};
 pub(crate) use self::scan::{ScanFilter, conditions_for};
 
 /// The values of one key of one join's build side, once they are known.

@@ -76,7 +76,7 @@ pub(crate) async fn conditions_for(
         } else if object.is_some_and(|object| table.rules_out(&bound_conditions, object)) {
             return None;
         }
-        let share = share_of_values(&keys, table.column_statistics(column.index()).as_ref());
+        let share = share_of_values(&keys, table.column_statistics(column.index()).as_ref().or(statistics));
         if of_states && share >= if keys.count < UNCACHED_KEYS { STATES_SHARE } else { UNCACHED_STATES_SHARE } {
             continue;
         }

@@ -42,6 +42,8 @@ const MAX_ROW_GROUPS: usize = 16;
 #[derive(Clone)]
 pub(crate) struct Opener {
     pub(crate) cache: Arc<dyn Cache>,
+    /// Whether the rows come from this process.
+    pub(crate) is_local: bool,
     pub(crate) table: Arc<TableSnapshot>,
     pub(crate) columns: Vec<String>,
     /// Schema of the batches that the opener returns.
@@ -136,7 +138,7 @@ impl Opener {
     /// Waits for the keys of the joins above, and returns their conditions for rows with these statistics. Returns `None` if no
     /// such row can match.
     async fn join_conditions(&self, statistics: Option<&Arc<Statistics>>) -> Option<Vec<Arc<dyn PhysicalExpr>>> {
-        conditions_for(&self.join_filters, &self.table, statistics, self.aggregation.is_some(), self.cache.is_in_process()).await
+        conditions_for(&self.join_filters, &self.table, statistics, self.aggregation.is_some(), self.is_local).await
     }
 
     /// Sends one request for `objects`, with the current values of the dynamic filters, and streams its batches. `rows` is the
@@ -150,7 +152,7 @@ impl Opener {
         metrics: &ScanMetrics,
     ) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let Self { cache, table, columns, schema, aggregation, exact, dynamic, limit, .. } = self;
-        let options = HintOptions { server_version: table.predicate_version, is_in_process: cache.is_in_process(), rows };
+        let options = HintOptions { server_version: table.predicate_version, is_in_process: self.is_local, rows };
         let Some(predicate) = predicate::write_with_hints(exact, dynamic, join_conditions, &table.schema, options) else {
             // This should not happen: the exact filters could be encoded at planning time, and their values have not changed.
             return internal_err!("{}: a filter can no longer be encoded", table.url);

@@ -36,10 +36,12 @@ use flightcache_proto::{ScanRequest, predicate};
 use self::routed_files::RoutedFiles;
 pub(crate) use self::routed_files::file_url;
 use self::routed_opener::RoutedOpener;
+use crate::expressions::by_value::by_value;
 use crate::expressions::calendar::may_reach_distant_times;
 use crate::expressions::checked;
 use crate::expressions::fields::has_costly_call;
 use crate::expressions::file_functions::{ROW_INDEX_COLUMN, calls_file_function, row_index_field};
+use crate::expressions::kernels::with_kernels;
 use crate::expressions::monotone::implied_ranges;
 use crate::metadata::snapshot::TableSnapshot;
 use crate::scan::cache::Cache;
@@ -70,6 +72,10 @@ pub struct CachedSource {
     /// Filters built from the keys of hash joins above this scan. The scan waits until they are ready, and sends them to the
     /// cache as optional filters.
     pub(crate) join_filters: Vec<ScanFilter>,
+    /// The table columns on which a task may add join filters. Their statistics are sent to other nodes with the scan.
+    pub(crate) joined_columns: Vec<usize>,
+    /// Whether the scan runs on the node of a cluster that owns all its row groups.
+    pub(crate) is_at_owner: bool,
     /// The partial aggregate whose states are requested instead of rows.
     pub(crate) aggregate: Option<Arc<PushedAggregate>>,
     /// An upper estimate of the number of groups of `aggregate`, if statistics give one.
@@ -116,6 +122,8 @@ impl CachedSource {
             join_filters: Vec::new(),
             aggregate: None,
             most_states: None,
+            joined_columns: Vec::new(),
+            is_at_owner: false,
             order: None,
             top: None,
             generic: None,
@@ -174,12 +182,7 @@ impl CachedSource {
             return None;
         }
         let table = &self.table;
-        let (projection, schema) = self.projection_of_fields().ok()?;
-        let of_rows = || {
-            let names = projection.file_indices.iter().map(|&column| schema.field(column).name().clone());
-            names.filter(|name| name != ROW_INDEX_COLUMN).collect()
-        };
-        let columns = self.aggregate.as_ref().map_or_else(of_rows, |pushed| pushed.columns.clone());
+        let columns = self.requested_columns()?;
         let predicate = write_for(table.predicate_version, &self.exact, [], &table.schema)?;
         let request = ScanRequest {
             columns: Some(columns),
@@ -188,6 +191,16 @@ impl CachedSource {
             ..ScanRequest::new(&table.url)
         };
         Some((request, !self.dynamic.is_empty() || !self.join_filters.is_empty()))
+    }
+
+    /// Returns the names of the columns and fields that the scan requests.
+    pub(crate) fn requested_columns(&self) -> Option<Vec<String>> {
+        let (projection, schema) = self.projection_of_fields().ok()?;
+        let of_rows = || {
+            let names = projection.file_indices.iter().map(|&column| schema.field(column).name().clone());
+            names.filter(|name| name != ROW_INDEX_COLUMN).collect()
+        };
+        Some(self.aggregate.as_ref().map_or_else(of_rows, |pushed| pushed.columns.clone()))
     }
 
     /// Returns the projection rewritten over the columns and fields that the scan requests, and their schema. The row index
@@ -227,6 +240,11 @@ impl CachedSource {
         (&self.table.url, &self.projection.file_indices, aggregation, filter_hashes).hash(&mut hasher);
         (self.dynamic.len(), self.join_filters.len()).hash(&mut hasher);
         hasher.finish()
+    }
+
+    /// Returns whether the scan's rows come from this process, without crossing a network.
+    pub(crate) fn is_local(&self) -> bool {
+        self.is_at_owner || self.cache.is_in_process()
     }
 
     /// Returns whether the scan returns the names of its files, or the indices of rows in them.
@@ -288,6 +306,7 @@ impl FileSource for CachedSource {
         };
         let history = self.cache.scan_history().filter(|_| self.top.is_none());
         let opener = Opener {
+            is_local: self.is_local(),
             history: history.map(|history| (Arc::clone(history), self.shape())),
             cache: Arc::clone(&self.cache),
             table: Arc::clone(&self.table),
@@ -304,7 +323,8 @@ impl FileSource for CachedSource {
             metrics: self.metrics.clone(),
             partition,
         };
-        ProjectionOpener::try_new(projection, Arc::new(opener), &with_fields)
+        let projection = projection.source.try_map_exprs(|expr| Ok(by_value(&expr, &with_fields, with_kernels)))?;
+        ProjectionOpener::try_new(SplitProjection::new(&with_fields, &projection), Arc::new(opener), &with_fields)
     }
 
     fn table_schema(&self) -> &TableSchema {

@@ -26,6 +26,7 @@ use futures::stream::BoxStream;
 use super::CachedSource;
 use super::native_files::{NativeFile, is_retyped};
 use super::routed_files::{ResolvedFile, RoutedFiles, row_groups};
+use crate::expressions::kernels::with_kernels;
 use crate::scan::opener::Opener;
 use crate::scan::single_pass::single_pass;
 use crate::wire::aggregate::PushedAggregate;
@@ -149,6 +150,7 @@ impl RoutedOpener {
         filters: FileFilters,
     ) -> Batches {
         let opener = Opener {
+            is_local: self.source.is_local(),
             history: None,
             cache: Arc::clone(&self.source.cache),
             table: Arc::clone(&resolved.table),
@@ -237,7 +239,8 @@ fn filtered_and_projected(
     exprs: Vec<ProjectionExpr>,
     output: SchemaRef,
 ) -> Result<Batches> {
-    let over_read = |expr: &Arc<dyn PhysicalExpr>| reassign_expr_columns(Arc::clone(expr), read);
+    let over_read =
+        |expr: &Arc<dyn PhysicalExpr>| reassign_expr_columns(Arc::clone(expr), read).map(|expr| with_kernels(&expr, read));
     let exprs = exprs.into_iter().map(|projected| Ok(ProjectionExpr { expr: over_read(&projected.expr)?, ..projected }));
     let projector = ProjectionExprs::new(exprs.collect::<Result<Vec<_>>>()?).make_projector(read)?;
     let filter = conjunction_opt(filters.iter().map(over_read).collect::<Result<Vec<_>>>()?);

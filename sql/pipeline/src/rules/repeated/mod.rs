@@ -71,6 +71,11 @@ impl RepeatedPlans {
     }
 }
 
+/// Returns whether an optimised plan has a subplan that is computed once for several copies.
+pub fn shares_rows(plan: &LogicalPlan) -> bool {
+    RepeatedPlans::of(plan).is_ok_and(|repeated| !repeated.0.is_empty())
+}
+
 fn is_candidate(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_))
 }

@@ -66,7 +66,10 @@ fn integers<'a>(names: impl IntoIterator<Item = &'a str>) -> SchemaRef {
 
 fn with_rules(partitions: usize, is_cluster: bool) -> SessionContext {
     let config = SessionConfig::new().with_target_partitions(partitions);
-    crate::session(crate::Profile::Server { is_cluster, spills: false }, config, Arc::default()).unwrap().into()
+    // This is how a large cluster plans a statement that has run out of memory.
+    let stages = flightcache_datafusion::spread::InStages { nodes: 8, spare_bytes: 0 };
+    let config = if is_cluster { config.with_option_extension(stages) } else { config };
+    crate::session(crate::Profile::Server { spills: false }, config, Arc::default()).unwrap().into()
 }
 
 /// Creates a session with the tables of an example shop, which have statistics but no rows.

@@ -1,31 +1,53 @@
-//! Iceberg's identity partitions on fields within structs. If a file lacks such a field, the field reads as the partition value.
+//! Mapping rules that hold for one file only. A table format states them among the file's partition values, under names that no
+//! column has.
 //!
-//! The partition value becomes the field's default for that one file. It therefore applies wherever a default does, at any depth,
-//! and takes precedence over the table's own default.
+//! - Iceberg has identity partitions on fields within structs. The partition value becomes the field's default for that one file.
+//!   It therefore applies wherever a default does, at any depth, and takes precedence over the table's own default.
+//! - In a `DuckLake`, a file can have its own name mapping, which takes precedence over the file's field ids.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{Array as _, StructArray};
 use arrow::datatypes::{DataType, Field, Fields};
 use datafusion::common::ScalarValue;
 
-use super::rules::{MappingRules, absent_value, field_id};
+use super::rules::{FieldNames, MappingRules, absent_value, field_id};
 
 /// Prefix that marks a nested field among a file's partition values. The field's id follows. No column name has this prefix.
 const PREFIX: &str = "\0field ";
+
+/// The first partition value of a file with a name mapping.
+const MAPPING: &str = "\0mapping";
+/// Prefix that marks the name of a field in such a file. The field's id follows.
+const NAME_PREFIX: &str = "\0name ";
 
 pub(super) fn name_of(id: i32) -> String {
     format!("{PREFIX}{id}")
 }
 
-/// Returns the mapping rules for a file, with its nested partition `values` added as defaults.
+/// Returns the partition values that state the names of a file's fields, which are given by field id.
+pub(super) fn mapped_names(names: &BTreeMap<i64, String>) -> Vec<(String, ScalarValue)> {
+    let names = names.iter().map(|(id, name)| (format!("{NAME_PREFIX}{id}"), name.as_str().into()));
+    std::iter::once((MAPPING.to_owned(), ScalarValue::Null)).chain(names).collect()
+}
+
+/// Returns the mapping rules for a file, with the name mapping or the defaults that its partition `values` state.
 pub(super) fn rules_of_file<'a>(
     rules: &'a MappingRules,
     table: &Fields,
     values: &[(String, ScalarValue)],
 ) -> Cow<'a, MappingRules> {
+    if values.first().is_some_and(|(name, _)| name == MAPPING) {
+        let names =
+            values.iter().filter_map(|(name, value)| Some((name.strip_prefix(NAME_PREFIX)?.to_owned(), vec![value.to_string()])));
+        return Cow::Owned(MappingRules {
+            by_field_id: false,
+            by_name: FieldNames::Mapped(Arc::new(names.collect())),
+            ..rules.clone()
+        });
+    }
     let stated: HashMap<&str, &ScalarValue> =
         values.iter().filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value))).collect();
     if stated.is_empty() || !rules.by_field_id {
