@@ -215,6 +215,10 @@ def test_load_finds_its_own_rates(tmp_path):
     rates = [step["offered_per_s"] for step in load["steps"]]
     assert [rate / rates[0] / 4 for rate in rates] == pytest.approx([0.25, 0.5, 0.8, 1.3], rel=0.02)
 
+# The OpenSSL inside pyarrow frees its state in an exit handler, while gRPC's threads may still use it. That can abort a process which has used
+# TLS, even after `close`. This ending skips the handler. A block that raises does not reach it.
+EXIT_AT_ONCE = "\nimport os, sys; sys.stdout.flush(); os._exit(0)"
+
 def follow(page, folder):
     """Runs a page's blocks of shell and Python, and returns the output of each. Of a block that starts a server, that is its first line."""
     port = free_ports(2)
@@ -226,6 +230,8 @@ def follow(page, folder):
             if block.startswith("cargo"):
                 continue
             block, started = re.subn(r"^(?=flightcache-server |flightcache serve )", "exec ", block.replace("50051", str(port)), flags=re.MULTILINE)
+            if language == "python" and 'flight.connect("grpc+tls:' in block:
+                block += EXIT_AT_ONCE
             command = ["bash", "-euo", "pipefail", "-c", block] if language == "sh" else [sys.executable, "-c", block]
             if started:
                 server = subprocess.Popen(command, env=env, cwd=folder, stdout=subprocess.PIPE, text=True)
