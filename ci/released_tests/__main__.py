@@ -29,6 +29,7 @@ OF_THE_CHECKOUT = (
     "ci/tests/test_docs.py::test_all_settings_are_in_the_reference",
     "ci/tests/test_docs.py::test_the_table_of_settings_is_current",
     "python/tests/test_examples.py::test_the_readme",
+    "python/tests/test_open_servers.py::test_the_extra_has_the_version_of_the_package",
 )
 # Tests whose released form never ends, and so cannot be listed as failing. This one closes a client of a node that it has paused.
 ENDLESS = {"0.1.4": ["ci/tests/test_cold_reads.py::test_an_owner_that_hangs_costs_one_wait"]}
