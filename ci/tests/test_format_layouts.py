@@ -280,6 +280,16 @@ def test_iceberg_tables_as_local_files(clients, store, directory, kind, scheme):
     clients.expect_ids(Reference(f"file://{directory}"), [2])
 
 
+def test_a_local_delta_table_is_read_during_a_commit(clients, store, directory):
+    """`deltalake` writes a commit under a name that ends in `#1`, and then gives it its final name."""
+    writer = Delta(store, f"file://{directory}", COLUMNS)
+    writer.append({"id": [1, 2]})
+    (directory / f"_delta_log/{writer.version + 1:020}.json#1").write_text('{"add":')
+    clients.expect_ids(Reference(f"file://{directory}"), [1, 2])
+    writer.append({"id": [3]})
+    clients.expect_ids(Reference(f"file://{directory}"), [1, 2, 3])
+
+
 def test_a_delta_timestamp_follows_the_modification_times_of_commits(clients, store, directory):
     writer = Delta(store, f"file://{directory}", COLUMNS)
     for number in range(3):

@@ -95,6 +95,7 @@ impl LocalFiles {
 
     fn metas(&self, locations: impl Stream<Item = Result<Path>> + Send + 'static) -> BoxStream<'static, Result<ObjectMeta>> {
         let files = self.files.clone();
+        let locations = locations.try_filter(|location| std::future::ready(!location.filename().is_some_and(is_unfinished)));
         let metas = locations.map_ok(move |location| {
             let files = files.clone();
             async move {
@@ -193,6 +194,16 @@ impl SourceDirectory {
             |target: &PathBuf| directory.ancestors().any(|above| std::fs::canonicalize(above).ok().as_ref() == Some(target));
         self.resolve(link).is_some_and(|target| !leads_back(&target))
     }
+}
+
+/// Returns whether a writer that uses `object_store`, such as `deltalake`, has yet to rename the file with this name.
+///
+/// `object_store` writes `NAME` as the staging file `NAME#1`, and refuses to read files with such names.
+/// A name without an extension, such as `part#1`, may be a user's data file. It causes an error, so that no rows go missing.
+fn is_unfinished(name: &str) -> bool {
+    name.split_once('#').is_some_and(|(target, number)| {
+        (target.contains('.') || target.starts_with('_')) && !number.is_empty() && number.bytes().all(|it| it.is_ascii_digit())
+    })
 }
 
 fn location_of(file: PathBuf) -> Result<Path> {
@@ -309,6 +320,22 @@ mod tests {
             let expected: Vec<_> = expected.iter().map(|name| location(&directory, name)).collect();
             assert_eq!(listed, expected, "{prefix:?}, {follows_links}");
         }
+    }
+
+    #[tokio::test]
+    async fn listings_skip_the_unfinished_files_of_other_writers() {
+        let (directory, files) = files(false);
+        let create = |name: &str| std::fs::write(directory.path().join("lake/a").join(name), "rows").unwrap();
+        ["2.json#1", "part.parquet#12", "_last_checkpoint#1", "part#1.parquet"].into_iter().for_each(create);
+        let folder = location(&directory, "a");
+        let recursive: Vec<ObjectMeta> = files.list(Some(&folder)).try_collect().await.unwrap();
+        for listed in [recursive, files.list_with_delimiter(Some(&folder)).await.unwrap().objects] {
+            let mut names: Vec<_> = listed.iter().filter_map(|meta| meta.location.filename()).collect();
+            names.sort_unstable();
+            assert_eq!(names, ["one", "part#1.parquet"]);
+        }
+        create("part#1");
+        assert!(files.list_with_delimiter(Some(&folder)).await.is_err());
     }
 
     #[tokio::test]
