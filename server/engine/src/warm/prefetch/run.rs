@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::history::{Remembered, Table, TableRecord};
 use super::occurrence::{Order, hash_of};
-use super::schedule::is_abandoned;
+use super::schedule::{is_abandoned, is_superseded};
 use super::window::{Span, Window, ticks};
 use super::{Prefetcher, caller};
 use crate::plan::{Described, NeededFiles, ObjectPlan, OpenTable, Purpose, ScanPlan, Unit};
@@ -23,7 +23,9 @@ use crate::store::ChunkKey;
 /// One prefetch of a table.
 struct Run<'a> {
     prefetcher: &'a Prefetcher,
+    table: &'a TableRecord,
     open: OpenTable,
+    opened_at: Instant,
     gate: &'a Gate,
     meter: &'a Arc<ScanMeter>,
     /// Hashes of the files that the previous prefetch has covered, and of those that this one has planned.
@@ -41,6 +43,7 @@ impl Prefetcher {
     /// Prefetches a table as of `since` or later.
     pub(super) async fn prefetch(&self, table: &TableRecord, since: Instant, gate: &Gate, meter: &Arc<ScanMeter>) -> Result<()> {
         let open = self.planner.open_table_since(&table.definition, since, &caller(), meter).await?;
+        let opened_at = Instant::now();
         if meter.snapshot().stale {
             return Err(Error::new(ErrorKind::Unavailable, "the store does not respond"));
         }
@@ -57,7 +60,7 @@ impl Prefetcher {
         } else if has_changed {
             self.announce(table, state, open.table().versioned_listing().map_or(since, |(_, asked_at)| asked_at)).await;
         }
-        let outcome = self.run_scans(table, open, is_large, gate, meter).await;
+        let outcome = self.run_scans(table, open, opened_at, is_large, gate, meter).await;
         if is_restored && is_large {
             self.withdraw_listing(table).await;
         }
@@ -69,6 +72,7 @@ impl Prefetcher {
         &self,
         table: &TableRecord,
         open: OpenTable,
+        opened_at: Instant,
         is_large: bool,
         gate: &Gate,
         meter: &Arc<ScanMeter>,
@@ -79,7 +83,8 @@ impl Prefetcher {
         if state.is_some() && state == done_state && !is_large || !gate.make_room(&self.scanner, 0) {
             return Ok(());
         }
-        let mut run = Run { prefetcher: self, open, gate, meter, done, planned: HashSet::new(), columns: HashSet::new() };
+        let mut run =
+            Run { prefetcher: self, table, open, opened_at, gate, meter, done, planned: HashSet::new(), columns: HashSet::new() };
         let mut outcome = Ok(());
         let began_ms = self.now_ms();
         for remembered in &table.scans {
@@ -93,6 +98,8 @@ impl Prefetcher {
                 table.record.scans.iter_mut().filter(|it| it.scan == remembered.scan).for_each(|it| it.prefetched += row_groups);
             });
             match ended {
+                // The request that saw the newer snapshot starts the next prefetch.
+                Err(error) if error.kind == ErrorKind::Changed && run.is_superseded() => return outcome,
                 Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Changed) => return Err(error),
                 Err(error) if error.kind == ErrorKind::ResourceExhausted => {}
                 ended => outcome = outcome.and(ended),
@@ -166,7 +173,17 @@ impl Run<'_> {
         let filter = (!conditions.is_empty()).then(|| conditions.join(" AND "));
         let ticket = Ticket::Scan(ScanRequest { filter, ..request.clone() });
         self.gate.yield_to_users(&self.prefetcher.scanner).await;
+        if self.is_superseded() {
+            return Err(Error::new(ErrorKind::Changed, "the table has a newer snapshot"));
+        }
         Box::pin(self.prefetcher.planner.plan_table(&self.open, &ticket, Purpose::Read)).await
+    }
+
+    /// Returns whether users have moved on to a newer snapshot. The cache evicts the metadata of older ones, so planning this one
+    /// could read a whole log from the store again.
+    fn is_superseded(&self) -> bool {
+        let seen = self.prefetcher.planner.seen_states.of(&self.table.location);
+        self.table.is_versioned && is_superseded(self.open.table().state_id(), self.opened_at, seen)
     }
 
     /// Runs a plan over the wanted row groups that this node owns, newest first, and then encodes their chunks.

@@ -77,6 +77,12 @@ pub(super) fn is_abandoned(unused: u32, idle_ms: u64) -> bool {
     unused >= MAX_UNUSED + u32::from(idle_ms >= WEEKEND_MS)
 }
 
+/// Returns whether the state that a request has last `seen` is newer than the `state` that was open at `opened_at`. A request
+/// that arrived earlier may have seen an older one.
+pub(super) fn is_superseded(state: Option<u64>, opened_at: Instant, seen: Option<(u64, Instant)>) -> bool {
+    seen.is_some_and(|(seen, arrived_at)| Some(seen) != state && arrived_at > opened_at)
+}
+
 impl Progress {
     pub(super) fn note_change(&mut self, at: Instant) {
         self.changed_at.get_or_insert(at);
@@ -110,5 +116,18 @@ impl Checks {
         let is_unconfirmed = self.last.is_some_and(|(hash, _)| Some(hash) != self.agreed);
         let spread_ms = if is_unconfirmed { 0 } else { used_ms.saturating_add(CHECKED_FOR_MS).saturating_sub(last_ms) / checks };
         Duration::from_millis(now_ms.saturating_sub(last_ms)) >= Duration::from_millis(spread_ms).max(freshness / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_another_state_of_a_later_request_supersedes_a_prefetch() {
+        let earlier = Instant::now();
+        let (opened_at, later) = (earlier + DELAY, earlier + 2 * DELAY);
+        let seen = [Some((2, later)), Some((1, later)), Some((2, earlier)), None];
+        assert_eq!(seen.map(|seen| is_superseded(Some(1), opened_at, seen)), [true, false, false, false]);
     }
 }
