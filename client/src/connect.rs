@@ -39,7 +39,7 @@ use self::credentials::{Token, TokenFile};
 pub(crate) use self::diagnosis::explain;
 #[doc(hidden)]
 pub use self::dialer::Dialer;
-use self::dialer::DialingConnector;
+use self::dialer::{DialedChannel, DialingConnector};
 pub(crate) use self::location::Location;
 use self::tls::{TlsConnector, TlsFiles};
 use crate::health::PeerHealth;
@@ -275,7 +275,8 @@ impl ConnectOptions {
         let authorized =
             |channel| AuthorizedChannel::new(channel, self.credentials.clone(), location.to_string(), self.zone.as_deref());
         if let Some(connector) = &self.connector {
-            return Ok(authorized(endpoint.connect_with_connector_lazy(connector.clone())));
+            let dialed = DialedChannel::new(endpoint, connector.clone());
+            return Ok(authorized(dialed.get()).dialed_by(dialed));
         }
         let endpoint = endpoint.connect_timeout(SEED_CONNECT_TIMEOUT);
         let channel = match location {

@@ -67,13 +67,13 @@ impl Connection {
 
     /// Returns the channel of the pool's first connection, for calls that transfer little data.
     pub(crate) fn channel(&self) -> AuthorizedChannel {
-        self.lanes[0].channel.clone()
+        self.lanes[0].channel.for_call()
     }
 
     /// Returns the channel of a random pooled connection. Long-running calls are spread in this way because one connection
     /// allows only a limited number of concurrent streams.
     pub(crate) fn any_channel(&self) -> AuthorizedChannel {
-        self.lanes[rand::random_range(0..self.lanes.len())].channel.clone()
+        self.lanes[rand::random_range(0..self.lanes.len())].channel.for_call()
     }
 
     /// Returns the number of responses that are being received over all connections of the pool.
@@ -124,7 +124,7 @@ impl LaneGuard {
     }
 
     pub(crate) fn channel(&self) -> AuthorizedChannel {
-        self.lanes[self.index].channel.clone()
+        self.lanes[self.index].channel.for_call()
     }
 }
 

@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use super::credentials::Credentials;
+use super::dialer::DialedChannel;
 
 /// Path prefix of the Flight service. Its calls send one request message each, except for `DoExchange` and `DoPut`.
 const FLIGHT_PATH: &str = "/arrow.flight.protocol.FlightService/";
@@ -33,6 +34,8 @@ const UNAUTHENTICATED: &str = "16";
 #[derive(Clone, Debug)]
 pub(crate) struct AuthorizedChannel {
     channel: Channel,
+    /// Supplies a new channel after the server has closed the connection. Set only with a dialer.
+    dialed: Option<Arc<DialedChannel>>,
     identity: Option<Arc<Identity>>,
     zone: Option<HeaderValue>,
     context: CallContext,
@@ -63,7 +66,20 @@ impl AuthorizedChannel {
     /// Wraps a channel to the location `server`. The caller must have checked that credentials may be sent there.
     pub(super) fn new(channel: Channel, credentials: Option<Arc<dyn Credentials>>, server: String, zone: Option<&str>) -> Self {
         let identity = credentials.map(|credentials| Arc::new(Identity { credentials, server }));
-        Self { channel, identity, zone: zone.and_then(|zone| zone.parse().ok()), context: CallContext::default() }
+        Self { channel, dialed: None, identity, zone: zone.and_then(|zone| zone.parse().ok()), context: CallContext::default() }
+    }
+
+    pub(super) fn dialed_by(self, dialed: DialedChannel) -> Self {
+        Self { dialed: Some(Arc::new(dialed)), ..self }
+    }
+
+    /// Returns a clone for the next call. With a dialer, the clone avoids a connection that the server has already closed.
+    pub(crate) fn for_call(&self) -> Self {
+        let mut clone = self.clone();
+        if let Some(dialed) = &self.dialed {
+            clone.channel = dialed.get();
+        }
+        clone
     }
 
     pub(crate) fn within(self, context: &CallContext) -> Self {

@@ -2,6 +2,7 @@
 
 mod access;
 mod c_stream;
+mod dialer;
 mod direct;
 mod fake;
 mod owners;
