@@ -102,7 +102,8 @@ async fn show(options: &Options, files: Files, scale: f64) -> Result<(Server, Te
     } else {
         let page = format!("http://{}/", server.admin_addr());
         let postgres = server.postgres_addr().unwrap_or(POSTGRES).to_string();
-        println!("{}", summary::invitation(&report, &server.flight_addr().to_string(), &page, &postgres));
+        let flight = server.flight_addr().to_string();
+        println!("{}", summary::invitation(&report, &flight, &page, &postgres, summary::Checkout::detect()));
     }
     Ok((server, directory))
 }
@@ -201,7 +202,7 @@ mod tests {
             ["direct", "whole-file cache", "flightcache"].iter().all(|side| page.contains(&format!("scope=\"row\">{side}<")))
         );
         assert!(page.contains("19 files of random numbers") && !page.contains("class=\"failed\""));
-        let (first, how) = (page.find("The store was asked").unwrap(), page.find("19 files of random").unwrap());
+        let (first, how) = (page.find("The store received").unwrap(), page.find("19 files of random").unwrap());
         assert!(first < page.find("<table").unwrap() && how > page.rfind("<table").unwrap(), "what matters comes first");
     }
 

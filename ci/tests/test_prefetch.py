@@ -110,6 +110,8 @@ def total(name: str, *nodes: Server) -> int:
 
 
 @pytest.mark.parametrize("window", WINDOWS)
+@pytest.mark.quick("closed", "folders")
+@pytest.mark.seconds(4)
 def test_the_first_viewer_after_a_rewrite_reads_nothing(store: Any, start: Start, window: str) -> None:
     dashboard, server = Dashboard(store, window), start(0)
     dashboard.learn(server)
@@ -125,7 +127,7 @@ def test_the_first_viewer_after_a_rewrite_reads_nothing(store: Any, start: Start
         server.scan(**unread)
         assert total("chunks_missed", server) - missed == 2
     shown = subprocess.run([conftest.BIN / "flightcache", "--server", server.uri, "stats"], capture_output=True, text=True, check=True).stdout
-    assert "3 scans of 1 table," in shown and "were used" in shown, shown
+    assert "3 scans of 1 table," in shown and " used; " in shown, shown
 
 
 def test_the_work_costs_requests_and_enters_no_trace(store: Any, start: Start, tmp_path: pathlib.Path) -> None:
@@ -272,6 +274,7 @@ def test_each_owner_prefetches_its_row_groups_also_after_a_node_has_left(store: 
 
 @pytest.mark.seconds(10)
 @pytest.mark.parametrize("words", [["evict"], ["evict", "--erase"]], ids=["evict", "erase"])
+@pytest.mark.quick("erase")
 def test_a_node_that_returns_forgets_what_was_removed(store: Any, start: Start, tmp_path: pathlib.Path, words: list[str]) -> None:
     def is_stored(node: int) -> bool:
         path = tmp_path / f"{node}/data/scans.json"

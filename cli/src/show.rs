@@ -12,7 +12,7 @@ use flightcache_proto::{Node, SLOT_COUNT};
 use serde::Serialize;
 
 use crate::table::table;
-use crate::terminal::print_line;
+use crate::terminal::{count_with_noun, print_line};
 use crate::{datasets, table_info};
 
 /// Number of leading characters of a node's or statement's id that are shown where space is short.
@@ -130,8 +130,16 @@ pub(crate) fn percent(share: Option<f64>) -> String {
 
 fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
     let bytes = |bytes: u64| ByteSize(bytes).to_string();
+    let bytes_in = |size_bytes: u64, count: u64, noun: &str| format!("{} in {}", bytes(size_bytes), count_with_noun(count, noun));
     let saved = stats.saved_bytes.zip(stats.net_requests());
-    let values = stats.values_reused.unwrap_or(0);
+    let net = |requests: i64| format!("{requests} request{}", if requests.abs() == 1 { "" } else { "s" });
+    let reused = [
+        count_with_noun(stats.masks_reused, "mask"),
+        count_with_noun(stats.states_reused, "state"),
+        count_with_noun(stats.values_reused.unwrap_or(0), "value"),
+        count_with_noun(stats.answers_reused, "answer"),
+    ];
+    let index_uses = count_with_noun(stats.indexes_used.unwrap_or(0), "time");
     let results = match stats.result_capacity_bytes {
         0 => "off".to_owned(),
         capacity => format!("{} of {}", bytes(stats.result_bytes), bytes(capacity)),
@@ -142,7 +150,7 @@ fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
         ("uptime", format!("{} s", stats.uptime_s)),
         ("capacity", bytes(stats.capacity_bytes)),
         ("reserve", bytes(stats.reserve_bytes)),
-        ("resident", format!("{} in {} chunks", bytes(stats.resident_bytes), stats.resident_chunks)),
+        ("resident", bytes_in(stats.resident_bytes, stats.resident_chunks, "chunk")),
         ("encoded", bytes(stats.resident_encoded_bytes)),
         ("as Parquet", bytes(stats.resident_parquet_bytes)),
         ("as Arrow", bytes(stats.resident_arrow_bytes)),
@@ -152,43 +160,36 @@ fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
         ("chunks hit", stats.chunks_hit.to_string()),
         ("chunks missed", format!("{} ({} joined a load)", stats.chunks_missed, stats.chunks_joined)),
         ("hit rate", percent(stats.saved_share(stats.store_bytes.saturating_sub(stats.prefetch.map_or(0, |it| it.store_bytes))))),
-        ("saved", saved.map_or("–".to_owned(), |(saved, requests)| format!("{}, and {requests} requests net", bytes(saved)))),
+        ("saved", saved.map_or("–".to_owned(), |(saved, requests)| format!("{}, and {} net", bytes(saved), net(requests)))),
         ("chunks encoded", stats.chunks_encoded.to_string()),
         ("evictions", stats.evictions.to_string()),
         ("store requests", stats.store_requests.to_string()),
         ("store bytes", bytes(stats.store_bytes)),
-        ("from other servers", format!("{} in {} chunks", bytes(stats.pulled_bytes), stats.chunks_pulled)),
-        ("served", format!("{} in {} scans", bytes(stats.served_bytes), stats.scans)),
+        ("from other servers", bytes_in(stats.pulled_bytes, stats.chunks_pulled, "chunk")),
+        ("served", bytes_in(stats.served_bytes, stats.scans, "scan")),
         ("stale responses", stats.stale_responses.to_string()),
         ("results", results),
-        (
-            "reused",
-            format!(
-                "{} masks, {} states, {values} values, {} answers",
-                stats.masks_reused, stats.states_reused, stats.answers_reused
-            ),
-        ),
-        ("indexes", format!("{}, used {} times", bytes(stats.index_bytes.unwrap_or(0)), stats.indexes_used.unwrap_or(0))),
+        ("reused", reused.join(", ")),
+        ("indexes", format!("{}, used {index_uses}", bytes(stats.index_bytes.unwrap_or(0)))),
     ];
     if let Some(it) = stats.prefetch.filter(|it| it.scans + it.row_groups > 0) {
-        let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-        let [scans, tables, checks] = [counted(it.scans, "scan"), counted(it.tables, "table"), counted(it.checks, "check")];
+        let [scans, tables, checks] =
+            [(it.scans, "scan"), (it.tables, "table"), (it.checks, "check")].map(|(count, noun)| count_with_noun(count, noun));
         figures.push(("remembered", format!("{scans} of {tables}, with {checks} for new files")));
         let read = bytes(it.store_bytes);
-        figures.push((
-            "prefetched",
-            format!("{} row groups, of which {} were used; {read} read", it.row_groups, it.used_row_groups),
-        ));
+        let (row_groups, used) = (count_with_noun(it.row_groups, "row group"), it.used_row_groups);
+        let verb = if used == 1 { "was" } else { "were" };
+        figures.push(("prefetched", format!("{row_groups}, of which {used} {verb} used; {read} read")));
     }
     if stats.disk_capacity_bytes > 0 {
-        let off = if stats.disk_directories_off > 0 {
-            format!(", {} directories are off", stats.disk_directories_off)
-        } else {
-            String::new()
+        let off = match stats.disk_directories_off {
+            0 => String::new(),
+            1 => ", 1 directory is off".to_owned(),
+            count => format!(", {count} directories are off"),
         };
         let (used, capacity) = (bytes(stats.disk_bytes), bytes(stats.disk_capacity_bytes));
-        figures.push(("on disk", format!("{used} of {capacity} in {} records{off}", stats.disk_records)));
-        figures.push(("from disk", format!("{} in {} chunks", bytes(stats.disk_read_bytes), stats.chunks_from_disk)));
+        figures.push(("on disk", format!("{used} of {capacity} in {}{off}", count_with_noun(stats.disk_records, "record"))));
+        figures.push(("from disk", bytes_in(stats.disk_read_bytes, stats.chunks_from_disk, "chunk")));
         figures.push(("written to disk", bytes(stats.disk_written_bytes)));
     }
     if let Some(scratch) = &stats.scratch {
@@ -201,12 +202,10 @@ fn figures(stats: &WithSavings<Stats>) -> Vec<(&'static str, String)> {
 
 pub(crate) fn slots(map: &SlotMap, has_ranges: bool) -> Result<()> {
     if !has_ranges {
-        let ranges = map.ranges().len();
-        let nodes = map.nodes().len();
-        let text = format!(
-            "{SLOT_COUNT} slots in {ranges} ranges on {nodes} nodes, epoch {}; --ranges shows each, and its owners",
-            map.epoch()
-        );
+        let ranges = count_with_noun(map.ranges().len() as u64, "range");
+        let nodes = count_with_noun(map.nodes().len() as u64, "node");
+        let text =
+            format!("{SLOT_COUNT} slots in {ranges} on {nodes}, epoch {}; --ranges shows each, and its owners", map.epoch());
         print_line(&text)?;
         return nodes_table(&Zones::none(map.clone().into()), &BTreeMap::new(), &SetAside::new());
     }
@@ -282,4 +281,31 @@ pub(crate) fn slots_by_node<'a>(
 
 fn location(node: &Node) -> String {
     node.uri.clone().unwrap_or_else(|| "this connection".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_count_of_one_takes_the_singular() {
+        let names = ["resident", "served", "saved", "on disk"];
+        for (count, endings) in [
+            (1_u32, ["1 chunk", "1 scan", "1 request net", "1 record, 1 directory is off"]),
+            (2, ["2 chunks", "2 scans", "2 requests net", "2 records, 2 directories are off"]),
+        ] {
+            let stats = Stats {
+                resident_chunks: count.into(),
+                scans: count.into(),
+                disk_capacity_bytes: 1,
+                disk_records: count.into(),
+                disk_directories_off: count.into(),
+                ..Stats::default()
+            };
+            let shown = BTreeMap::from_iter(figures(&WithSavings::new(stats, 0, count.into(), 0.0)));
+            for (name, ending) in names.into_iter().zip(endings) {
+                assert!(shown[name].ends_with(ending), "{name}: {}", shown[name]);
+            }
+        }
+    }
 }
