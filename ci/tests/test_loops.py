@@ -2,6 +2,7 @@
 
 import functools
 import random
+import statistics
 import subprocess
 
 import conftest
@@ -54,9 +55,22 @@ def missed(lake, read, url):
 @pytest.mark.parametrize("times", [1.1, pytest.param(1.5, marks=pytest.mark.slow), 3])
 def test_a_loop_hits_what_fits_from_its_third_round(read, times):
     data = large_groups(16 * times)
-    with lake("--capacity", "16MiB", objects={"t.parquet": data}) as cache:
+    # With one core, a statement has one partition. The next test has two.
+    flags = () if read == "scan" else ("--cores", "1")
+    with lake("--capacity", "16MiB", *flags, objects={"t.parquet": data}) as cache:
         rates = [1 - missed(cache, read, "s3://lake/t.parquet") / len(data) for _ in range(6)]
     assert min(rates[2:]) >= 0.85 / times, rates
+
+
+@pytest.mark.slow
+@pytest.mark.seconds(5)
+@pytest.mark.parametrize("read", ["aggregate", "rows"])
+def test_a_loop_of_two_partitions_hits_what_fits_in_most_rounds(read):
+    """In a single round, the loads of one partition can evict row groups that the other partition has not read yet."""
+    data = large_groups(48)
+    with lake("--capacity", "16MiB", "--cores", "2", objects={"t.parquet": data}) as cache:
+        rates = [1 - missed(cache, read, "s3://lake/t.parquet") / len(data) for _ in range(11)]
+    assert statistics.median(rates[2:]) >= 0.85 / 3, rates
 
 
 @pytest.mark.parametrize("read", ["filter", "statement"])

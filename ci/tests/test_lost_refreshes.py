@@ -24,6 +24,8 @@ from writers import by_pyarrow
 
 FIXED = [f"fixed/{at}.parquet" for at in range(6)]
 TABLES = [f"t{at}/" for at in range(6)]
+# One test points `conftest.BIN` at the programs of the last release, which lack `--prefetch`.
+OWN_PROGRAMS = conftest.BIN
 pytestmark = pytest.mark.seconds(20)
 
 
@@ -38,7 +40,8 @@ class Relayed(Nodes):
     def start(self, at: int, env: dict[str, str] | None = None) -> None:
         flags = ["--config", self.directory / "server.toml", "--disk", self.directory / f"disk{at}", "--disk-capacity", "64MiB"]
         # The tests count the requests that their own reads cause. After a refresh, a prefetch would race with those reads.
-        flags += ["--prefetch", "off"]
+        if conftest.BIN == OWN_PROGRAMS:
+            flags += ["--prefetch", "off"]
         if self.size > 1:
             seeds = [f"127.0.0.1:{self.port + other}" for other in range(self.size)]
             flags += ["--cluster", f"lost-{self.port}", "--gossip", seeds[at], "--seed", *seeds, "--gossip-interval", "100ms"]
@@ -51,6 +54,16 @@ class Relayed(Nodes):
         for at in nodes:
             self.start(at)
         self.await_members(range(self.size))
+
+    def await_trust(self) -> None:
+        """Waits until each node trusts its disk. A node that started before its peers fetches their logs shortly after they have joined."""
+        members = {node["id"]: node["incarnation"] for node in self.servers[0].act("slot_map")[0]["nodes"]}
+
+        def has_all_logs(at: int) -> bool:
+            stored = json.loads((self.directory / f"disk{at}/flightcache/refreshed").read_text())
+            return len(stored["peers"].items() & members.items()) == self.size - 1 and "" not in stored["urls"]
+
+        until(lambda: all(has_all_logs(at) for at in range(self.size)), "the nodes trust their disks")
 
     def write(self, value: int) -> None:
         keys = [*FIXED, *(f"{table}1.parquet" for table in TABLES)]
@@ -166,6 +179,7 @@ def test_disks_without_stored_refreshes_are_checked_once(tmp_path: pathlib.Path,
 
 
 @pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.quick("1")
 def test_a_stored_refresh_ends_for_the_objects_that_were_checked(tmp_path: pathlib.Path, size: int) -> None:
     with warm(size, tmp_path) as nodes:
         nodes.store.objects[FIXED[0]] = nodes.store.objects[FIXED[5]] = by_pyarrow({"id": [2]})
@@ -175,6 +189,7 @@ def test_a_stored_refresh_ends_for_the_objects_that_were_checked(tmp_path: pathl
         assert nodes.checked(*range(size)) == set(FIXED[3:])
         for restarted in ([0], range(size)):
             nodes.restart(*restarted)
+            nodes.await_trust()
             assert nodes.checked(*range(size)) == set()
         assert [nodes.values(0, [key]) for key in FIXED] == [{2}, {1}, {1}, {1}, {1}, {2}]
 

@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import shutil
 import socket
 import struct
 import types
@@ -362,7 +363,11 @@ def driver(request, lake, tmp_path):
                 assert request.param.startswith("postgres.js")
                 return call(*arguments)
 
+        earlier = set(lake.root.iterdir())
         yield with_second_try
+    # A search of more than 100 requests delays the next one, which would then miss the tables of a later test's new schema.
+    for folder in set(lake.root.iterdir()) - earlier:
+        shutil.rmtree(folder)
 
 
 @pytest.mark.seconds(20)

@@ -278,6 +278,8 @@ def test_rules_share_the_room_and_each_others_pins(store, config, serve):
     assert after_a_turn(server, "partial")[URL]["pinned_bytes"] > 0.8 * MIB
     reload(server, config, rule_text(columns=["amount"], pin=True) + rule_text(columns=["other"], pin=True) + rule_text(columns=["other"], pin=True))
     until(lambda: list(rules(server)) == [URL, f"{URL}#2", f"{URL}#3"], "the rules are reloaded")
+    # In the first turn, a rule may compute its quota before the other rules have stated their needs.
+    after_a_turn(server, "partial")
     assert all(MIB / 4 < rule["pinned_bytes"] <= MIB / 3 for rule in after_a_turn(server, "partial").values())
     reload(server, config, rule_text(columns=["amount"], pin=True) + rule_text(columns=["other"], pin=True))
     until(lambda: len(rules(server)) == 2, "a rule is removed")
