@@ -80,6 +80,7 @@ def test_a_limit_ends_a_shared_scan(one: Pair) -> None:
 
 @pytest.mark.parametrize(("nodes", "flags"), [(3, ()), (1, ("--sql-memory", "16MiB"))], ids=["cluster", "little memory"])
 @pytest.mark.seconds(20)
+@pytest.mark.quick("little memory")
 def test_the_rows_are_the_same_elsewhere(tmp_path: pathlib.Path, nodes: int, flags: tuple[str, ...]) -> None:
     with serve(tmp_path, nodes, *flags) as both:
         for sql, _ in STATEMENTS:

@@ -115,6 +115,8 @@ def test_a_statement_that_does_not_fit_one_node_runs_on_all(tmp_path, rows, mebi
         assert all(metric(server, "stage_tasks_total") > 0 for server in both.servers)
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(8)
 def test_tasks_on_other_nodes_follow_the_retry(tmp_path):
     # The planner underestimates the computed strings, so the first attempt has a hash join that does not fit.
     rows = "SELECT n, repeat(name, 200) AS long FROM t"

@@ -100,6 +100,8 @@ def test_a_heavy_statement_moves_to_all_nodes_and_a_light_one_stays(lake: Lake) 
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.quick("1")
+@pytest.mark.seconds(8)
 def test_a_range_join_whose_held_side_does_not_fit_loses_no_row(tmp_path: pathlib.Path, nodes: int) -> None:
     for file in range(30):
         ids = range(file * 25, file * 25 + 25)
@@ -110,6 +112,8 @@ def test_a_range_join_whose_held_side_does_not_fit_loses_no_row(tmp_path: pathli
         assert sorted(both.ours(sql)) == [(0, 16_000), (370, 16_000), (740, 16_000)]
 
 
+@pytest.mark.slow
+@pytest.mark.seconds(8)
 def test_tasks_read_many_small_files_of_a_table_with_options(tmp_path: pathlib.Path) -> None:
     for file in range(60):
         (tmp_path / f"t/day={file % 2}").mkdir(parents=True, exist_ok=True)

@@ -105,6 +105,7 @@ TABLES = {
 
 
 @pytest.mark.parametrize("table", TABLES)
+@pytest.mark.quick("enum", "pandas")
 def test_each_call_that_returns_text_warns_once(cache, files, caplog, table):
     folder = write(files, *TABLES[table])
     for url, (name, read) in itertools.product([folder, f"{folder}{len(TABLES[table]) - 1}.parquet"] * 2, READERS.items()):

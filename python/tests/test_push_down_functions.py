@@ -122,6 +122,7 @@ def statements_of(plain, call):
 
 
 @pytest.mark.parametrize("function", listed("predicate.rs", "FUNCTIONS", "LATER_FUNCTIONS"))
+@pytest.mark.quick("date_trunc", "round", "date_bin", "get_field")
 def test_a_function_has_the_sessions_results(cache, sessions, function):
     shapes = [shape for shape in SHAPES if function not in REPEATING or shape.startswith("{}")]
     calls = accepted(sessions[0], (f"{function}({shape.format(column)})" for shape in shapes for column in VALUES))
@@ -140,6 +141,7 @@ def test_an_operator_has_the_sessions_results(cache, sessions, operator):
 
 
 @pytest.mark.parametrize("aggregate", listed("aggregation.rs", "AGGREGATES", "LATER_AGGREGATES"))
+@pytest.mark.quick("max")
 def test_an_aggregate_has_the_sessions_results(cache, sessions, aggregate):
     if aggregate.startswith("covar"):
         # DataFusion turns an infinite covariance into NaN whenever it merges partial results, as it does with two partitions.

@@ -93,6 +93,7 @@ def ids(s3):
 
 
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.quick("query", "nested_push_down", "blocked_function", "table")
 def test_python_code_in_a_plan_stops_no_request(server, ids, case):
     program = f"{SETUP}\n{CASES[case]}\nassert rows() == 40"
     subprocess.run([sys.executable, "-c", program, server.uri, ids], env=os.environ | {"TOKIO_WORKER_THREADS": "1"}, check=True, timeout=120)
