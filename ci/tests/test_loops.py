@@ -55,7 +55,7 @@ def missed(lake, read, url):
 @pytest.mark.parametrize("times", [1.1, pytest.param(1.5, marks=pytest.mark.slow), 3])
 def test_a_loop_hits_what_fits_from_its_third_round(read, times):
     data = large_groups(16 * times)
-    # With one core, a statement has one partition. The next test has two.
+    # With one core, a statement has one partition. A slow test below covers two partitions.
     flags = () if read == "scan" else ("--cores", "1")
     with lake("--capacity", "16MiB", *flags, objects={"t.parquet": data}) as cache:
         rates = [1 - missed(cache, read, "s3://lake/t.parquet") / len(data) for _ in range(6)]

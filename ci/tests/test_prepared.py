@@ -365,7 +365,7 @@ def driver(request, lake, tmp_path):
 
         earlier = set(lake.root.iterdir())
         yield with_second_try
-    # A search of more than 100 requests delays the next one, which would then miss the tables of a later test's new schema.
+    # A search of more than 100 requests delays the next search, which would then miss the tables of a later test's new schema.
     for folder in set(lake.root.iterdir()) - earlier:
         shutil.rmtree(folder)
 

@@ -70,7 +70,7 @@ use crate::write::Writer;
 
 /// Maximum time to wait for another node to acknowledge a drain request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum time to wait at shutdown for the disk cache to finish its open files.
+/// Maximum time to wait at shutdown for each of two steps: storing the refreshes, and finishing the disk cache's open files.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of row groups that one warm request loads concurrently.
 const WARM_AT_A_TIME: usize = 4;
@@ -458,7 +458,7 @@ impl Engine {
 
     /// Closes the disk cache, so that another server can open its directories.
     pub async fn close_disks(&self) {
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.store_refreshes(true)).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.store_last_refreshes()).await;
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.store.disk().close()).await;
     }
 

@@ -137,6 +137,18 @@ impl Engine {
         }
     }
 
+    /// Stores the refreshes at shutdown.
+    ///
+    /// The shutdown may have cancelled an invalidation. While its tombstone is pending, the objects that were already checked
+    /// cannot be left out. The refreshes are still stored first, because a slow disk may leave no time for the other writes.
+    pub(super) async fn store_last_refreshes(&self) {
+        self.store_refreshes(true).await;
+        if self.store.disk().has_pending_tombstones() {
+            self.store.disk().retry_tombstones().await;
+            self.store_refreshes(true).await;
+        }
+    }
+
     /// Stores the refreshes at the start, and again when the peers or the log for them change, or everything must be checked.
     /// Runs for as long as it is polled.
     pub(super) async fn keep_refreshes_stored(&self) {

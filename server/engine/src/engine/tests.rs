@@ -367,3 +367,65 @@ async fn an_overwrite_removes_all_row_groups_on_a_node_with_many_partitions() {
     engine.forget_overwritten(&flightcache_proto::action::RenewedRequest { objects }).await;
     assert_eq!(engine.stats().resident_chunks, 40);
 }
+
+const OTHER_URL: &str = "s3://lake/u.parquet";
+
+/// An engine whose two objects need a check, which is not stored yet. The tombstone of the first object is pending.
+struct BeforeShutdown {
+    engine: Arc<Engine>,
+    config: EngineConfig,
+    directory: TempDir,
+    /// Keeps a blocking task running. The paused clock does not advance meanwhile, so a slow device causes no timeout.
+    _blocker: mpsc::Sender<()>,
+}
+
+impl BeforeShutdown {
+    async fn new() -> Self {
+        let store = InMemory::new();
+        for name in ["t.parquet", "u.parquet"] {
+            store.put(&Path::from(name), file(10)).await.unwrap();
+        }
+        let directory = TempDir::new().unwrap();
+        let directories = vec![directory.path().to_owned()];
+        let disk = DiskConfig { directories, capacity_bytes: 64 << 20, ..EngineConfig::default().disk };
+        let config = EngineConfig { disk, ..EngineConfig::default() };
+        let engine = engine_over(store, &config);
+        let disk = engine.store.disk();
+        disk.restored().await;
+        for url in [URL, OTHER_URL] {
+            engine.warm(ScanRequest::new(url), Caller::everybody(), Arc::default()).try_collect::<Vec<_>>().await.unwrap();
+            engine.planner.tables().changes().record(url, flightcache_object::Demand::Check);
+        }
+        disk.flush().await;
+        // A directory in place of the new tombstone file makes the write fail.
+        let obstacle = directory.path().join("flightcache/forgotten.partial");
+        std::fs::create_dir(&obstacle).unwrap();
+        disk.forget(Some(&[URL]), &|_| true, || ()).await.1.unwrap_err();
+        std::fs::remove_dir(obstacle).unwrap();
+
+        let (blocker, dropped) = mpsc::channel();
+        tokio::task::spawn_blocking(move || dropped.recv());
+        tokio::time::pause();
+        Self { engine, config, directory, _blocker: blocker }
+    }
+}
+
+#[tokio::test]
+async fn a_shutdown_with_a_pending_tombstone_stores_only_the_objects_that_need_a_check() {
+    let before = BeforeShutdown::new().await;
+    before.engine.close_disks().await;
+    assert_eq!(engine_over(InMemory::new(), &before.config).store.disk().refreshed_before().urls, [OTHER_URL]);
+}
+
+#[tokio::test]
+async fn a_shutdown_stores_the_refreshes_although_a_tombstone_hangs() {
+    let before = BeforeShutdown::new().await;
+    let directory = before.directory.path().join("flightcache");
+    // Opening a named pipe for writing blocks until the pipe has a reader.
+    assert!(std::process::Command::new("mkfifo").arg(directory.join("forgotten.partial")).status().unwrap().success());
+    let is_stored = || std::fs::read_to_string(directory.join("refreshed")).is_ok_and(|stored| stored.contains(OTHER_URL));
+    tokio::select! {
+        () = before.engine.close_disks() => panic!("the tombstone did not hang"),
+        () = until("the refreshes are stored", is_stored) => {}
+    }
+}

@@ -423,8 +423,14 @@ impl DiskCache {
         self.hidden.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Retries writing tombstones whose earlier write failed. Errors are ignored, because the original caller already
-    /// got one.
+    /// Returns whether any invalidation is not yet known to be on the device.
+    #[doc(hidden)]
+    pub fn has_pending_tombstones(&self) -> bool {
+        self.directories.iter().any(|directory| !directory.unwritten().is_empty())
+    }
+
+    /// Retries writing tombstones whose earlier write failed or was cancelled. Errors are ignored, because the tombstones
+    /// stay pending.
     pub async fn retry_tombstones(&self) {
         futures::future::join_all(self.directories.iter().map(|directory| directory.write_tombstones())).await;
     }
