@@ -194,6 +194,18 @@ def test_the_whole_listing_corrects_the_sample(odd, columns, condition, rows):
     assert odd.store.take_counts()["GET"] < 100
 
 
+class Hours(Folder):
+    def key(self, number):
+        return f"{self.prefix}day={date_of(self.day_of(number))}/h={number % 10:02}/part-{number:08}.parquet"
+
+
+def test_other_text_than_two_digits_takes_the_type_of_a_padded_key_from_the_whole_listing(odd):
+    url = Hours(odd.store, "hours", files=10, days=520).url
+    odd.store.put(f"hours/day={date_of(500)}/h=5/a.parquet", parquet({"t": [-1], "v": [0]}))
+    hours = f"SELECT DISTINCT h::VARCHAR FROM '{url}' WHERE day = '{date_of(7)}' AND h ".__add__
+    assert [odd.rows(hours(condition)) for condition in ("= '05'", "= 5", "= '5'", "> '8'")] == [[("05",)], [("05",)], [], []]
+
+
 def test_a_parameter_without_a_type_corrects_the_sample(odd):
     # An invalid value is refused only after all files were opened. So the files that make this table large are in a folder that is left out.
     url = Shops(odd.store, "sparse", files=2, days=3).url

@@ -1,15 +1,19 @@
 """A row has one value, whichever files a statement opens."""
 
+import json
 from datetime import UTC, datetime
 from decimal import Decimal
 
 import pyarrow as pa
 import pytest
 from doors import write
+from pyarrow import flight
 from tenants import team
 from writers import by_pyarrow
 
 PAID = datetime(2026, 1, 1, 21, tzinfo=UTC)
+
+CHOSEN_TIMES = [("hour(coalesce(paid, now()))", "time zones"), ("hour(CASE WHEN id < 0 THEN now() ELSE paid END)", "time zones")]
 
 
 def day(number):
@@ -38,12 +42,45 @@ def lake(request, tmp_path_factory):
 def test_more_files_give_the_same_value_or_an_error(lake):
     for user in [lake.user("admin", node) for node in range(len(lake.nodes))] * 2:
         assert user.rows("SELECT hour(paid), net, large FROM t WHERE day = 2") == [(6, Decimal("1.5"), 2**53 + 1)]
-        for column, cause in [("hour(paid)", "time zones"), ("paid::DATE", "time zones"), ("net", '"net"'), ("large", "lose digits")]:
+        for column, cause in [("hour(paid)", "time zones"), ("paid::DATE", "time zones"), ("net", '"net"'), ("large", "lose digits"), *CHOSEN_TIMES]:
             assert cause in user.refusal(f"SELECT {column} FROM t WHERE day IN (2, 4)")
         for condition in (f"= {2**53}", f"> {2**53}"):
             assert "lose digits" in user.refusal(f"SELECT count(*) FROM t WHERE large {condition}")
         assert user.rows("SELECT sum(n), count(DISTINCT paid), max(hour(paid AT TIME ZONE 'UTC')) FROM t") == [(12, 1, 21)]
         assert user.rows("SELECT sum(net) FROM declared") == [(9,)]
+
+
+def test_integers_beside_floats_compute_as_integers_or_fail(lake):
+    user = lake.user("admin")
+    for value, exact in [("ceil(n * 50 * 0.07)", 7), ("n * 9007199254740993", 18014398509481986), ("(n + 1) * 4503599627370497", 13510798882111491)]:
+        assert user.rows(f"SELECT {value} FROM t WHERE day = 2") == [(exact,)]
+        assert "Cast it to DOUBLE" in user.refusal(f"SELECT {value} FROM (FROM t) WHERE day IN (2, 4)")
+    assert user.rows("SELECT sum(n * 3 + 1), sum(n * 0.5), sum(n::BIGINT * 0.07), sum(-n * n) FROM t") == [(42, 6, Decimal("0.84"), -24)]
+
+    def scan(days, condition):
+        return {"url": f"{lake.lake}t/", "columns": ["id"], "filter": f"day IN ({days}) AND {condition}"}
+
+    for condition in ("n / 4 = 0", "n::VARCHAR = '2'", "concat(n, 'x') = '2x'"):
+        assert user.rows(scan("2", condition)) == [(2,)]
+        assert "Cast it to DOUBLE" in user.refusal(scan("2, 4", condition))
+    assert sorted(user.rows(scan("2, 4", "n * 2 = 4"))) == [(2,), (4,)]
+    etl = lake.user("etl")
+    both = write(lake.directory / "lake/both", {"a.parquet": by_pyarrow({"n": [2]}), "b.parquet": by_pyarrow({"n": [1.5]})})
+    with etl.calling() as client:
+        rows = user.table(f"FROM '{both}'")
+        writer, _ = client.do_put(flight.FlightDescriptor.for_command(json.dumps({"url": "scratch://etl/doubles/"})), rows.schema, etl.options)
+        with writer:
+            writer.write_table(rows)
+            writer.write_metadata(b"commit")
+    assert etl.rows("SELECT max(n * 0.1) FROM 'scratch://etl/doubles/'") == [(0.2,)]
+
+
+def test_data_files_of_iceberg_are_refused_without_their_metadata(lake):
+    marked = by_pyarrow(pa.table({"n": [1]}).replace_schema_metadata({"iceberg.schema": "{}"}))
+    url = write(lake.directory / "lake/elsewhere", {"a.parquet": marked, "b.parquet": marked}).rstrip("/") + "/"
+    admin = lake.user("admin")
+    assert f"{url}**/*.parquet" in admin.refusal(f"SELECT count(*) FROM '{url}'")
+    assert [admin.rows(f"SELECT sum(n) FROM '{url}{files}'") for files in ("**/*.parquet", "a.parquet")] == [[(2,)], [(1,)]]
 
 
 def test_a_padded_key_keeps_its_spelling_in_text(lake):
@@ -53,6 +90,10 @@ def test_a_padded_key_keeps_its_spelling_in_text(lake):
     admin.run(f"CREATE VIEW padded AS SELECT month AS m, day FROM '{url}'")
     assert admin.rows("SELECT m || day, concat(m, '-'), m + 1 FROM (SELECT * FROM padded) ORDER BY m") == [("0111", "01-", 2), ("1101", "11-", 12)]
     assert admin.rows(f"SELECT day FROM '{url}' WHERE month::VARCHAR LIKE '0%' AND month < '9'") == [(11,)]
+    assert admin.rows("SELECT format('{}:{}', m, day), printf('%s', m), printf('%d', m) FROM padded WHERE m = 1") == [("01:11", "01", "1")]
+    months = "(SELECT array_agg(m ORDER BY m) AS ms FROM padded)"
+    assert admin.rows(f"SELECT array_to_string(ms, ','), ms[1] || '' FROM {months}") == [("01,11", "01")]
+    assert admin.rows(f"SELECT min(m::VARCHAR) FROM (SELECT unnest(ms) AS m FROM {months})") == [("01",)]
 
 
 def test_a_literal_beside_a_parameter_is_exact(lake):

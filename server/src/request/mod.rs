@@ -112,7 +112,7 @@ impl Request {
 pub(crate) fn count_failure(metrics: &Metrics, method: &str, error: &Error) {
     metrics.requests.with_label_values(&[method, error.kind.as_str()]).inc();
     // The refusal of a statement may quote its constants.
-    let message =
-        if error.kind == ErrorKind::InvalidRequest { without_values(&error.message) } else { excerpt(&error.message).into() };
+    let quotes_request = matches!(error.kind, ErrorKind::InvalidRequest | ErrorKind::Unsupported | ErrorKind::Internal);
+    let message = if quotes_request { without_values(&error.message) } else { excerpt(&error.message).into() };
     tracing::info!(method, status = error.kind.as_str(), error = &*message, "request failed");
 }

@@ -11,7 +11,7 @@ use arrow::datatypes::{
     DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, Field, FieldRef, Fields, IntervalUnit, TimeUnit,
 };
 use flightcache_datafusion::categories;
-use flightcache_datafusion::schema::{EXTENSION_NAME, MIXED_ZONES, UUID};
+use flightcache_datafusion::schema::{EXTENSION_NAME, MIXED_NUMBERS, MIXED_ZONES, UUID};
 use flightcache_piece::children;
 use flightcache_variant::{as_variant, has_variant_layout, is_variant, unshredded_type};
 
@@ -30,7 +30,7 @@ pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> 
     if is_uuid(a) && b.data_type().is_string() || is_uuid(b) && a.data_type().is_string() {
         return None;
     }
-    let metadata: HashMap<String, String> = match (a.data_type(), b.data_type()) {
+    let mut metadata: HashMap<String, String> = match (a.data_type(), b.data_type()) {
         (DataType::Null, _) => b.metadata().clone(),
         (_, DataType::Null) => a.metadata().clone(),
         _ => a
@@ -41,6 +41,10 @@ pub(super) fn common_field(a: &Field, b: &Field, is_far: bool) -> Option<Field> 
             .chain(categories::common_entry(a, b))
             .collect(),
     };
+    let has_integers = |field: &Field| field.data_type().is_integer() || field.metadata().contains_key(MIXED_NUMBERS);
+    if (has_integers(a) || has_integers(b)) && (a.data_type().is_floating() || b.data_type().is_floating()) {
+        metadata.insert(MIXED_NUMBERS.to_owned(), String::new());
+    }
     let is_nullable = a.is_nullable() || b.is_nullable() || a.data_type().is_null() || b.data_type().is_null();
     if (is_variant(a) || is_variant(b)) && !a.data_type().is_null() && !b.data_type().is_null() {
         // Some writers store a variant without annotating the field as a variant.

@@ -11,6 +11,8 @@ pub const EXTENSION_NAME: &str = "ARROW:extension:name";
 pub const UUID: &str = "arrow.uuid";
 /// The zone of a column whose files have different zones. It is another name of UTC, in which SQL computes no local times.
 pub const MIXED_ZONES: &str = "Etc/Universal";
+/// The key of a field's metadata that marks a double which is an integer in some files.
+pub const MIXED_NUMBERS: &str = "flightcache.mixed_numbers";
 pub use flightcache_proto::table::PADDED_KEY;
 /// Arrow's canonical extension type of JSON.
 pub const JSON: &str = "arrow.json";

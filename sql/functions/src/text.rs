@@ -63,6 +63,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[
         .kernel(|arguments| hash(arguments, |bytes| digest(&SHA256, bytes))),
     crate::list_casts::SPLIT,
     crate::list_casts::PRINT,
+    crate::mixed_numbers::EXACT,
     Function::new(&["list_value"], "value, …", "A list of the values.", &[Computed(of_items)])
         .rewrite(|call| becomes(make_array(call.args))),
     Function::new(&["list_reverse_sort", "array_reverse_sort"], "list", "The list in descending order.", &[Of(&[List], Like(0))])

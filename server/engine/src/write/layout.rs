@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicU8;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, TimeUnit};
 use flightcache_datafusion::categories;
-use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, UUID, check_widths};
+use flightcache_datafusion::schema::{EXTENSION_NAME, JSON, MIXED_NUMBERS, UUID, check_widths};
 use flightcache_piece::{children, leaf_types, map_children, map_leaves};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_variant::annotate_variants;
@@ -91,7 +91,8 @@ impl Column {
     pub(super) fn new(input: Option<usize>, field: &Field) -> Result<Self> {
         let refused =
             |cause: String| Error::new(ErrorKind::Unsupported, format!("column {:?} cannot be written: {cause}", field.name()));
-        let field = categories::marked(field, stored(field, 0).map_err(refused)?);
+        let mut field = categories::marked(field, stored(field, 0).map_err(refused)?);
+        field.metadata_mut().remove(MIXED_NUMBERS);
         if leaf_types(field.data_type()).len() > MAX_COLUMN_LEAVES {
             return Err(refused(format!("it has more than {MAX_COLUMN_LEAVES} nested fields; make them columns of their own")));
         }

@@ -39,3 +39,8 @@ pub(super) fn file_extension(url: &str) -> Option<&str> {
     let is_word = !is_number && end.bytes().all(|byte| byte.is_ascii_alphanumeric());
     (is_word && end.len() <= MAX_EXTENSION_BYTES).then_some(end)
 }
+
+/// Returns whether a URL is a glob that ends in `*.parquet`, and so asks for the files of a table format without its metadata.
+pub(super) fn names_raw_files(url: &str) -> bool {
+    url.contains(['*', '?', '[', '{']) && has_parquet_extension(url)
+}

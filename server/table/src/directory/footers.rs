@@ -9,8 +9,9 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::entry::lock;
-use super::extensions::has_parquet_extension;
+use super::extensions::{has_parquet_extension, names_raw_files};
 use super::foreign::{has_no_rows, is_other_format, refusal};
+use super::keys;
 use super::prefix::{ListedDirectory, too_many_files};
 use super::schema::OpenedFile;
 use super::tree::{ListedFile, Walk};
@@ -115,7 +116,15 @@ pub(super) async fn read_file(
     {
         return refused(file);
     }
-    let head = footers.head(&file, is_of_many).await;
+    let table = &listed.target.table;
+    let head = footers.head(&file, is_of_many).await.and_then(|head| {
+        // Iceberg marks its data files, whose folder may lie anywhere.
+        if head.schema.metadata().contains_key("iceberg.schema") && !listed.facts.are_named && !names_raw_files(table.url()) {
+            let advice = "which has to be read through its catalog or its metadata file";
+            return Err(keys::refusal(table.scope(), "the data folder of an Iceberg", advice));
+        }
+        Ok(head)
+    });
     match head.as_ref().err().map(|error| error.kind) {
         // A file that begins with Parquet's magic bytes is a damaged Parquet file, and not one of another format.
         Some(ErrorKind::Corrupt)

@@ -13,7 +13,7 @@ use flightcache_proto::{ErrorKind, Result};
 use flightcache_tiers::memory::Pinned;
 
 use super::entry::ListingEntry;
-use super::extensions::has_parquet_extension;
+use super::extensions::names_raw_files;
 use super::files::Directory;
 use super::foreign::{explained, is_other_format};
 use super::keys::{no_files, refusal};
@@ -96,13 +96,11 @@ async fn refuse_part_of_table(pattern: &Pattern, listings: &ListingCache, bound:
     kind.map_or(Ok(()), |kind| Err(refusal(table.url(), if kind == Format::Delta { "a Delta" } else { "an Iceberg" }, advice)))
 }
 
-/// Returns the folder that would be a table if `path` named its partitions or its data folder. A glob that ends in `*.parquet`
-/// asks for raw files.
+/// Returns the folder that would be a table if `path` named its partitions or its data folder.
 fn table_around(path: &str) -> Option<&str> {
     let mut root = path.trim_end_matches('/');
     let mut is_part = false;
-    let is_raw = path.contains(['*', '?', '[', '{']) && has_parquet_extension(path);
-    while !root.is_empty() && !is_raw {
+    while !root.is_empty() && !names_raw_files(path) {
         let name = root.rsplit('/').next().unwrap_or_default();
         if !(name.contains('=') || name.contains(['*', '?', '[', '{']) || name == "data") {
             break;
@@ -213,7 +211,7 @@ impl Lookup {
             };
             // For the key of a directory, some stores deny access, and others return an empty marker object.
             let may_be_directory = error.kind == ErrorKind::NotFound
-                || error.kind == ErrorKind::Denied && (glob.is_some() || !has_parquet_extension(&key.url))
+                || error.kind == ErrorKind::Denied && (glob.is_some() || !names_raw_files(&key.url))
                 || error.kind == ErrorKind::Corrupt && footers.is_empty(&object).await;
             if !may_be_directory {
                 return Err(explained(error, &DataFile::new(object), footers).await);

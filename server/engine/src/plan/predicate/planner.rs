@@ -94,6 +94,7 @@ impl FilterPlanner {
         for rewrite in rewrites.filter(|rewrite| !is_upgrading || rewrite.name() != RoundCasts::NAME) {
             expr = expr.transform_up(|expr| rewrite.rewrite(expr, schema, self.state.config_options()))?.data;
         }
+        flightcache_functions::check_mixed_numbers(&expr, schema)?;
         let expr = flightcache_functions::rewrite_variants(expr, schema)?;
         // A call through one of a function's alternative names is wrapped in an alias, which would hide it from pruning.
         Ok(expr.unalias_nested().data)

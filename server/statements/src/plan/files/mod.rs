@@ -115,9 +115,11 @@ impl FileSearch<'_> {
                 .partial_directory()
                 .filter(flightcache_table::PartialDirectory::is_large)
                 .map(|it| it.partitions().to_vec());
-            let is_ordered = |key: &Field| analysed.is_some_and(|it| it.type_uses.by_order.contains(key.name()));
-            let may_be_text = |key: &Field| key.data_type().is_integer() && !key.metadata().contains_key(PADDED_KEY);
-            if keys.iter().flatten().skip(1).any(|key| may_be_text(key) && is_ordered(key)) {
+            let shows_type = |key: &Field, uses: &TypeUses| {
+                if key.metadata().contains_key(PADDED_KEY) { &uses.by_spelling } else { &uses.by_order }.contains(key.name())
+            };
+            let mut numbers = keys.iter().flatten().skip(1).filter(|key| key.data_type().is_integer());
+            if analysed.is_some_and(|it| numbers.any(|key| shows_type(key, &it.type_uses))) {
                 has_changed |= self.scope.tables.cache.at_io(open.list_all_keys(true)).await?;
             }
         }

@@ -251,7 +251,7 @@ mod tests {
         let schema = Schema::new(["day", "amount"].map(|name| Field::new(name, DataType::Int32, true)).to_vec());
         let directories = [Directory { id: (String::new(), 0), names: vec!["t".into()], partitions: ["day".to_owned()].into() }];
         let by_values = by_values.iter().map(ToString::to_string).collect();
-        let types = TypeUses { by_values, by_result: BTreeSet::new(), by_order: BTreeSet::new() };
+        let types = TypeUses { by_values, by_result: BTreeSet::new(), by_order: BTreeSet::new(), by_spelling: BTreeSet::new() };
         let state = SessionStateBuilder::new().build();
         let mut collector = NeedCollector::new(&state, &types, false, &directories);
         for (filter, fetch) in scans {

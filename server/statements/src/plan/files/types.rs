@@ -27,6 +27,8 @@ pub(crate) struct TypeUses {
     pub(super) by_result: BTreeSet<String>,
     /// The columns that the statement orders, or compares with text. Numbers and text have different orders.
     pub(super) by_order: BTreeSet<String>,
+    /// The columns that the statement compares with text other than two digits. Only that shows whether `05` is a number.
+    pub(super) by_spelling: BTreeSet<String>,
 }
 
 impl TypeUses {
@@ -38,7 +40,7 @@ impl TypeUses {
         // Maps each computed column to the columns that determine its type.
         let mut origins: HashMap<String, Vec<String>> = HashMap::new();
         let mut operands = Vec::new();
-        let mut ordered = Vec::new();
+        let (mut ordered, mut spelled) = (Vec::new(), Vec::new());
         plan.apply_with_subqueries_dyn(|node| {
             let inputs = node.inputs();
             let schema = if let [input] = inputs[..] { Arc::clone(input.schema()) } else { Arc::new(merge_schema(&inputs)) };
@@ -75,6 +77,9 @@ impl TypeUses {
                     if is_key || shows_order(part, &schema) {
                         ordered.extend(part.column_refs().into_iter().map(|column| column.name.clone()));
                     }
+                    if shows_spelling(part, &schema) {
+                        spelled.extend(part.column_refs().into_iter().map(|column| column.name.clone()));
+                    }
                 });
                 Ok(Continue)
             })
@@ -93,6 +98,7 @@ impl TypeUses {
             by_values: followed(operands, &origins),
             by_result: followed(result.map(|field| field.name().clone()).collect(), &origins),
             by_order: followed(ordered, &origins),
+            by_spelling: followed(spelled, &origins),
         })
     }
 }
@@ -115,6 +121,21 @@ fn shows_order(expr: &Expr, schema: &DFSchema) -> bool {
         Expr::ScalarFunction(call) => matches!(call.name(), "greatest" | "least"),
         other => matches!(other, Expr::WindowFunction(_)),
     }
+}
+
+/// Returns whether a comparison's result may change if its integer operands become text of two digits.
+fn shows_spelling(expr: &Expr, schema: &DFSchema) -> bool {
+    let operands: Vec<&Expr> = match expr {
+        Expr::BinaryExpr(binary) if binary.op.supports_propagation() => vec![&binary.left, &binary.right],
+        Expr::Between(between) => vec![&between.expr, &between.low, &between.high],
+        Expr::InList(list) => list.list.iter().chain([&*list.expr]).collect(),
+        _ => return false,
+    };
+    let is_other_text = |part: &&Expr| match part.as_literal().and_then(|it| it.try_as_str()?) {
+        Some(text) => !matches!(text.as_bytes(), [b'0'..=b'9', b'0'..=b'9']),
+        None => part.get_type(schema).is_ok_and(|of| of.is_string()),
+    };
+    operands.iter().any(is_other_text) && operands.iter().any(|part| part.get_type(schema).is_ok_and(|of| of.is_integer()))
 }
 
 /// Adds the columns behind the operands of `expr` to `names`, if the operands' types can change the value of `expr`.

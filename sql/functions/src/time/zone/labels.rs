@@ -62,7 +62,6 @@ pub(crate) fn rewrite(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
 /// files the statement opens.
 pub(crate) fn check_zones(expr: &Expr, schema: &DFSchema) -> Result<()> {
     let mut operands = Vec::new();
-    let is_mixed = |operand: &Expr| label(operand, schema).is_some_and(|zone| zone == MIXED_ZONES);
     // An operand that is read as a local time, or that counts days.
     let is_local_operand = |operand: &Expr| match operand.as_literal() {
         Some(ScalarValue::IntervalMonthDayNano(Some(span))) => span.months != 0 || span.days != 0,
@@ -90,12 +89,25 @@ pub(crate) fn check_zones(expr: &Expr, schema: &DFSchema) -> Result<()> {
         Ok(TreeNodeRecursion::Continue)
     })?;
     let has_partners = !matches!(expr, Expr::ScalarFunction(call) if !CHOICES.contains(&call.name()));
-    match operands.iter().find(|operand| is_mixed(operand)) {
+    match operands.iter().find(|operand| is_mixed(operand, schema)) {
         Some(time) if needs_zone || has_partners && operands.iter().any(|operand| is_local_operand(operand)) => plan_err!(
             "{time} has no local times, because its files have different time zones. Set TimeZone, write AT TIME ZONE, or declare \
              the column as TIMESTAMP WITH TIME ZONE"
         ),
         _ => Ok(()),
+    }
+}
+
+/// A choice among instants may take the label of any of them.
+fn is_mixed(time: &Expr, schema: &DFSchema) -> bool {
+    match time {
+        Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) || matches!(call.name(), "if" | "corrected") => {
+            call.args.iter().any(|it| is_mixed(it, schema))
+        }
+        Expr::Case(case) => {
+            case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).any(|it| is_mixed(it, schema))
+        }
+        _ => label(time, schema).is_some_and(|zone| zone == MIXED_ZONES),
     }
 }
 
