@@ -165,6 +165,29 @@ def test_tokens_that_are_vended_for_gcs_read_their_table_only(tmp_path, prefix):
             clients.expect_refusal(Reference("gs://lake/other.parquet"), "PERMISSION_DENIED")
 
 
+class Restricting(Catalogs):
+    """Returns `restrictions` with each table."""
+
+    restrictions = None
+
+    def load(self, base, table, is_delegated):
+        return as_json(200, {"metadata-location": table.metadata_urls[-1], "metadata": table.metadata, "read-restrictions": self.restrictions})
+
+
+def test_a_cached_table_is_refused_while_it_has_read_restrictions(tmp_path):
+    orders = Iceberg(None, f"file://{tmp_path}/orders", {"id": "long"})
+    orders.append({"id": [1, 2, 3]})
+    table = Reference("prod.sales.orders")
+    with Restricting(None, {False: {("sales", "orders"): orders}}) as catalog:
+        (tmp_path / "server.toml").write_text(f'[[catalog]]\nname = "prod"\nkind = "iceberg-rest"\nuri = "{catalog.url}/iceberg"\ntoken = "secret"\n')
+        with serving(1, "--source", f"file://{tmp_path}/", "--config", tmp_path / "server.toml", "--freshness", "always", env={}) as clients:
+            for restrictions in ({"required-row-filter": {"type": "false"}}, {"required-column-projections": [{"field-id": 1, "action": "mask-alphanum"}]}):
+                catalog.restrictions = {"required-column-projections": []}
+                clients.expect_ids(table, [1, 2, 3])
+                catalog.restrictions = restrictions
+                clients.expect_refusal(table, "UNIMPLEMENTED", "read-restrictions")
+
+
 def test_a_catalog_is_a_database_of_the_postgres_port(lake, tmp_path):
     with cluster(conftest, 1, *flags(tmp_path, lake.toml), "--postgres", "127.0.0.1:0", env=lake.env) as [server]:
         connection = psycopg.connect(server.postgres, dbname="polaris", options="-c search_path=sales", autocommit=True)

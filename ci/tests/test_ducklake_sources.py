@@ -1,10 +1,14 @@
 """DuckLakes whose databases and added files differ from the usual ones. The right values are DuckDB's."""
 
 import contextlib
+import socketserver
 import sqlite3
 import subprocess
+import threading
 
+import beside_postgres
 import pytest
+from conftest import free_ports
 from ducklake.fixtures import ORDERS, catalog, postgres, reader_uri, site, writer  # noqa: F401
 from ducklake.writer import Lake
 
@@ -77,3 +81,50 @@ def test_a_certificate_of_version_1_is_verified(site, postgres, version):  # noq
     site.serve(catalog(by_name)).expect_ids(ORDERS, range(20))
     for uri in (by_address, by_name.replace("root.crt", "other.crt")):
         site.serve(catalog(uri)).expect_refusal(ORDERS, "PERMISSION_DENIED", "certificate")
+
+
+def test_a_standby_is_preferred_until_it_stops(site, postgres):  # noqa: F811
+    lake = site.lake(postgres)
+    lake.create("orders", (0, 20))
+    directory, port = postgres.directory.with_name("standby"), free_ports(1)
+
+    def run(name, *arguments):
+        command = [beside_postgres.program(name), "-D", directory, *arguments]
+        subprocess.run(command, user=postgres.directory.owner(), cwd=postgres.directory, check=True, stdout=subprocess.DEVNULL)
+
+    postgres.restart("host all reader all scram-sha-256\nhost replication analyst all trust")
+    run("pg_basebackup", "--dbname", postgres.url, "--checkpoint=fast", "--no-sync")
+    # The standby has no connection to the primary, so the rows show which of them was read.
+    (directory / "standby.signal").touch()
+    lake.insert("orders", 20, 40)
+    uri = reader_uri(lake, f"{postgres.port},127.0.0.1:{port}")
+    run("pg_ctl", "start", "-l", directory / "log", "-o", f"-p {port} -h 127.0.0.1 -k {directory} -F")
+    try:
+        site.serve(catalog(uri)).expect_ids(ORDERS, range(40))
+        clients = site.serve(catalog(f"{uri}?target_session_attrs=prefer-standby"))
+        clients.expect_ids(ORDERS, range(20))
+    finally:
+        run("pg_ctl", "stop", "-m", "immediate")
+    clients.expect_ids(ORDERS, range(40))
+
+
+@pytest.mark.parametrize(("message", "status"), [
+    ("SASL authentication failed", "PERMISSION_DENIED"),
+    ("no such database: lake", "INVALID_ARGUMENT"),
+    ("no more connections allowed (max_client_conn)", "UNAVAILABLE"),
+])
+def test_a_poolers_refusal_is_told_from_its_outage(site, message, status):  # noqa: F811
+    """The messages are those of PgBouncer 1.18, which gives them all one SQLSTATE."""
+
+    class Pooler(socketserver.StreamRequestHandler):
+        def handle(self):
+            self.rfile.read(int.from_bytes(self.rfile.read(4)) - 4)
+            fields = f"SFATAL\0C08P01\0M{message}\0\0".encode()
+            self.wfile.write(b"E" + (len(fields) + 4).to_bytes(4) + fields)
+
+    pooler = site.stack.enter_context(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Pooler))
+    threading.Thread(target=pooler.serve_forever, args=[0.05], daemon=True).start()
+    site.stack.callback(pooler.shutdown)
+    clients = site.serve(catalog(f"postgresql://reader@127.0.0.1:{pooler.server_address[1]}/lake?sslmode=disable"), "--store-retries", "0")
+    found, text = clients.refusal(ORDERS)
+    assert found == status and message in text, text

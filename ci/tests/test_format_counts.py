@@ -119,6 +119,17 @@ def test_only_a_file_without_statistics_is_opened(clients, store, url, indexed):
     assert counted(clients, store, writer.table) == ((5,), keys_of(writer, *silent))
 
 
+def test_a_cached_footer_corrects_a_count_of_live_rows(clients, store, url):
+    """Old releases of Trino stated the number of live rows for a file with a deletion vector."""
+    writer = Delta(store, url, {"id": "long"})
+    file = writer.append({"id": range(20)})
+    writer.delete(file, [1, 2])
+    writer.commit(file | {"dataChange": False, "stats": json.dumps({"numRecords": 18})})
+    assert clients.sql(f"SELECT sum(id) FROM {writer.table.sql}") == [(187,)]
+    store.opened.clear()
+    assert clients.sql(f"SELECT count(*) FROM {writer.table.sql}") == [(18,)] and not data_files_opened(store)
+
+
 def test_a_granted_view_counts_its_own_partitions(tmp_path):
     with team(tmp_path) as lake:
         writer = Delta(None, f"{lake.lake}log", {"id": "long", "tenant": "string", "code": "string"}, ["tenant", "code"])

@@ -220,6 +220,24 @@ def test_an_eviction_outlasts_the_crash_of_all_nodes_that_saw_it(tmp_path: pathl
         assert [nodes.values(at, FIXED) for at in (2, 0, 1)] == [{2}] * 3
 
 
+def test_a_deletion_that_a_description_found_outlasts_a_crash(tmp_path: pathlib.Path) -> None:
+    with warm(1, tmp_path) as nodes:
+        nodes.restart(0)
+        assert nodes.checked(0) == set()
+        del nodes.store.objects[FIXED[0]]
+        with pytest.raises(KeyError):
+            nodes.servers[0].act("table", {"url": f"s3://lake/{FIXED[0]}", "now": True})
+        nodes.servers[0].process.kill()
+        nodes.servers[0].process.wait()
+        nodes.start(0)
+        # An eviction waits until the disk's index is restored.
+        nodes.servers[0].act("evict", {"url": "s3://lake/none.parquet"})
+        with pytest.raises(KeyError):
+            nodes.values(0, FIXED[:1])
+        nodes.store.objects.clear()
+        assert nodes.values(0, FIXED[1:]) == {1}
+
+
 @pytest.mark.slow
 def test_the_node_that_stopped_last_does_not_trust_its_disk(tmp_path: pathlib.Path) -> None:
     with warm(3, tmp_path) as nodes:
