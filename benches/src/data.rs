@@ -1,5 +1,8 @@
 //! The data set: measurements with a sorted key, numbers that do not compress well, and strings that repeat.
 
+pub mod table_writer;
+pub mod workloads;
+
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};

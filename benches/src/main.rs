@@ -5,9 +5,8 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 #[cfg(not(doc))]
 use flightcache_allocator as _;
-use flightcache_bench::{
-    ask, dashboard, datasets, disk_index, export, generate, import, load, quickstart, replay, restart, scans, simulate, sql,
-    tables, wire,
+use flightcache_bench::commands::{
+    ask, dashboard, datasets, export, generate, import, load, quickstart, replay, restart, simulate, sql, wire,
 };
 
 #[derive(Parser)]
@@ -38,8 +37,6 @@ enum Command {
     /// Kill and restart caches, and measure how soon their hit rates recover: a server with a disk, one without, and whole-file
     /// caches.
     Restart(restart::Options),
-    /// Measure the time and the memory that loading the disk cache's index takes at startup.
-    DiskIndex(disk_index::Options),
     /// Run the server process that the `restart` benchmark kills and restarts.
     #[command(hide = true)]
     RestartServer(restart::ServerOptions),
@@ -47,17 +44,12 @@ enum Command {
     Import(import::Options),
     /// Write a built-in access trace as JSON Lines.
     Export(export::Options),
-    /// Measure full, projected and filtered scans. Compares a cold cache, a warm cache, and `DataFusion` reading the store
-    /// directly.
-    Scans(scans::Options),
     /// Run the queries of a suite or a file through each of the cache's SQL interfaces, and compare results and times with
     /// plain `DataFusion`, `DuckDB` and `ClickHouse`.
     Sql(sql::Options),
     /// Measure dashboard refreshes over a growing table, with result caching on and off. Compares results and times with
     /// `DuckDB`.
     Dashboard(dashboard::Options),
-    /// Measure the planning time, store requests and memory of an Iceberg or Delta table with many files.
-    Tables(tables::Options),
     /// Measure writing datasets to an object store and to the cluster: space, throughput, memory, and recovery from a node
     /// failure.
     Datasets(datasets::Options),
@@ -89,14 +81,11 @@ async fn run(command: Command) -> Result<(), Box<dyn std::error::Error>> {
         Command::Ask(options) => ask::run(options).await,
         Command::Simulate(options) => simulate::run(&options),
         Command::Restart(options) => restart::run(options).await,
-        Command::DiskIndex(options) => disk_index::run(options).await,
         Command::RestartServer(options) => restart::run_server(options).await,
         Command::Import(options) => Ok(import::run(&options)?),
         Command::Export(options) => Ok(export::run(&options)?),
-        Command::Scans(options) => scans::run(options).await,
         Command::Sql(options) => sql::run(options).await,
         Command::Dashboard(options) => dashboard::run(options).await,
-        Command::Tables(options) => tables::run(options).await,
         Command::Datasets(options) => datasets::run(options).await,
         Command::Wire(options) => wire::run(options).await,
         Command::WireEnd(options) => wire::run_end(options).await,

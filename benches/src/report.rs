@@ -9,8 +9,6 @@
 //! Times are in milliseconds, instants in seconds. A number that is not finite is shown as a dash and left out of the plots.
 //! JSON has no such number (`serde_json` writes `null`), so a report that is to be read back should hold none.
 
-use serde::{Deserialize, Serialize};
-
 mod axis;
 pub(crate) mod chart;
 mod cost;
@@ -18,7 +16,9 @@ mod curves;
 mod dashboard;
 mod figure;
 mod html;
+pub mod output;
 mod plot;
+pub(crate) mod ranks;
 mod sql;
 #[cfg(test)]
 mod tests;
@@ -28,10 +28,13 @@ mod wire;
 pub use cost::ResourceUsage;
 pub(crate) use cost::{gib_per_dollar, statements_per_dollar};
 pub use dashboard::{Dashboard, DashboardPanel, DashboardPhase, DashboardSide};
+use serde::{Deserialize, Serialize};
 pub(crate) use sql::{ANOTHER_RESULT, TIMED_OUT};
 pub use sql::{Sql, SqlQuery, SqlScaling, SqlSide};
 pub use units::servers_text;
 pub use wire::{Wire, WireMemory, WirePoint, WireRate};
+
+pub(crate) use self::ranks::{median, percentile};
 
 /// Why a page could not be written.
 #[derive(Debug, thiserror::Error)]

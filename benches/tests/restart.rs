@@ -1,4 +1,4 @@
-//! Smoke tests that run `flightcache-bench restart` and `disk-index` on inputs too small for meaningful measurements.
+//! Smoke tests that run `flightcache-bench restart` on inputs too small for meaningful measurements.
 
 use std::process::Command;
 
@@ -24,15 +24,4 @@ fn caches_are_killed_and_come_back() {
     assert!(server[5].ends_with("iB") && server[5] != "0 B", "{told}");
     assert_eq!(files[5], "0 B", "{told}");
     assert!(told.contains("p99 beside loads"), "{told}");
-}
-
-#[test]
-fn all_that_is_on_disk_is_known_again() {
-    let output = Command::new(env!("CARGO_BIN_EXE_flightcache-bench"))
-        .args(["disk-index", "--records", "1000", "--rounds", "1"])
-        .output()
-        .unwrap();
-    let (told, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{errors}");
-    assert!(told.lines().any(|line| line.trim_start().starts_with("1280 ")), "{told}");
 }

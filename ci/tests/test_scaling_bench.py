@@ -43,7 +43,7 @@ def exchange(process: subprocess.Popen[str], message: object = None) -> str:
 )
 def test_the_probe_follows_amdahls_law(cores: int | None, skips_main_thread: bool, cpu_ms: int, gain: float | None) -> None:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    script = ROOT / "benches/src/sql/scaling/probe.py"
+    script = ROOT / "benches/src/commands/sql/scaling/probe.py"
     with subprocess.Popen([sys.executable, "-c", WORKLOAD], **pipes) as work, subprocess.Popen([sys.executable, script], **pipes) as probe:
         work.stdout.readline()
         exchange(probe, {"pids": [work.pid], "cores": cores, "skips_main_thread": skips_main_thread})

@@ -18,7 +18,7 @@ hits = load("hits", "ci/tests/hits.py")
 
 
 def queries(suite):
-    text = re.sub(r"(?m)^--.*\n", "", (ROOT / f"benches/src/sql/{suite}.sql").read_text())
+    text = re.sub(r"(?m)^--.*\n", "", (ROOT / f"benches/src/commands/sql/{suite}.sql").read_text())
     return [query for query in map(str.strip, text.split(";\n")) if query]
 
 

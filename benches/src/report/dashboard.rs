@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::curves::distinct;
 use super::units::number;
-use crate::wire::median;
+use crate::report::median;
 
 /// The panels of a dashboard, and their times in each phase of the benchmark.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,0 +1,118 @@
+//! Checks the encodings against known values, and the metadata against an independent Avro reader.
+
+use apache_avro::Reader;
+use arrow::array::{ArrayRef, Date32Array, Decimal128Array, Int16Array, Int64Array, RecordBatch, StringArray};
+use datafusion::common::ScalarValue;
+use object_store::memory::InMemory;
+use parquet::arrow::ArrowWriter;
+use parquet::file::properties::WriterProperties;
+use serde_json::{Value, json};
+
+use super::*;
+
+/// The date 2025-01-01, in days since the Unix epoch.
+const DAY: i32 = 20_089;
+
+/// Writes a Parquet file with two rows in each row group.
+fn parquet(columns: Vec<(&str, ArrayRef)>) -> Bytes {
+    let batch = RecordBatch::try_from_iter(columns).unwrap();
+    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(2)).build();
+    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
+    writer.write(&batch).unwrap();
+    writer.into_inner().unwrap().into()
+}
+
+fn sales() -> Bytes {
+    parquet(vec![
+        ("id", Arc::new(Int64Array::from(vec![5, 9, -3]))),
+        ("day", Arc::new(Date32Array::from(vec![DAY; 3]))),
+        ("net", Arc::new(Decimal128Array::from(vec![-5, 0, 12_850]).with_precision_and_scale(15, 2).unwrap())),
+        ("note", Arc::new(StringArray::from(vec![Some("a\"b"), None, Some("z")]))),
+    ])
+}
+
+/// Writes a table with one file, whose first and last rows are deleted by a second commit.
+async fn table(format: TableFormat) -> Arc<dyn ObjectStore> {
+    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+    let mut writer = TableWriter::new(format, Arc::clone(&store), "sales");
+    let file = writer.put_file("data/0.parquet", sales()).await.unwrap();
+    writer.append(std::slice::from_ref(&file)).await.unwrap();
+    writer.delete(&[(file, RoaringTreemap::from_iter([0_u64, 2]))]).await.unwrap();
+    store
+}
+
+async fn read(store: &Arc<dyn ObjectStore>, url: &str) -> Bytes {
+    store.get(&Path::from(url.trim_start_matches(SOURCE))).await.unwrap().bytes().await.unwrap()
+}
+
+async fn records(store: &Arc<dyn ObjectStore>, url: &Value) -> Vec<Value> {
+    let file = read(store, url.as_str().unwrap()).await;
+    Reader::new(&file[..]).unwrap().map(|record| Value::try_from(record.unwrap()).unwrap()).collect()
+}
+
+#[tokio::test]
+async fn a_delta_commit_has_statistics_and_a_deletion_vector() {
+    let commit = read(&table(TableFormat::Delta).await, "sales/_delta_log/00000000000000000001.json").await;
+    let actions: Vec<Value> =
+        serde_json::Deserializer::from_slice(&commit).into_iter().collect::<serde_json::Result<_>>().unwrap();
+    assert_eq!(actions[1]["remove"]["path"], "data/0.parquet");
+    let add = &actions[2]["add"];
+    assert_eq!(add["deletionVector"]["cardinality"], 2);
+    let expected = json!({
+        "numRecords": 3,
+        "minValues": {"id": -3, "day": "2025-01-01", "net": -0.05, "note": "a\"b"},
+        "maxValues": {"id": 9, "day": "2025-01-01", "net": 128.5, "note": "z"},
+        "nullCount": {"id": 0, "day": 0, "net": 0, "note": 1},
+        "tightBounds": false,
+    });
+    assert_eq!(serde_json::from_str::<Value>(add["stats"].as_str().unwrap()).unwrap(), expected);
+}
+
+#[tokio::test]
+async fn an_iceberg_snapshot_leads_to_data_files_and_delete_files() {
+    let store = table(TableFormat::Iceberg).await;
+    assert_eq!(read(&store, "sales/metadata/version-hint.text").await, "2");
+    let metadata: Value = serde_json::from_slice(&read(&store, "sales/metadata/v2.metadata.json").await).unwrap();
+    let manifests = records(&store, &metadata["snapshots"][1]["manifest-list"]).await;
+    assert_eq!(manifests.len(), 2);
+    for (content, (manifest, rows)) in manifests.iter().zip([3, 2]).enumerate() {
+        assert_eq!(manifest["content"], content);
+        assert_eq!(manifest["sequence_number"], content + 1);
+        assert_eq!(manifest["added_rows_count"], rows);
+        let file = &records(&store, &manifest["manifest_path"]).await[0]["data_file"];
+        assert_eq!(file["content"], content);
+        assert_eq!(file["record_count"], rows);
+        assert_eq!(file["file_size_in_bytes"], read(&store, file["file_path"].as_str().unwrap()).await.len());
+    }
+    let data_file = &records(&store, &manifests[0]["manifest_path"]).await[0]["data_file"];
+    assert_eq!(data_file["lower_bounds"][0], json!({"key": 1, "value": (-3_i64).to_le_bytes()}));
+    assert_eq!(data_file["null_value_counts"][3], json!({"key": 4, "value": 1}));
+}
+
+#[tokio::test]
+async fn files_that_do_not_fit_the_table_are_refused() {
+    let mut writer = TableWriter::new(TableFormat::Delta, Arc::new(InMemory::new()), "sales");
+    writer.put_file("0.parquet", sales()).await.unwrap();
+    for (file, fault) in [
+        (parquet(vec![("day", Arc::new(Date32Array::from(vec![DAY])))]), "columns differ"),
+        (parquet(vec![("age", Arc::new(Int16Array::from(vec![1])))]), "Int16 (age)"),
+    ] {
+        let error = writer.put_file("1.parquet", file).await.unwrap_err().to_string();
+        assert!(error.starts_with("sales/1.parquet: ") && error.contains(fault), "{error}");
+    }
+}
+
+#[test]
+fn decimal_bounds_take_the_fewest_bytes() {
+    let bound = |unscaled| manifest::bound(&ScalarValue::Decimal128(Some(unscaled), 15, 2)).unwrap();
+    assert_eq!([0, 127, -1, -128].map(bound), [[0], [0x7f], [0xff], [0x80]]);
+    assert_eq!([128, -129].map(bound), [[0, 0x80], [0xff, 0x7f]]);
+}
+
+#[test]
+fn uuids_are_encoded_as_z85_and_as_text() {
+    // The test vector of Z85's specification, twice.
+    let uuid = 0x864f_d26f_b559_f75b_864f_d26f_b559_f75b;
+    assert_eq!(delta::z85(uuid), "HelloWorldHelloWorld");
+    assert_eq!(uuid_text(uuid), "864fd26f-b559-f75b-864f-d26fb559f75b");
+}

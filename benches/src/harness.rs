@@ -1,0 +1,14 @@
+//! What all benchmarks stand on: the object store with its simulated latency, and the servers and other engines that run in
+//! their own processes.
+
+pub(crate) mod cpu;
+pub(crate) mod paced;
+pub mod peer;
+pub mod place;
+pub(crate) mod process;
+pub(crate) mod query_result;
+pub mod read_clock;
+pub(crate) mod s3_endpoint;
+pub mod server_program;
+pub(crate) mod server_threads;
+pub mod slow_store;
