@@ -153,9 +153,9 @@ def test_more_random_statements(served, kind):
     ("SELECT sparse, count(*) FROM t GROUP BY 1", "aggr=[count(Int64(1))], algorithm=batched_hash"),
     ("SELECT t.id FROM t JOIN u USING (sparse)", "algorithm=batched_hash"),
     ("SELECT t.id FROM t JOIN u USING (narrow)", "direct_table="),
-    ("SELECT t.id FROM t JOIN u ON t.day = CAST(u.seen AS DATE) AND t.seen < u.seen + INTERVAL '1 day'", "interval_shortcut="),
-    ("SELECT CASE WHEN t.short = 'a' THEN u.few END FROM t JOIN u USING (id)", "text_shortcut="),
-    ("SELECT CASE WHEN t.flag THEN t.narrow + u.id END FROM t JOIN u USING (id)", "case_shortcut="),
+    ("SELECT t.id FROM t JOIN u ON t.day = CAST(u.seen AS DATE) AND t.seen < u.seen + INTERVAL '1 day'", "kernel_shortcut="),
+    ("SELECT CASE WHEN t.short = 'a' THEN u.few END FROM t JOIN u USING (id)", "kernel_shortcut="),
+    ("SELECT CASE WHEN t.flag THEN t.narrow + u.id END FROM t JOIN u USING (id)", "kernel_shortcut="),
     ("SELECT narrow, count(*) FROM t GROUP BY 1", "dense_merges="),
 ])
 def test_the_operators_are_used(served, sql, shown):

@@ -90,4 +90,4 @@ def test_rows_are_aggregated_between_two_joins(both, join):
         FROM sales JOIN days ON day = shipped {join} shops USING (shop) WHERE year BETWEEN 3 AND 6 GROUP BY 1, 2""")
     steps = [line for line in ran if line.startswith(("HashJoinExec", "AggregateExec: mode=Partial"))]
     assert [line[0] for line in steps] == ["H", "A", "H"], steps
-    assert "case_shortcut=" in steps[1]
+    assert "kernel_shortcut=" in steps[1]

@@ -12,7 +12,7 @@
 //! | `join/` | probes that hash table, or a directly indexed table | nothing: the join fails, and the statement is replanned |
 //! | `unnest.rs` | passes on the array of items | nothing: it holds one batch |
 //!
-//! Aggregates, joins and `row_by_row.rs` evaluate some expressions with the kernels of `shortcuts.rs`.
+//! Aggregates, joins and `row_by_row.rs` prepare their expressions with `shortcuts.rs`.
 //! `top_rows/` and `compact_batches.rs` are separate operators, which physical optimizer rules insert into a
 //! plan. A task's rewrites insert two more: `codes/` groups by integers in place of the strings of a join's build side, and
 //! `top_groups/` drops the groups that cannot reach a limit.

@@ -86,7 +86,7 @@ fn a_filter_uses_shortcuts() {
             check(&Session::random(rng), [&t, &u], "FULL", "t.id = u.id AND t.seen < u.seen + INTERVAL '1 hour'", &|a, b| {
                 t["id"][a] == u["id"][b] && t["seen"][a].is_some() && t["seen"][a] <= u["seen"][b]
             });
-        run.count("HashJoin", "interval_shortcut")
+        run.count("HashJoin", "kernel_shortcut")
     });
 }
 

@@ -8,11 +8,11 @@
 //!
 //! A kernel holds no lock and keeps no rows between batches. It runs on the thread of its caller, within the caller's limits.
 
+mod case;
 mod casts;
 pub mod digits;
 #[cfg(test)]
 mod harness;
-mod labels;
 mod lists;
 mod numbers;
 mod text;
@@ -20,6 +20,7 @@ mod times;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
@@ -43,7 +44,7 @@ type Kernel = Arc<dyn Fn(&[ColumnarValue]) -> Option<ArrayRef> + Send + Sync>;
 
 /// The functions that choose kernels. The first kernel that is chosen for a call is used.
 const FAMILIES: &[fn(&Call<'_>) -> Option<Kernel>] =
-    &[lists::choose, numbers::choose, text::choose, times::choose, casts::choose, labels::choose];
+    &[lists::choose, numbers::choose, text::choose, times::choose, casts::choose, case::choose];
 
 /// Rewrites an expression to use the faster kernels wherever they apply. Returns the same `Arc` if none applies.
 ///
@@ -51,7 +52,7 @@ const FAMILIES: &[fn(&Call<'_>) -> Option<Kernel>] =
 pub fn with_kernels(expr: &Expr, schema: &Schema) -> Expr {
     let rewrite = |original: Expr| {
         Ok(match choose(&original, schema) {
-            Some(kernel) => Transformed::yes(Arc::new(KernelExpr { original, kernel }) as Expr),
+            Some(kernel) => Transformed::yes(Arc::new(KernelExpr { original, kernel, has_failed: false.into() }) as Expr),
             None => Transformed::no(original),
         })
     };
@@ -136,6 +137,8 @@ struct KernelExpr {
     /// The expression that the kernel replaces. Its children are the kernel's operands.
     original: Expr,
     kernel: Kernel,
+    /// Whether a branch of `CASE` has failed, possibly for rows that do not take it. `original` is evaluated from then on.
+    has_failed: AtomicBool,
 }
 
 impl KernelExpr {
@@ -167,7 +170,16 @@ impl KernelExpr {
 
 impl PhysicalExpr for KernelExpr {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        let operands = self.operands(batch)?;
+        if self.has_failed.load(Ordering::Relaxed) {
+            return self.original.evaluate(batch);
+        }
+        let operands = match self.operands(batch) {
+            Err(_) if self.original.is::<CaseExpr>() => {
+                self.has_failed.store(true, Ordering::Relaxed);
+                return self.original.evaluate(batch);
+            }
+            operands => operands?,
+        };
         let has_array = operands.iter().any(|operand| matches!(operand, ColumnarValue::Array(_)));
         match has_array.then(|| (self.kernel)(&operands)).flatten() {
             Some(result) => Ok(result.into()),
@@ -193,7 +205,8 @@ impl PhysicalExpr for KernelExpr {
 
     /// Keeps the kernel, so the new operands must have the same types and literals. `CASE` calls this to renumber columns.
     fn with_new_children(self: Arc<Self>, children: Vec<Expr>) -> Result<Expr> {
-        Ok(Arc::new(Self { original: Arc::clone(&self.original).with_new_children(children)?, kernel: Arc::clone(&self.kernel) }))
+        let original = Arc::clone(&self.original).with_new_children(children)?;
+        Ok(Arc::new(Self { original, kernel: Arc::clone(&self.kernel), has_failed: false.into() }))
     }
 
     fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

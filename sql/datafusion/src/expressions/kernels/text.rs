@@ -1,13 +1,17 @@
-//! Kernels of string functions and of `LIKE`, for strings with offsets. `DataFusion`'s kernels are tuned for string views.
+//! Kernels of string functions and of `LIKE` and `=`, for strings with offsets. `DataFusion`'s kernels are tuned for string views.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Int32Array, StringArray, StringViewArray};
-use arrow::buffer::OffsetBuffer;
+use arrow::array::{
+    Array as _, ArrayRef, AsArray as _, BooleanArray, Int32Array, MAX_INLINE_VIEW_LEN, StringArray, StringViewArray,
+};
+use arrow::buffer::{BooleanBuffer, OffsetBuffer};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
-use datafusion::physical_expr::expressions::LikeExpr;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::expressions::{BinaryExpr, LikeExpr};
+use flightcache_grouping::arrays::{Texts, head};
 use flightcache_piece::LikePattern;
 use memchr::memmem::Finder;
 
@@ -26,6 +30,7 @@ pub(super) fn choose(call: &Call<'_>) -> Option<Kernel> {
             let like = call.expr.downcast_ref::<LikeExpr>()?;
             matching(call, LikePattern::parse(call.text(1)?, like.case_insensitive())?, like.negated())
         }
+        "OPERATOR" if *call.expr.downcast_ref::<BinaryExpr>()?.op() == Operator::Eq => equal_to(call, call.text(1)?),
         "contains" => matching(call, containing(call.text(1)?)?, false),
         "strpos" => positions(call, call.text(1)?),
         "substr" => {
@@ -67,6 +72,18 @@ fn matching(call: &Call<'_>, pattern: LikePattern, is_negated: bool) -> Option<K
     of_texts(call, move |texts| {
         let found = pattern.matching(texts)?;
         Some(Arc::new(BooleanArray::new(if is_negated { !&found } else { found }, texts.nulls().cloned())))
+    })
+}
+
+/// Makes the kernel that compares texts with a short constant as integers. Arrow calls `memcmp` for each row.
+fn equal_to(call: &Call<'_>, text: &str) -> Option<Kernel> {
+    let wanted = (text.len() <= MAX_INLINE_VIEW_LEN as usize).then(|| head(text.as_bytes(), text.len()))?;
+    (call.types()?[0] == DataType::Utf8).then(|| {
+        unary(move |texts| {
+            let mut equal = vec![0_u64; texts.len().div_ceil(64)];
+            Texts::of(texts).ok()?.for_each_head(|row, head| equal[row / 64] |= u64::from(head == wanted) << (row % 64));
+            Some(Arc::new(BooleanArray::new(BooleanBuffer::new(equal.into(), 0, texts.len()), texts.nulls().cloned())))
+        })
     })
 }
 

@@ -1,4 +1,4 @@
-//! Kernels of `date_part`, `date_trunc` and the addition of intervals, for dates and for timestamps in UTC or without a zone.
+//! Kernels of `date_part`, `date_trunc`, casts to dates and the addition of intervals, mostly for times in UTC or without a zone.
 //!
 //! Arrow builds and validates a whole date and time for each row. These kernels compute only the part that is needed, with
 //! divisions by constants.
@@ -17,7 +17,7 @@ use datafusion::logical_expr::{ColumnarValue, Operator};
 use flightcache_frontend::literals::is_utc;
 use flightcache_piece::vectorized;
 
-use super::{Call, Kernel};
+use super::{Call, Kernel, unary};
 use crate::expressions::checked::as_binary;
 
 /// Length of a day, in seconds.
@@ -28,8 +28,8 @@ const EPOCH_DAYS: u32 = 135_080;
 const ACCEPTED_DAYS: Range<u32> = 36_465..219_086;
 /// Maximum number of months that are added or subtracted, for the same reason.
 const MAX_MONTHS: u32 = 240;
-/// Maximum length of an interval without months, and of its days alone, in days.
-const MAX_DAYS: u32 = 7_200;
+/// Number of days before and after 1970 that is safely within the range of Arrow's calendar.
+const MAX_DAYS: i64 = 90_000_000;
 
 pub(super) fn choose(call: &Call<'_>) -> Option<Kernel> {
     // The origin is a Wednesday.
@@ -53,6 +53,7 @@ pub(super) fn choose(call: &Call<'_>) -> Option<Kernel> {
         ("date_trunc", Some("day")) => truncation(call, |day, _| (day, 0)),
         ("date_trunc", Some("hour")) => truncation(call, |day, second| (day, second - second % 3_600)),
         ("date_trunc", Some("minute")) => truncation(call, |day, second| (day, second - second % 60)),
+        ("CAST", _) => day(call),
         _ => later(call),
     }
 }
@@ -198,6 +199,39 @@ pub(super) fn of_times(
     }))
 }
 
+/// Makes the kernel of a call whose first operand has timestamps. It declines those within `margin` ticks of the calendar's ends.
+fn of_ticks(
+    call: &Call<'_>,
+    unit: TimeUnit,
+    margin: i64,
+    kernel: impl Fn(&Int64Array) -> ArrayRef + Send + Sync + 'static,
+) -> Option<Kernel> {
+    let limit = (DAY * per_second(unit)).saturating_mul(MAX_DAYS).unsigned_abs().checked_sub(margin.unsigned_abs())?;
+    let returns = call.return_type()?;
+    Some(unary(move |times| {
+        let ticks = cast(times, &DataType::Int64).ok()?;
+        let ticks = ticks.as_primitive::<Int64Type>();
+        ticks.values().iter().all(|tick| tick.unsigned_abs() <= limit).then(|| cast(&kernel(ticks), &returns).ok())?
+    }))
+}
+
+/// Makes the kernel that casts timestamps to dates.
+fn day(call: &Call<'_>) -> Option<Kernel> {
+    /// `PER_DAY` is a constant, so that each division is a multiplication.
+    fn days<const PER_DAY: i64>(ticks: &Int64Array) -> ArrayRef {
+        Arc::new(ticks.unary::<_, Int32Type>(|tick| tick.div_euclid(PER_DAY) as i32))
+    }
+    let from = (call.return_type()? == DataType::Date32).then(|| call.types()?.pop())?.filter(Times::supports)?;
+    let DataType::Timestamp(unit, _) = from else { return None };
+    let days = match unit {
+        TimeUnit::Second => days::<DAY>,
+        TimeUnit::Millisecond => days::<{ DAY * 1_000 }>,
+        TimeUnit::Microsecond => days::<{ DAY * 1_000_000 }>,
+        TimeUnit::Nanosecond => days::<{ DAY * 1_000_000_000 }>,
+    };
+    of_ticks(call, unit, 0, days)
+}
+
 fn part(call: &Call<'_>, part_of: impl Fn(u32, u32) -> u32 + Send + Sync + 'static) -> Option<Kernel> {
     of_times(call, 1, move |times| Some(times.map::<Int32Type>(|day, second, _| part_of(day, second) as i32)))
 }
@@ -212,8 +246,8 @@ fn truncation(call: &Call<'_>, start_of: impl Fn(u32, u32) -> (u32, u32) + Send 
     })
 }
 
-/// Makes the kernel that adds a constant interval to timestamps, or subtracts it. The interval is either whole months, or days
-/// and whole seconds.
+/// Makes the kernel that adds a constant interval to timestamps, or subtracts it. The interval is either whole months, or has
+/// no months.
 fn later(call: &Call<'_>) -> Option<Kernel> {
     let &ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano { months, days, nanoseconds })) = call.constant(1)? else {
         return None;
@@ -225,13 +259,12 @@ fn later(call: &Call<'_>) -> Option<Kernel> {
         _ => return None,
     };
     if months == 0 {
-        let seconds = i128::from(days) * i128::from(DAY) + i128::from(nanoseconds / 1_000_000_000);
-        (nanoseconds % 1_000_000_000 == 0
-            && days.unsigned_abs() <= MAX_DAYS
-            && seconds.unsigned_abs() <= u128::from(MAX_DAYS) * DAY as u128)
-            .then_some(())?;
-        let added = i64::from(sign) * seconds as i64 * per_second(unit);
-        return of_times(call, 0, move |times| Some(times.map::<Int64Type>(|_, _, tick| tick + added)));
+        let length = i128::from(days) * i128::from(DAY) * 1_000_000_000 + i128::from(nanoseconds);
+        let tick = i128::from(1_000_000_000 / per_second(unit));
+        // Only in UTC does every day have 24 hours.
+        (length % tick == 0 && (days == 0 || Times::supports(&call.types()?[0]))).then_some(())?;
+        let added = i64::try_from(i128::from(sign) * length / tick).ok()?;
+        return of_ticks(call, unit, added, move |ticks| Arc::new(ticks.unary::<_, Int64Type>(|tick| tick + added)));
     }
     (months.unsigned_abs() <= MAX_MONTHS && days == 0 && nanoseconds == 0).then_some(())?;
     of_times(call, 0, move |times| {
@@ -317,7 +350,11 @@ pub(super) mod tests {
     fn zones_and_distant_times_are_left_to_datafusion() {
         assert_declined("date_part('hour', a)", &timestamps(Some("+05:45"))[2]);
         assert_declined("a + INTERVAL '1 day'", &timestamps(Some("+05:45"))[2]);
-        assert_declined("a + INTERVAL '8000 days'", &timestamps(None)[2]);
+        assert_taken("a - INTERVAL '90.5 seconds'", &timestamps(Some("+05:45"))[2]);
+        for column in timestamps(None) {
+            assert_taken("CAST(a AS DATE)", &column);
+        }
+        assert_taken("a + INTERVAL '8000 days'", &timestamps(None)[2]);
         assert_declined("a + INTERVAL '0.5 seconds'", &timestamps(None)[0]);
         assert_declined("a + INTERVAL '21 years'", &timestamps(None)[2]);
         assert_declined("a + INTERVAL '1 month 1 day'", &timestamps(None)[2]);
