@@ -171,17 +171,18 @@ class GuardedServer:
             return int(re.search(r"^flightcache_statement_jobs (\d+)$", response.read().decode(), re.MULTILINE)[1])
 
     def is_idle(self):
-        """Whether no thread wants a core, several times in a row. A busy host changes nothing: a thread that waits for a core counts too."""
+        """Whether no thread of normal priority wants a core, several times in a row. A busy host changes nothing: a thread that waits for a core counts too."""
         for _ in range(5):
             for thread in (self.proc / "task").iterdir():
                 with contextlib.suppress(OSError):
-                    if (thread / "stat").read_text().rsplit(")", 1)[1].split()[0] == "R":
+                    fields = (thread / "stat").read_text().rsplit(")", 1)[1].split()
+                    if fields[0] == "R" and fields[16] != "19":
                         return False
             time.sleep(0.01)
         return True
 
     def check_health(self, after, may_be_stuck=False):
-        """The server lives, has kept its promise on memory, comes to rest, and answers. A stuck call sleeps most of the time, but does not end."""
+        """The server lives, has kept its promise on memory, comes to rest, and answers. A stuck call goes on at the lowest priority."""
         after = after[:2_000]
         assert self.process.poll() is None, f"the server ended at {self.peak // MIB} MiB: {after}\n{self.log.read_text()[-2_000:]}"
         assert self.memory("VmHWM") <= PROMISED, f"the server took {self.memory('VmHWM') // MIB} MiB: {after}"

@@ -158,7 +158,8 @@ class Team:
             self.settings |= {"cluster_secret": directory / "cluster.secret"}
             first = free_ports(nodes)
             seeds = [f"127.0.0.1:{first + at}" for at in range(nodes)]
-            shared = ("--cluster", f"tenants-{first}", "--seed", *seeds, "--sql-one-node", "1B", "--detection-bound", "1m")
+            shared = ("--cluster", f"tenants-{first}", "--seed", *seeds, "--sql-one-node", "1B")
+            shared += () if "--detection-bound" in flags else ("--detection-bound", "1m")
             self.flags = [(*flags, "--gossip", address, *shared) for address in seeds]
 
     def start(self):

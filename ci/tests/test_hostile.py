@@ -42,7 +42,7 @@ def outcome_beside_others(server, sql):
             return running.result(), longest
 
 
-# One call of `repeat` fills 370 MB. On a busy host that takes over a second, so the server throttles it, and it may not end for minutes.
+# One call of `repeat` fills 370 MB. On a busy host that takes over a second, so the server lowers its priority, and it may not end for minutes.
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name == "repeat")) for name in MEMORY_HOGS])
 @pytest.mark.quick("window")
 @pytest.mark.seconds(5)

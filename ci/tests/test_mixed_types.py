@@ -57,6 +57,10 @@ def test_integers_beside_floats_compute_as_integers_or_fail(lake):
         assert "Cast it to DOUBLE" in user.refusal(f"SELECT {value} FROM (FROM t) WHERE day IN (2, 4)")
     assert user.rows("SELECT sum(n * 3 + 1), sum(n * 0.5), sum(n::BIGINT * 0.07), sum(-n * n) FROM t") == [(42, 6, Decimal("0.84"), -24)]
 
+    for value in ("max(n)", "sum(ifnull(n, 0))", "min(CASE WHEN id > 0 THEN n END)", "max([n][1])", "max(n % 1000)"):
+        assert "Cast it to DOUBLE" in user.refusal(f"SELECT m * 0.07 FROM (SELECT {value} AS m FROM t)"), value
+    assert user.rows("SELECT max(m * 0.07) FROM (SELECT n::DOUBLE AS m FROM t WHERE day IN (2, 4))") == [(2 * 0.07,)]
+
     def scan(days, condition):
         return {"url": f"{lake.lake}t/", "columns": ["id"], "filter": f"day IN ({days}) AND {condition}"}
 
@@ -81,6 +85,10 @@ def test_data_files_of_iceberg_are_refused_without_their_metadata(lake):
     admin = lake.user("admin")
     assert f"{url}**/*.parquet" in admin.refusal(f"SELECT count(*) FROM '{url}'")
     assert [admin.rows(f"SELECT sum(n) FROM '{url}{files}'") for files in ("**/*.parquet", "a.parquet")] == [[(2,)], [(1,)]]
+    assert b"iceberg.schema" not in (admin.table(f"FROM '{url}a.parquet'").schema.metadata or {})
+    etl = lake.user("etl")
+    etl.rows(f"COPY (FROM '{url}*.parquet') TO 'scratch://etl/copy/'")
+    assert etl.rows("SELECT sum(n) FROM 'scratch://etl/copy/'") == [(2,)]
 
 
 def test_a_padded_key_keeps_its_spelling_in_text(lake):

@@ -10,6 +10,7 @@ import pyarrow.parquet as pq
 import pytest
 from beside_duckdb import pair
 from doors import until
+from tenants import team
 from test_operators import KEYS, analyzed, order, table
 
 ROWS, GROUP_ROWS = 12_000, 1_000
@@ -123,3 +124,9 @@ def test_later_runs_of_files_are_pruned_and_cut_no_result_short(on, tmp_path_fac
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3") == [(0,), (0,), (1,)]
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3 OFFSET 135") == [(68,), (68,), (69,)]
     assert on.ours(f"SELECT n FROM {many} ORDER BY n LIMIT 3 OFFSET 138") == [(166,), (169,), (931,)]
+
+
+def test_a_cluster_finds_the_first_rows_of_a_directory_without_its_slash(tmp_path):
+    with team(tmp_path, nodes=3) as cluster:
+        first = min(cluster.orders, key=lambda order: order["id"])
+        assert cluster.user("admin").rows(f"SELECT amount FROM '{cluster.lake}orders' ORDER BY id LIMIT 1") == [(first["amount"],)]

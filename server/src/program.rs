@@ -111,13 +111,13 @@ async fn serve(flags: &Flags, settings: &Settings, lines: &LogWriter) -> ExitCod
     }
     let announce = async {
         server.ready().await;
-        if is_new && server.engine().planner().tables().names().recorded_names().is_empty() {
+        if is_new && server.engine().tables().names().recorded_names().is_empty() {
             tracing::warn!(
                 "the data directory is new, and no node has created tables, views, grants or warm rules: if there were any, \
                  replay a `flightcache dump`"
             );
         }
-        let names = server.engine().planner().tables().names();
+        let names = server.engine().tables().names();
         if !names.discovers() && settings.catalog_names().is_empty() && names.names(&Caller::everybody()).is_empty() {
             tracing::info!("this server has no tables: --discover finds those in its sources. Until then, query URLs");
         }

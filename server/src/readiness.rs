@@ -56,7 +56,7 @@ impl Readiness {
             scratch.join();
         }
         if is_alone {
-            sql.engine().release_disks().await;
+            sql.engine().eraser.release_disks().await;
         }
         probes.report(is_alone).await;
         if is_alone {
@@ -74,7 +74,7 @@ impl Readiness {
                 if !sql.engine().cluster().finish_starting() {
                     return;
                 }
-                sql.engine().release_disks().await;
+                sql.engine().eraser.release_disks().await;
                 if let Some(scratch) = sql.engine().scratch() {
                     scratch.join();
                     scratch.catch_up().await;

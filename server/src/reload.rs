@@ -125,7 +125,7 @@ impl Reloader {
         self.settings.access = new.access;
         if with_tables {
             has_changed |= self.sql.set_configured_tables(new.tables.clone());
-            self.sql.engine().planner().tables().names().drop_hidden().await;
+            self.sql.engine().tables().names().drop_hidden().await;
             self.settings.tables = new.tables;
             self.sql.engine().warmer().configure(&new.warm);
         }

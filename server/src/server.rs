@@ -13,12 +13,12 @@ use flightcache_cluster::profile::source_setting;
 use flightcache_cluster::scaling::{self, NodeResources, ScalingAdvisor};
 use flightcache_cluster::{Cluster, ClusterConfig, Environment, GossipKeys, GossipTiming, Identity, Profile, now_ms};
 use flightcache_engine::engine::{Engine, EngineConfig};
-use flightcache_engine::write::WriteConfig;
 use flightcache_object::{SourceConfig, SourceDefaults, SourceRegistry};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, FILE_DESCRIPTOR_SET, Node, NodeState, Result, SlotMap};
 use flightcache_scratch::Scratch;
 use flightcache_statements::{PLAN_VERSION, Sql};
+use flightcache_write::WriteConfig;
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use http::HeaderValue;
@@ -94,7 +94,7 @@ impl Server {
         let sources = open_sources(settings, &metrics)?;
         let server = Self::launch(settings, flags, sources, metrics, true).await?;
         // Check the sources in the background and with a timeout, so that an unavailable object store cannot block startup.
-        tokio::spawn(server.engine.planner().sources().clone().warn_of_failing());
+        tokio::spawn(server.engine.sources().clone().warn_of_failing());
         Ok(server)
     }
 
@@ -162,25 +162,24 @@ impl Server {
         if settings.has_scratch() {
             sources = sources.with_scratch(open_scratch(settings, node, Arc::clone(&scratch_host)).await?);
         }
-        let engine = Engine::new(&engine, sources, metrics, cluster, recorder)?;
+        let engine = Engine::new(&engine, sources, metrics, &cluster, recorder)?;
         // Block reads from the disk cache until this node has learned which data was erased while it was down. `Readiness` then
         // unblocks them.
         engine.store().disk().hold();
         scratch_host.connect(engine.peers());
         let writing = WriteConfig { writable: settings.writable.clone(), data_directory: settings.data_directory.clone() };
-        engine.writer().configure(writing, tokio::runtime::Handle::current())?;
         let scratch = engine.scratch().map(|scratch| AbortOnDropHandle::new(tokio::spawn(Arc::clone(scratch).run())));
-        let planner = engine.planner();
-        let catalogs = planner.tables().catalogs();
-        catalogs.configure(&settings.catalogs, planner.sources(), settings.freshness, settings.store_timeout)?;
-        catalogs.configure_ducklakes(&settings.ducklakes, planner.sources(), settings.freshness, settings.store_timeout)?;
-        planner.tables().discover(&settings.discovery_roots(true), &settings.discovery_roots(false), engine.ledger());
+        let catalogs = engine.tables().catalogs();
+        catalogs.configure(&settings.catalogs, engine.sources(), settings.freshness, settings.store_timeout)?;
+        catalogs.configure_ducklakes(&settings.ducklakes, engine.sources(), settings.freshness, settings.store_timeout)?;
+        engine.tables().discover(&settings.discovery_roots(true), &settings.discovery_roots(false), engine.ledger());
         // This setting is process-wide. Only ever turn it off, so that a server with default settings does not re-enable it for
         // another server in the same process.
         if !settings.sql_unwind {
             flightcache_guard::set_unwinding(false);
         }
         let sql = Sql::new(settings.sql(), Arc::clone(&engine), tokio::runtime::Handle::current())?;
+        sql.table_writer.targets.configure(writing, tokio::runtime::Handle::current())?;
         engine.cluster().set_volatile(is_volatile);
         if let Some(directory) = &definitions {
             sql.keep_tables_in(directory).await?;
@@ -252,15 +251,15 @@ impl Server {
             let (access, engine, sql) = (Arc::clone(&access), Arc::clone(&engine), Arc::clone(&sql));
             async move {
                 tokio::join!(
-                    Arc::clone(&engine).follow_renewals(),
+                    Arc::clone(&engine.changes).follow_renewals(),
                     Arc::clone(&sql).replicate_tables(),
-                    engine.evict_removed_parts(removed_parts),
-                    engine.follow_erasures(),
-                    engine.replicate_changes(),
+                    engine.changes.evict_removed_parts(removed_parts),
+                    engine.eraser.follow_erasures(),
+                    engine.catch_up.replicate_changes(),
                     engine.peers().follow_health(),
                     crate::slow_store::follow(&engine),
                     sql.check_location(),
-                    engine.store().catch_up_disk(),
+                    engine.store().tiers.catch_up_disk(),
                     keep_keys_current(&access, keys),
                     recommend_nodes(Arc::clone(&engine))
                 )
@@ -269,7 +268,7 @@ impl Server {
         let background = AbortOnDropHandle::new(tokio::spawn(background.map(drop)));
         let warming =
             AbortOnDropHandle::new(tokio::spawn(Arc::clone(engine.warmer()).run(settings.warm_limits(), readiness.wait())));
-        let mover = AbortOnDropHandle::new(tokio::spawn(Arc::clone(engine.store()).move_to_owners(settings.move_rate.as_u64())));
+        let mover = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&engine.mover).move_to_owners(settings.move_rate.as_u64())));
         let keeps_cache = settings.disk_persistent && settings.data_directory.is_some() && engine.stats().disk_capacity_bytes > 0;
         // The reloader gets its own task, so that revoking access rights still works if other background work fails.
         let reloader = Reloader::new(settings, flags, Arc::clone(&access), Arc::clone(&sql), shared_settings);
@@ -367,7 +366,7 @@ impl Server {
         let chunks_deadline = tokio::time::Instant::now() + self.drain / 2;
         hand_over_shards(&self.engine, deadline - self.drain / 4).await;
         if !is_restart && before.nodes().len() > 1 {
-            self.engine.store().hand_over(&before, chunks_deadline).await;
+            self.engine.mover.hand_over(&before, chunks_deadline).await;
         }
         // Keep the ports open for a while, because load balancers send requests until they notice that this server is not
         // ready.
@@ -379,7 +378,7 @@ impl Server {
         let (ended, ()) = tokio::join!(ended, self.engine.persist(deadline));
         flight.abort();
         admin.abort();
-        self.engine.writer().close().await;
+        self.sql.table_writer.close().await;
         // Hand this node's parts of temporary (scratch) datasets over to other nodes a second time. Writes that finished after
         // the first handover may have stored new parts here.
         if !hand_over_shards(&self.engine, deadline.max(tokio::time::Instant::now() + LAST_HAND_OVER)).await {
@@ -567,7 +566,7 @@ async fn recommend_nodes(engine: Arc<Engine>) {
     loop {
         looks.tick().await;
         let nodes = engine.cluster().all_zones_map().nodes().iter().filter(|node| node.state == NodeState::Active).count();
-        let recommended = scaling.recommend(engine.counts(), nodes as u32);
+        let recommended = scaling.recommend(engine.reports.counts(), nodes as u32);
         let for_shards = engine.scratch().map_or(0, |scratch| scratch.nodes_needed().min(2 * nodes));
         engine.metrics().recommended_nodes.set(i64::from(recommended).max(for_shards as i64));
     }

@@ -216,10 +216,10 @@ pub struct Settings {
     pub sql_memory: ByteSize,
     /// In a cluster, a statement runs on all nodes if one of its scans is expected to return more than this many bytes of Arrow
     /// data, after filters and partial aggregates. Otherwise it runs on one node. If set to 1B, every statement runs on all
-    /// nodes. With the default value, the CPU time of earlier runs decides instead.
-    #[arg(long, env = "FLIGHTCACHE_SQL_ONE_NODE", value_name = "BYTES", value_parser = values::size)]
-    #[serde(with = "keys::size")]
-    pub sql_one_node: ByteSize,
+    /// nodes. With `auto`, the CPU time of earlier runs decides instead.
+    #[arg(long, env = "FLIGHTCACHE_SQL_ONE_NODE", value_name = "BYTES", value_parser = values::size_or_auto)]
+    #[serde(with = "keys::size_or_auto")]
+    pub sql_one_node: values::SizeOrAuto,
     /// Maximum bytes that all running SQL statements together may spill to disk; 0 disables spilling.
     #[arg(long, env = "FLIGHTCACHE_SQL_SPILL", value_name = "BYTES", value_parser = values::size)]
     #[serde(with = "keys::size")]
@@ -447,7 +447,7 @@ impl Default for Settings {
             sql_unwind: true,
             sql_timeout: Duration::from_hours(1),
             sql_memory: sql_memory::default_beside(engine.capacity_bytes + engine.reserve_bytes),
-            sql_one_node: ByteSize(flightcache_statements::DEFAULT_ONE_NODE_BYTES),
+            sql_one_node: None,
             sql_spill: ByteSize::gib(8),
             sql_spill_directory: None,
             drain: Duration::from_secs(30),
@@ -537,7 +537,8 @@ impl Settings {
             statements: self.sql_statements,
             wait: self.memory_wait,
             timeout: if self.sql_timeout.is_zero() { NO_SQL_TIMEOUT } else { self.sql_timeout },
-            one_node_bytes: self.cluster.is_some().then(|| self.sql_one_node.as_u64()),
+            is_cluster: self.cluster.is_some(),
+            one_node_bytes: self.sql_one_node.map(|size| size.as_u64()),
             is_open: self.access.is_none(),
         }
     }

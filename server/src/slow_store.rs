@@ -49,7 +49,7 @@ pub(crate) async fn follow(engine: &Engine) {
     let mut draws = 0;
     loop {
         sleep(POLL).await;
-        let crawling = engine.planner().sources().iter().find_map(|source| source.take_crawling_object());
+        let crawling = engine.sources().iter().find_map(|source| source.take_crawling_object());
         let Some(url) = evidence.clone().or(crawling) else { continue };
         let comparison = if engine.slot_map().nodes().len() > 1 { compare(engine, &url).await } else { Comparison::Quick };
         draws = if matches!(comparison, Comparison::Draw) { draws + 1 } else { 0 };
@@ -68,7 +68,7 @@ pub(crate) async fn follow(engine: &Engine) {
 }
 
 async fn compare(engine: &Engine, url: &str) -> Comparison {
-    let Ok(object) = engine.planner().sources().object(url, &Caller::everybody()) else { return Comparison::Quick };
+    let Ok(object) = engine.sources().object(url, &Caller::everybody()) else { return Comparison::Quick };
     let started = Instant::now();
     let own = timeout(PATIENCE, object.read_sample()).await;
     let elapsed = started.elapsed();

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use flightcache_cluster::Cluster;
 use flightcache_engine::engine::Engine;
-use flightcache_engine::store::peers::PeerPool;
+use flightcache_engine::peers::PeerPool;
 use flightcache_object::{Source, SourceStatus};
 use flightcache_proto::ErrorKind;
 use flightcache_proto::write::SCRATCH_ROOT;
@@ -44,7 +44,7 @@ pub(crate) struct UnreachedSources {
 
 impl UnreachedSources {
     pub(crate) fn new(engine: &Engine, checks_sources: bool) -> Self {
-        let sources = engine.planner().sources().iter().filter(|source| checks_sources && source.root() != SCRATCH_ROOT);
+        let sources = engine.sources().iter().filter(|source| checks_sources && source.root() != SCRATCH_ROOT);
         Self { cluster: Arc::clone(engine.cluster()), peers: Arc::clone(engine.peers()), sources: sources.cloned().collect() }
     }
 

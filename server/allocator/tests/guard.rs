@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use flightcache_allocator as _;
 use flightcache_guard::{
     Allowance, Guard, Job, Purpose, Stop, Threads, allocated_bytes, confine, exempt, inherit, is_enforced, open_jobs,
-    set_unwinding, stuck_jobs_of, throttle_stuck_jobs,
+    set_unwinding, stuck_jobs_of,
 };
 
 #[allow(dead_code, reason = "its `main` is for Cargo")]
@@ -193,19 +193,9 @@ fn a_call_that_allocates_unwinds_after_its_stop() {
     assert_eq!(ended.recv_timeout(Duration::from_secs(30)), Err(mpsc::RecvTimeoutError::Disconnected), "destructors run");
 }
 
-#[cfg(target_os = "linux")]
-fn demoted_thread_sleeps() -> bool {
-    std::fs::read_dir("/proc/self/task").unwrap().any(|thread| {
-        let stat = std::fs::read_to_string(thread.unwrap().path().join("stat")).unwrap_or_default();
-        let fields: Vec<_> = stat.split(' ').collect();
-        matches!(fields[..], [_, "(sql)", "S", ..]) && fields[18] == "19"
-    })
-}
-
 #[test]
 fn a_call_that_does_not_allocate_is_demoted_and_holds_up_nobody() {
     let _limit = limit(64 * MIB);
-    throttle_stuck_jobs();
     let threads = Threads::lease(Purpose::Planning, 2).unwrap();
     let is_over = Arc::new(AtomicBool::new(false));
     let over = Arc::clone(&is_over);
@@ -218,8 +208,6 @@ fn a_call_that_does_not_allocate_is_demoted_and_holds_up_nobody() {
     });
     assert_eq!(outcome, Err(Stop::Timeout));
     until("it is demoted", || threads.is_demoted());
-    #[cfg(target_os = "linux")]
-    until("it sleeps, though it only spins", demoted_thread_sleeps);
     assert_eq!((stuck_jobs_of("bob"), stuck_jobs_of("ann")), (1, 0));
     drop((stuck, threads));
     assert_eq!(run(&job(), || 1), Ok(1));

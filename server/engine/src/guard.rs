@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_guard::{Job, Purpose, Stop, Threads, owner_limit_bytes, stuck_bytes};
+use flightcache_guard::{Job, Payer, Purpose, Stop, Threads, owner_limit_bytes, stuck_bytes};
 use flightcache_proto::cause::Cause;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
@@ -30,6 +30,10 @@ const LAST_BYTES: u64 = 128 << 20;
 const BINDING_TIME: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND: usize = 32 << 10;
 
+/// Maximum number of a user's statements that were stopped but are still computing.
+/// At this limit, the user's new statements are refused.
+const MAX_STUCK_STATEMENTS: usize = 64;
+
 /// The number of cores. It is cached, because querying the system reads files.
 static CORES: LazyLock<usize> = LazyLock::new(flightcache_base::cores::count);
 
@@ -43,12 +47,11 @@ pub fn limit_bytes(sql_memory_bytes: u64, cache_bytes: u64, host_bytes: Option<u
     sql_memory_bytes.saturating_add((sql_memory_bytes / 2).min(spare_bytes).max(MIN_HEADROOM_BYTES))
 }
 
-/// Stops the largest job before the process exceeds its memory limit, and throttles stuck jobs.
+/// Stops the largest job before the process exceeds its memory limit.
 ///
 /// This affects the whole process, so only a program that owns its process should call it. `cache_bytes` returns the sum of the
 /// cache's capacity and reserve.
 pub fn limit_process(cache_bytes: impl Fn() -> u64 + Send + 'static) {
-    flightcache_guard::throttle_stuck_jobs();
     flightcache_guard::limit_resident_bytes(move || {
         cache_bytes().saturating_add(flightcache_guard::limit_bytes() as u64 + OTHER_BYTES - LAST_BYTES)
     });
@@ -89,7 +92,16 @@ pub fn install() {
     });
 }
 
-pub fn threads(purpose: Purpose) -> Result<Arc<Threads>> {
+/// Creates the job in which a statement, or its tasks for another node, run on threads of their own.
+pub fn job(purpose: Purpose, payer: Payer, id: String) -> Result<Job> {
+    if flightcache_guard::stuck_jobs_of(&(*payer).as_ref().user) >= MAX_STUCK_STATEMENTS {
+        let message = format!("{MAX_STUCK_STATEMENTS} of your statements were stopped and are still computing: try again later");
+        return Err(Error::new(ErrorKind::ResourceExhausted, message));
+    }
+    Ok(Job::new(threads(purpose)?, payer, id))
+}
+
+fn threads(purpose: Purpose) -> Result<Arc<Threads>> {
     Threads::lease(purpose, *CORES).map_err(|error| no_threads(&error))
 }
 

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 const MAX_RESTARTS: usize = 5;
 
 /// Runs `attempt`, and repeats it a limited number of times while it fails with `Changed` and `may_restart` returns true.
-pub async fn on_change<S: Send, T>(
+pub(crate) async fn restart_on_change<S: Send, T>(
     state: &mut S,
     attempt: impl for<'a> Fn(&'a mut S) -> BoxFuture<'a, Result<T>>,
     may_restart: impl Fn(&S) -> bool,

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_cluster::now_ms;
-use flightcache_engine::engine::{Engine, TierCounts};
+use flightcache_engine::engine::Engine;
+use flightcache_engine::reports::TierCounts;
 use flightcache_proto::ErrorKind;
 use prometheus::core::Collector as _;
 use serde::Serialize;
@@ -49,8 +50,8 @@ impl History {
         let mut looks = tokio::time::interval(INTERVAL);
         loop {
             looks.tick().await;
-            self.add(Sample::new(engine.tier_counts(), engine.metrics()));
-            engine.sample_sizing();
+            self.add(Sample::new(engine.reports.tier_counts(), engine.metrics()));
+            engine.reports.sample_sizing();
             // Expire old slow requests to make room for new ones, even if nobody views the page.
             engine.slow_requests().forget();
         }

@@ -196,8 +196,8 @@ async fn metrics(State(admin): State<Admin>, headers: HeaderMap) -> impl IntoRes
         );
     }
     admin.engine.warmer().publish_gauges(admin.page.access.is_open()).await;
-    admin.engine.publish_gauges();
-    admin.engine.metrics().sources_failing.set(sources::count_failing(admin.engine.planner().sources()) as i64);
+    admin.engine.reports.publish_gauges();
+    admin.engine.metrics().sources_failing.set(sources::count_failing(admin.engine.sources()) as i64);
     match admin.engine.metrics().render() {
         Ok(text) => (StatusCode::OK, [(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, [(header::CONTENT_TYPE, "text/plain")], error),

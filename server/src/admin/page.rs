@@ -18,7 +18,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use flightcache_base::telemetry::slow_requests::SlowRequest;
 use flightcache_base::telemetry::store_use::Verb;
-use flightcache_engine::engine::{Hottest, TierCounts};
+use flightcache_engine::reports::Hottest;
+use flightcache_engine::reports::TierCounts;
 use flightcache_proto::action::{
     Savings, Sizing, StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus,
 };
@@ -252,10 +253,10 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
     // This traverses everything in the cache, so it runs on a blocking thread.
     let hottest = {
         let (engine, caller) = (Arc::clone(engine), caller.clone());
-        tokio::task::spawn_blocking(move || engine.hottest(HOTTEST, &caller)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || engine.reports.hottest(HOTTEST, &caller)).await.unwrap_or_default()
     };
     let warm = engine.warmer().rules(&caller).await;
-    let tiers = engine.tier_counts();
+    let tiers = engine.reports.tier_counts();
     let zones = engine.cluster().zones();
     let left_to_move = engine.cluster().left_to_move();
     let set_aside = engine.peers().health().set_aside();
@@ -273,7 +274,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
     let prices = engine.ledger().prices();
     json(&Figures {
         node: engine.cluster().node_id(),
-        stats: engine.stats_for(&caller),
+        stats: engine.reports.stats_for(&caller),
         disk_shortfall_bytes: engine.store().disk().shortfall_bytes(),
         tiers,
         prices: page.prices,
@@ -287,7 +288,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         hottest,
         nodes: nodes.collect(),
         tables: page.sql.table_names(&caller),
-        sources: sources::states(engine.planner().sources(), &caller),
+        sources: sources::states(engine.sources(), &caller),
         problems: problems::visible_to(&caller, engine),
         warm,
         prefetch: engine.prefetcher().stats(),

@@ -24,7 +24,7 @@ pub(super) struct Problem {
 
 /// Returns the problems of the tables that `caller` may read. A grant on a view does not reveal the problems of its tables.
 pub(super) fn visible_to(caller: &Caller, engine: &Engine) -> Vec<Problem> {
-    let names = engine.planner().tables().names();
+    let names = engine.tables().names();
     let gaps = names.search_gaps(caller).into_iter();
     let gaps = gaps.map(|message| Problem { code: "missing_tables", table: None, message, at_ms: None });
     let ambiguous = names.ambiguous_names(caller).into_iter();

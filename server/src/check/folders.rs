@@ -37,7 +37,7 @@ pub(super) async fn check(
     roots.retain(|root| !sources.has_failed(root));
     if !roots.is_empty() {
         let engine = engine(settings, sources, &[], metrics)?;
-        let tables = engine.planner().tables();
+        let tables = engine.tables();
         tables.discover(&roots, &settings.discovery_roots(false), engine.ledger());
         // A timeout needs no handling here, because the report mentions an unfinished search.
         let _ = tokio::time::timeout(TABLE_TIMEOUT, tables.names().finish_discovery()).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_cluster::Cluster;
 use flightcache_engine::engine::{Engine, EngineConfig};
+use flightcache_engine::plan::Purpose;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Node, Result, ScanRequest, SlotMap, Ticket};
 use flightcache_table::{CatalogSettings, Catalogs, TableDefinition, ViewDefinition};
@@ -60,8 +61,8 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
         return Ok(findings);
     }
     let engine = engine(settings, sources, &working, metrics)?;
-    let catalogs = engine.planner().tables().catalogs();
-    catalogs.configure_ducklakes(&ducklakes, engine.planner().sources(), settings.freshness, settings.store_timeout)?;
+    let catalogs = engine.tables().catalogs();
+    catalogs.configure_ducklakes(&ducklakes, engine.sources(), settings.freshness, settings.store_timeout)?;
     let is_reported = |url: &str| {
         let catalog = url.split_once('.').map_or("", |(catalog, _)| catalog.trim_matches('"'));
         sources.has_failed(url) || failing.iter().any(|name| name.eq_ignore_ascii_case(catalog))
@@ -107,9 +108,8 @@ pub(super) fn engine(
         ..settings.engine()
     };
     let alone = Cluster::fixed(SlotMap::single(1, Node { id: "check".to_owned(), ..Node::default() }));
-    let engine = Engine::new(&config, sources.registry.clone(), metrics, Arc::new(alone), None)?;
-    let planner = engine.planner();
-    planner.tables().catalogs().configure(catalogs, planner.sources(), settings.freshness, settings.store_timeout)?;
+    let engine = Engine::new(&config, sources.registry.clone(), metrics, &Arc::new(alone), None)?;
+    engine.tables().catalogs().configure(catalogs, engine.sources(), settings.freshness, settings.store_timeout)?;
     Ok(engine)
 }
 
@@ -119,6 +119,6 @@ pub(super) async fn plan(engine: &Engine, subject: String, scan: ScanRequest) ->
     let ticket = Ticket::Scan(ScanRequest { limit: Some(1), ..scan });
     let caller = Caller::everybody();
     let meter = Arc::default();
-    let planned = within(TABLE_TIMEOUT, Box::pin(engine.planner().plan(&ticket, &caller, &meter))).await;
+    let planned = within(TABLE_TIMEOUT, Box::pin(engine.planner().plan(Purpose::Read, &ticket, &caller, &meter))).await;
     planned.err().map(|error| format!("{subject}: {error}"))
 }

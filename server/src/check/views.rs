@@ -18,9 +18,9 @@ pub(super) async fn check(settings: &Settings, engine: &Arc<Engine>, is_skipped:
     if settings.views().next().is_none() {
         return Ok(findings);
     }
-    let config = SqlConfig { spill_bytes: 0, one_node_bytes: None, ..settings.sql() };
+    let config = SqlConfig { spill_bytes: 0, is_cluster: false, ..settings.sql() };
     let sql = Sql::new(config, Arc::clone(engine), tokio::runtime::Handle::current())?;
-    let names = engine.planner().tables().names();
+    let names = engine.tables().names();
     let roles: Arc<[_]> = settings.access.iter().flat_map(|access| &access.roles).cloned().map(Arc::new).collect();
     let everybody = Caller::new(CallerKind::Everybody, String::new(), "", Vec::new(), ()).logged_in(roles, None);
     let mut planned = 0;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_engine::write::WriteConfig;
 use flightcache_proto::Result;
+use flightcache_write::{TableWriter, WriteConfig};
 
 use super::sources::CheckedSources;
 use super::{Findings, directories, tables};
@@ -17,7 +17,7 @@ pub(super) async fn check(settings: &Settings, sources: &CheckedSources, metrics
     for prefix in settings.writable.iter().filter(|prefix| !sources.has_failed(prefix)) {
         let engine = tables::engine(settings, sources, &[], Arc::clone(metrics))?;
         let config = WriteConfig { writable: vec![prefix.clone()], data_directory: None };
-        if let Err(error) = engine.writer().configure(config, tokio::runtime::Handle::current()) {
+        if let Err(error) = TableWriter::new(&engine).targets.configure(config, tokio::runtime::Handle::current()) {
             findings.problems.push(error.message);
         } else if let Some(path) = prefix.strip_prefix("file://")
             && let Err(error) = directories::check_creatable(Path::new(path)).await

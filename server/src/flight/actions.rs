@@ -8,8 +8,8 @@ use bytes::Bytes;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
+use flightcache_engine::peers::FooterAnswer;
 use flightcache_engine::plan::Purpose;
-use flightcache_engine::store::peers::FooterAnswer;
 use flightcache_proto::action::{
     self, BoundsRequest, CancelUserRequest, DrainRequest, PROBE_BYTES, ProbeRequest, SetCapacityRequest, SlotMapAnswer,
     SlotMapRequest, SourcesInfo, SourcesRequest, StatementsRequest, TableRequest, UrlRequest, UsageRequest, WarmRulesRequest,
@@ -43,9 +43,9 @@ pub(super) async fn run(
 ) -> Result<BoxStream<'static, Result<ActionResult>>> {
     let engine = sql.engine();
     let results = match name {
-        action::STATS => vec![to_result(&engine.stats_for(caller))],
-        action::DELETE => vec![to_result(&engine.delete(parse(name, body)?, caller).await?)],
-        action::WRITTEN => raw_results(engine.answer_written(body, caller).await?),
+        action::STATS => vec![to_result(&engine.reports.stats_for(caller))],
+        action::DELETE => vec![to_result(&sql.table_writer.delete(parse(name, body)?, caller).await?)],
+        action::WRITTEN => raw_results(sql.table_writer.answer_peer(body, caller).await?),
         action::SCRATCH => raw_results(crate::scratch::answer_peer(engine.scratch(), body.clone(), caller).await?),
         action::SLOT_MAP => {
             let request: Option<SlotMapRequest> = if body.is_empty() { None } else { parse(name, body)? };
@@ -60,7 +60,7 @@ pub(super) async fn run(
         }
         action::INFO => {
             let request: UrlRequest = parse(name, body)?;
-            let infos = audited(caller, name, &request.url, engine.info(&request.url, caller).await)?;
+            let infos = audited(caller, name, &request.url, engine.reports.info(&request.url, caller).await)?;
             return Ok(infos.map(|info| to_result(&info?)).boxed());
         }
         action::TABLE => {
@@ -91,7 +91,7 @@ pub(super) async fn run(
         }
         action::EVICT => {
             let request: UrlRequest = parse(name, body)?;
-            let evicted = engine.evict_everywhere(&request, caller).await?;
+            let evicted = engine.changes.evict_everywhere(&request, caller).await?;
             tracing::info!(
                 url = excerpt(&request.url),
                 chunks = evicted.chunks,
@@ -101,12 +101,12 @@ pub(super) async fn run(
             );
             vec![to_result(&evicted)]
         }
-        action::ERASE => vec![to_result(&Box::pin(engine.erase(&parse::<UrlRequest>(name, body)?.url, caller)).await?)],
-        action::ERASED => vec![to_result(&Box::pin(engine.take_erasure(&parse(name, body)?, caller)).await?)],
+        action::ERASE => vec![to_result(&Box::pin(engine.eraser.erase(&parse::<UrlRequest>(name, body)?.url, caller)).await?)],
+        action::ERASED => vec![to_result(&Box::pin(engine.eraser.take_erasure(&parse(name, body)?, caller)).await?)],
         action::REFRESH => {
-            vec![to_result(&Box::pin(engine.refresh(&[parse::<UrlRequest>(name, body)?.url], caller)).await?)]
+            vec![to_result(&Box::pin(engine.changes.refresh(&[parse::<UrlRequest>(name, body)?.url], caller)).await?)]
         }
-        action::REFRESHED => vec![to_result(&engine.apply_refresh(&parse(name, body)?, caller).await?)],
+        action::REFRESHED => vec![to_result(&engine.changes.apply_refresh(&parse(name, body)?, caller).await?)],
         action::SET_CAPACITY => {
             let request: SetCapacityRequest = parse(name, body)?;
             engine.set_capacity(request.capacity_bytes, caller)?;
@@ -115,7 +115,7 @@ pub(super) async fn run(
         }
         action::DRAIN => {
             let request: DrainRequest = parse(name, body)?;
-            vec![to_result(&engine.drain(&request, caller).await?)]
+            vec![to_result(&engine.peers().drain(&request, caller).await?)]
         }
         action::STATEMENTS => {
             let request: Option<StatementsRequest> = if body.is_empty() { None } else { parse(name, body)? };
@@ -140,17 +140,18 @@ pub(super) async fn run(
             vec![to_result(&sql.sizing(request.unwrap_or_default(), caller).await?)]
         }
         action::DUMP => sql.dump(caller)?.iter().map(to_result).collect(),
-        action::RENEWED => vec![to_result(&engine.invalidate_overwritten(&parse(name, body)?, caller).await?)],
-        action::CACHED => vec![to_result(&engine.has_cached(&parse(name, body)?, caller)?)],
+        action::RENEWED => vec![to_result(&engine.changes.invalidate_overwritten(&parse(name, body)?, caller).await?)],
+        action::CACHED => vec![to_result(&engine.parts.has_cached(&parse(name, body)?, caller)?)],
         action::TABLES => sql.exchange_tables(&parse(name, body)?, caller).await?.iter().map(to_result).collect(),
         action::FOOTER => {
-            let FooterAnswer { head, bytes } = Box::pin(engine.cached_peer_footer(&parse(name, body)?, caller)).await?;
+            let FooterAnswer { head, bytes } =
+                Box::pin(engine.peer_server.cached_peer_footer(&parse(name, body)?, caller)).await?;
             let bytes = bytes.into_iter().map(|body| Ok(ActionResult { body }));
             [to_result(&head)].into_iter().chain(bytes).collect()
         }
-        action::LOAD_FOOTER => raw_results(Box::pin(engine.load_peer_footer(body, caller, meter)).await?),
-        action::MOVE => vec![to_result(&Box::pin(engine.store().take_over(body, caller, meter)).await?)],
-        action::LISTING => raw_results(engine.peer_listing(body.clone(), caller, meter).await?),
+        action::LOAD_FOOTER => raw_results(Box::pin(engine.peer_server.load_peer_footer(body, caller, meter)).await?),
+        action::MOVE => vec![to_result(&Box::pin(engine.mover.take_over(body, caller, meter)).await?)],
+        action::LISTING => raw_results(engine.peer_server.peer_listing(body.clone(), caller, meter).await?),
         action::WARM_RULES => {
             let request: Option<WarmRulesRequest> = if body.is_empty() { None } else { parse(name, body)? };
             vec![to_result(&Box::pin(engine.warmer().act(request.unwrap_or_default(), caller, meter)).await?)]
@@ -159,16 +160,17 @@ pub(super) async fn run(
         action::WARM => {
             let request = ScanRequest::parse(body)?;
             describe(name, &request, caller, meter);
-            engine.planner().tables().check(&request.url, caller).await?;
+            engine.tables().check(&request.url, caller).await?;
             caller.audit(name, &request.url, 0, 0, "ok");
             return Ok(engine
+                .warmer()
                 .warm_all_zones(request, caller.clone(), Arc::clone(meter))
                 .map(|progress| progress.and_then(|progress| to_result(&progress)))
                 .boxed());
         }
         action::WARM_ZONE => {
             caller.check_server()?;
-            let progress = engine.warm(ScanRequest::parse(body)?, caller.clone(), Arc::clone(meter));
+            let progress = engine.warmer().warm(ScanRequest::parse(body)?, caller.clone(), Arc::clone(meter));
             vec![to_result(&progress.boxed().try_fold(None, |_, last| std::future::ready(Ok(Some(last)))).await?)]
         }
         _ => {
@@ -204,14 +206,14 @@ pub(super) async fn probe(engine: &Engine, body: &[u8], caller: &Caller) -> Resu
     let request: ProbeRequest = if body.is_empty() { ProbeRequest::default() } else { parse(action::PROBE, body)? };
     if let Some(url) = &request.sample {
         caller.check_server()?;
-        engine.planner().sources().object(url, caller)?.read_sample().await?;
+        engine.sources().object(url, caller)?.read_sample().await?;
         return Ok(vec![to_result(&true)?]);
     }
     let Some(root) = &request.source else {
         return Ok(vec![to_result(&engine.peers().probed(&request))?, ActionResult { body: Bytes::from_static(&PADDING) }]);
     };
     caller.check_server()?;
-    let source = engine.planner().sources().iter().find(|source| source.root() == root);
+    let source = engine.sources().iter().find(|source| source.root() == root);
     match source {
         Some(source) if source.is_well().await => Ok(Vec::new()),
         _ => Err(Error::new(ErrorKind::Unavailable, "this node cannot confirm that the source's store is healthy")),
@@ -222,16 +224,17 @@ async fn sources(sql: &Sql, body: &[u8], caller: &Caller) -> BoxStream<'static, 
     // A body that cannot be parsed means the default request, because clients may send an empty or meaningless body.
     let request: SourcesRequest = serde_json::from_slice(body).unwrap_or_default();
     if request.catalog_wait_ms > 0 {
-        sql.engine().planner().tables().names().discover(caller).await;
+        sql.engine().tables().names().discover(caller).await;
     }
-    let mut sources = SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().planner().sources_info(caller) };
+    let mut sources =
+        SourcesInfo { tables: sql.table_urls(caller), ..sql.engine().describer.sources_info(sql.engine().sources(), caller) };
     // A wait of exactly 1 ms means that the Python client has just failed to resolve a table name. Some tables
     // can be queried but are normally left out of listings. Add these tables, because the client may be looking for one of
     // them.
     if request.catalog_wait_ms == 1 {
-        sources.tables.extend(sql.engine().planner().tables().names().unlisted(caller));
+        sources.tables.extend(sql.engine().tables().names().unlisted(caller));
     }
-    sources.search_gaps = sql.engine().planner().tables().names().search_gaps(caller);
+    sources.search_gaps = sql.engine().tables().names().search_gaps(caller);
     let catalogs = sql.external_catalogs(caller);
     // Released clients use this action as a ping, and wait only for the response headers. Query the external catalogs inside
     // the response stream, so that they do not delay the headers.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::buffer::Buffer;
-use flightcache_engine::store::ChunkSet;
+use flightcache_engine::chunks::ChunkSet;
 use flightcache_piece::{Chunk, Piece, write_chunks};
 use flightcache_proto::Result;
 use flightcache_proto::chunks::ChunkSetPart;

@@ -10,8 +10,10 @@ use bytes::{Buf as _, Bytes};
 use flightcache_base::telemetry::answer_report::{AnswerReport, Question};
 use flightcache_base::telemetry::meter::{ScanMeter, add_time};
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::{Purpose, ScanPlan};
-use flightcache_engine::scan::{AnswerPart, Batch, ReadAt, ResponsePart};
+use flightcache_engine::plan::Purpose;
+use flightcache_engine::plan::ScanPlan;
+use flightcache_engine::scan::ResponsePart;
+use flightcache_engine::scan::{AnswerPart, Batch, ReadAt};
 use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS, FIELD_CHUNKS, MAX_SET_HEADER};
 use flightcache_proto::chunks::MAX_SET_BYTES;
 use flightcache_proto::relay::{NOTE_HEADER, Note, ShareOptions};
@@ -176,13 +178,13 @@ async fn open_for_peer(
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<Message>>> {
     let started_at = Instant::now();
-    let sent = engine.answer_peer(ticket, peer_request, caller, meter).await?;
-    let (plan, store) = (Arc::clone(&sent.plan), Arc::clone(engine.store()));
+    let sent = engine.peer_server.answer_peer(ticket, peer_request, caller, meter).await?;
+    let (plan, serving) = (Arc::clone(&sent.plan), Arc::clone(engine));
     let parts = async_stream::try_stream! {
-        let sets = sent.chunk_sets(&store).await?.into_iter();
+        let sets = sent.chunk_sets(&serving.peer_server).await?.into_iter();
         // The memory manager may reclaim chunks that are waiting to be sent. The response then ends early, and the peer reads
         // the rest from the object store.
-        let lease = store.memory().lease();
+        let lease = serving.store().memory().lease();
         lease.put(sets);
         while let Some(mut sets) = lease.take()
             && let Some(set) = sets.next()
@@ -213,7 +215,7 @@ async fn open(
     if let Ticket::Scan(request) = ticket
         && max_set_bytes > 0
     {
-        engine.planner().expect_small(request, caller);
+        engine.opener.expect_small(request, caller);
     }
     let plan = engine.plan_to_read(Purpose::Read, ticket, caller, meter).await?;
     // Any other scan may be short however large its plan is, because it can stop early or reuse cached results.
@@ -295,7 +297,7 @@ fn answer<P: Stream<Item = Result<ResponsePart>> + Send + 'static>(
                 let (encoded, held) = match &compressor {
                     // Without compression, the frames share the batch's memory, and encoding takes microseconds.
                     None => (encode(), held),
-                    Some(store) => (store.compute(payer, encode).await.unwrap_or_else(|_| Err(panicked())), None),
+                    Some(store) => (store.cores.compute(payer, encode).await.unwrap_or_else(|_| Err(panicked())), None),
                 };
                 let named = |error: Error| error.about(&url);
                 Some(encoded.map_err(named).map(|frames| (count, OutgoingPart::Batch(frames.into_iter(), held))))

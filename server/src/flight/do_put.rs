@@ -46,14 +46,14 @@ impl PutCall {
         }
         self.sql.check_writing()?;
         let request = request_of(&descriptor)?;
-        let engine = Arc::clone(self.sql.engine());
+        let writer = Arc::clone(&self.sql.table_writer);
         let caller = self.caller.clone();
         caller.asks("put", &request.url);
-        engine.writer().check(&request.url, &caller)?;
+        writer.targets.check(&request.url, &caller)?;
         self.meter.describe("flightcache.url", &request.url);
         let schema = self.schema().await?.ok_or_else(no_schema)?;
         let batches = self.into_batches(Arc::clone(&schema), &request);
-        let written = engine.put(request, schema, batches, &caller).await?;
+        let written = writer.put(request, schema, batches, &caller).await?;
         serde_json::to_vec(&written).map_err(Error::internal_from)
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use arrow_flight::Result as ActionResult;
 use bytes::Bytes;
 use flightcache::download::{ACTION, EXTENSIONS, has_data_extension};
-use flightcache_engine::engine::Engine;
 use flightcache_object::{ObjectRef, Suffix};
 use flightcache_proto::action::UrlRequest;
 use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_statements::Sql;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
@@ -43,24 +43,24 @@ impl Drop for Report {
 
 /// Streams a file without caching it. The buffer for one range is charged to `memory` until the response ends.
 pub(super) async fn run(
-    engine: &Engine,
+    sql: &Sql,
     body: &[u8],
     request: Request,
     memory: &RequestBytes,
 ) -> Result<BoxStream<'static, Result<ActionResult>>> {
     let UrlRequest { url, .. } = parse(ACTION, body)?;
-    let caller = request.caller.clone();
+    let (engine, caller) = (sql.engine(), request.caller.clone());
     caller.asks(ACTION, &url);
-    let object = engine.planner().tables().sources().object(&url, &caller)?;
+    let object = engine.tables().sources().object(&url, &caller)?;
     // The `read` right covers only Parquet. Other formats are needed only as input to a put, so they require `write`.
-    if !engine.writer().is_enabled() || !caller.is_writer() {
+    if !sql.table_writer.targets.is_enabled() || !caller.is_writer() {
         let message =
             "only a put reads files other than Parquet, so this needs --writable or --scratch-capacity, and the right `write`";
         return Err(caller.denied(&url, &format!("{url}: {message}")));
     }
     check_data_file(&object, &caller)?;
     memory.grow(RANGE_BYTES + RESULT_BYTES)?;
-    let limits = engine.planner().fetch_limits().clone();
+    let limits = engine.opener.fetch_limits().clone();
     let meter = Arc::clone(&request.meter);
     let (size, version) = match object.suffix(1, None, &limits, &meter).await {
         Ok(Suffix::Read { size, version, .. }) => (size, version),

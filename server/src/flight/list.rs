@@ -17,7 +17,7 @@ const CATALOG_WAIT: Duration = Duration::from_secs(30);
 
 /// Streams a listing as non-empty pages. Each page is requested from the store only after the previous one has been sent.
 pub(super) async fn pages(sql: &Sql, url: Option<&str>, caller: &Caller) -> Result<BoxStream<'static, Result<ListPage>>> {
-    let tables = sql.engine().planner().tables();
+    let tables = sql.engine().tables();
     let pages = match url {
         None => {
             if let Some(scratch) = sql.engine().scratch() {
@@ -36,12 +36,12 @@ pub(super) async fn pages(sql: &Sql, url: Option<&str>, caller: &Caller) -> Resu
 }
 
 fn sources_and_tables(sql: &Sql, caller: &Caller) -> EntryPages {
-    let sources = sql.engine().planner().tables().sources().entries(caller);
+    let sources = sql.engine().tables().sources().entries(caller);
     let texts = sql.table_urls(caller);
     let named = |name: String| {
         let definition = texts.get(&name).and_then(|text| TableDefinition::parse(text).ok());
         let location = definition.map(|definition| definition.url().to_owned()).filter(|url| url.contains("://"));
-        let split = sql.engine().planner().tables().names().split_schema(&name, caller);
+        let split = sql.engine().tables().names().split_schema(&name, caller);
         table_entry(split.map_or_else(|| name.clone(), |(schema, table)| format!("{schema}.{table}")), location)
     };
     // Omit the tables in a role's private schema. They are temporary datasets, and appear in the listing of `scratch://`

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::PackedFooter;
+use flightcache_engine::footers::PackedFooter;
+use flightcache_engine::plan::Purpose;
 use flightcache_macros::async_impl;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Slot, SlotMap, Ticket, action};
 use flightcache_statements::Sql;
@@ -139,13 +140,12 @@ impl FlightcacheService {
         }
         let url = request.url.clone();
         let is_of_table = request == ScanRequest::new(&url);
-        let planner = self.engine.planner();
-        let schema = match planner.plan(&Ticket::Scan(request), caller, meter).await {
+        let schema = match self.engine.planner().plan(Purpose::Read, &Ticket::Scan(request), caller, meter).await {
             // Planning a scan fails if the table has too many files. Read the schema directly from the table in that case.
             Err(error) if error.kind == ErrorKind::ResourceExhausted && is_of_table => {
                 Box::pin(async {
                     encapsulated_schema(
-                        &planner.open_table(&url, tokio::time::Instant::now(), caller, meter).await?.schema().await?.1,
+                        &self.engine.opener.open_table(&url, tokio::time::Instant::now(), caller, meter).await?.schema().await?.1,
                     )
                 })
                 .await
@@ -158,7 +158,7 @@ impl FlightcacheService {
     /// Returns one `FlightInfo` for each cached object whose URL starts with `criteria`.
     fn resident(&self, criteria: &[u8], caller: &Caller) -> Result<Vec<FlightInfo>> {
         let prefix = std::str::from_utf8(criteria).map_err(|_| Error::invalid("the criteria is a URL prefix, in UTF-8"))?;
-        let objects = self.engine.resident_objects(caller);
+        let objects = self.engine.reports.resident_objects(caller);
         let flight = |(footer, bytes): (Arc<PackedFooter>, u64)| {
             let url = footer.object.url().to_owned();
             let request = ScanRequest::new(&url);
@@ -294,7 +294,7 @@ impl FlightService for FlightcacheService {
         let results = match (results, admitted) {
             (Some(results), _) => results.map(|results| futures::stream::iter(results).map(Ok).boxed()),
             (None, Some((request, memory))) if r#type == flightcache::download::ACTION => {
-                download::run(self.sql.engine(), &body, request, &memory).await
+                download::run(&self.sql, &body, request, &memory).await
             }
             (None, _) => meter.paying(Box::pin(actions::run(&self.sql, &r#type, &body, &caller, &meter))).await,
         };

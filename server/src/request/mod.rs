@@ -92,7 +92,7 @@ impl Request {
     pub(crate) fn audit_denial(&self, error: &Error) {
         let unknown = self.caller.trail(|trail| trail.refusal.is_none().then(|| std::mem::take(&mut trail.unknown)));
         let Some(unknown) = unknown.flatten() else { return };
-        let names = self.requests.sql.engine().planner().tables().names();
+        let names = self.requests.sql.engine().tables().names();
         let is_found = |name: &str, caller: &Caller| !matches!(names.find(name, caller), Ok(None));
         let is_hidden = |name: &&String| !is_found(name, &self.caller) && is_found(name, &self.caller.unrestricted());
         let may_be_hidden = matches!(error.kind, ErrorKind::NotFound | ErrorKind::InvalidRequest | ErrorKind::Denied);

@@ -129,7 +129,7 @@ impl Request {
     }
 
     fn may_read(&self, need: &Need, reader: &Caller) -> bool {
-        let names = self.requests.sql.engine().planner().tables().names();
+        let names = self.requests.sql.engine().tables().names();
         match need {
             Need::Url(url) => reader.may_read(url),
             Need::CatalogTable { name, location } => reader.may_read(location) || TableDefinition::may_read(name, reader),

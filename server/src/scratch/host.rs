@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flightcache_cluster::{Cluster, now_ms};
-use flightcache_engine::store::peers::PeerPool;
+use flightcache_engine::peers::PeerPool;
 use flightcache_proto::action::Sickness;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Node, Result, action};

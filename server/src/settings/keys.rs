@@ -87,6 +87,7 @@ macro_rules! modules {
 modules! {
     size: ByteSize = values::size, values::exact_size;
     size_or_off: ByteSize = values::size_or_off, values::exact_size;
+    size_or_auto: values::SizeOrAuto = values::size_or_auto, |size: Option<_>| size.map_or_else(|| "auto".to_owned(), values::exact_size);
     memory_size: ByteSize = values::memory_size, values::exact_size;
     rate: ByteSize = values::rate, values::exact_size;
     write_limit: WriteLimit = values::write_limit, values::exact_write_limit;

@@ -48,6 +48,13 @@ pub(super) fn size(text: &str) -> Result<ByteSize, String> {
     })
 }
 
+/// `None` stands for `auto`.
+pub(super) type SizeOrAuto = Option<ByteSize>;
+
+pub(super) fn size_or_auto(text: &str) -> Result<SizeOrAuto, String> {
+    if text.trim().eq_ignore_ascii_case("auto") { Ok(None) } else { size(text).map(Some) }
+}
+
 /// Parses a size for which zero disables a feature. Words such as `off` also mean zero.
 pub(super) fn size_or_off(text: &str) -> Result<ByteSize, String> {
     if is_off(text) { Ok(ByteSize(0)) } else { size(text) }

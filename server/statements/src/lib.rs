@@ -78,15 +78,15 @@ pub struct SqlConfig {
     pub wait: Duration,
     /// Maximum time that a statement may run.
     pub timeout: Duration,
-    /// In a cluster, a statement runs on all nodes if a scan returns more bytes than this. With the default of 128 MiB, CPU time
-    /// decides instead. `None` without a cluster.
+    pub is_cluster: bool,
+    /// A statement runs on all nodes if a scan returns more bytes than this. With `None`, CPU time decides instead.
     pub one_node_bytes: Option<u64>,
     /// Unused. Whether authentication applies is recorded in each request's caller instead.
     pub is_open: bool,
 }
 
-/// The default of [`SqlConfig::one_node_bytes`].
-pub const DEFAULT_ONE_NODE_BYTES: u64 = 128 << 20;
+/// The size from which a scan counts as large, unless [`SqlConfig::one_node_bytes`] is set.
+const LARGE_SCAN_BYTES: u64 = 128 << 20;
 
 /// Locks a mutex, even if a panic has poisoned it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -16,6 +16,7 @@ use flightcache_proto::action::{
 };
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Slot};
 use flightcache_table::{History, TableRegistry};
+use flightcache_write::TableWriter;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use http::{Request, Response};
@@ -33,6 +34,7 @@ use crate::{CATALOG, SCHEMA, SqlConfig};
 /// Plans and runs SQL statements on an [`Engine`].
 pub struct Sql {
     engine: Arc<Engine>,
+    pub table_writer: Arc<TableWriter>,
     tables: Arc<TableRegistry>,
     io: IoHandle,
     activity: Activity,
@@ -53,11 +55,12 @@ impl Sql {
     /// Creates the SQL layer over `engine`. I/O runs on the runtime `io`. This function itself makes no request.
     pub fn new(config: SqlConfig, engine: Arc<Engine>, io: IoHandle) -> Result<Arc<Self>> {
         let activity = Activity::new(Arc::clone(&engine), io.clone());
-        let runner = Arc::new(Runner::new(&config, &engine, &io, &activity)?);
-        let writer = Writer::new(Arc::clone(&engine), Arc::clone(&runner));
-        let tables = Arc::clone(engine.planner().tables().names());
+        let table_writer = TableWriter::new(&engine);
+        let runner = Arc::new(Runner::new(&config, &engine, &table_writer, &io, &activity)?);
+        let writer = Writer::new(Arc::clone(&engine), Arc::clone(&table_writer), Arc::clone(&runner));
+        let tables = Arc::clone(engine.tables().names());
         tables.configure(config.tables);
-        Ok(Arc::new(Self { engine, tables, io, activity, runner, writer, snapshot_bytes: Arc::default() }))
+        Ok(Arc::new(Self { engine, table_writer, tables, io, activity, runner, writer, snapshot_bytes: Arc::default() }))
     }
 
     pub fn engine(&self) -> &Arc<Engine> {
@@ -226,7 +229,7 @@ impl Sql {
         let count = tables.len();
         let is_changed = self.tables.configure(tables);
         if is_changed {
-            self.engine.planner().invalidate_plans();
+            self.engine.planner().clear();
             flightcache_base::log!(info, tables = count, "the configured tables have changed");
         }
         is_changed

@@ -217,7 +217,7 @@ async fn servers_answer_together_what_the_caller_of_one_may_read() {
     let (access, [risk, sales, ..]) = roles();
     let access = AccessSettings { cluster_secret: Some(cluster_secret), ..access };
     let settings =
-        |seeds: &[&Server]| Settings { access: Some(access.clone()), sql_one_node: ByteSize::b(1), ..node("teams", seeds) };
+        |seeds: &[&Server]| Settings { access: Some(access.clone()), sql_one_node: Some(ByteSize::b(1)), ..node("teams", seeds) };
     let store = Arc::new(TestStore::new());
     store.put("sales/orders.parquet", file(0, 200_000, 10_000, 2)).await;
     let first = start(&settings(&[]), &store).await;

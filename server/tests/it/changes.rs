@@ -153,15 +153,18 @@ impl Cause {
     }
 
     async fn apply_at(self, server: &Server, case: &Case) {
-        let catalog = server.engine().planner();
+        let engine = server.engine();
         let caller = Caller::everybody();
         match self {
-            Self::FailedRead => catalog.invalidate_objects(std::iter::once(case.file(1).as_str())),
-            Self::PeerHint => catalog.invalidate_overwritten(&[OverwrittenObject { url: case.file(1), version: None }]),
-            Self::WarmRule => _ = catalog.tables().expire(&case.table, &caller).await.unwrap(),
+            Self::FailedRead => _ = engine.footers.invalidate_urls(&[case.file(1).as_str()].into()),
+            Self::PeerHint => {
+                _ = engine.footers.invalidate_overwritten(&[OverwrittenObject { url: case.file(1), version: None }]);
+            }
+            Self::WarmRule => _ = engine.tables().expire(&case.table, &caller).await.unwrap(),
             // Pass a limit of 1, because describing a large table would otherwise read thousands of footers.
             Self::DescribeNow if matches!(case.cached, Cached::LargeListing | Cached::LargeSize) => {
-                let _described = catalog.table(&case.table, true, Some(1), &caller, &Arc::default()).await.unwrap();
+                let request = TableRequest { url: case.table.clone(), now: true, passed_on: false, part: None };
+                let _described = engine.describe(request, &caller, &Arc::default()).await.unwrap();
             }
             Self::DescribeNow => {
                 let request = TableRequest { url: case.table.clone(), now: true, passed_on: true, part: None };

@@ -98,7 +98,7 @@ async fn three_servers_share_the_slots_and_hand_them_on() {
         assert!(map.nodes().iter().any(|node| node.id == server.cluster().node_id() && node.uri.as_ref() == Some(&uri)));
     }
     let metrics = second.engine().metrics();
-    second.engine().publish_gauges();
+    second.engine().reports.publish_gauges();
     assert_eq!(metrics.cluster_nodes.with_label_values(&["active"]).get(), 3);
     assert_eq!(metrics.cluster_epoch.get(), map.epoch() as i64);
     assert!(metrics.cluster_view_changes.get() > 0);

@@ -13,6 +13,7 @@ use bytesize::ByteSize;
 use datafusion::datasource::MemTable;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache::Client;
+use flightcache_proto::action::TableRequest;
 use flightcache_server::{Server, Settings};
 use parquet::arrow::ArrowWriter;
 use parquet::file::metadata::SortingColumn;
@@ -304,7 +305,7 @@ async fn unique_keys_are_grouped_once() {
 }
 
 async fn in_stages(name: &str, statements: &[&str]) {
-    let three = ThreeServers::start(name, |settings| Settings { sql_one_node: ByteSize::b(1), ..tables(settings) }).await;
+    let three = ThreeServers::start(name, |settings| Settings { sql_one_node: Some(ByteSize::b(1)), ..tables(settings) }).await;
     until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(3))).await;
     let sides = Sides::new(&three.servers[0], &three.store).await;
     for statement in statements {
@@ -333,8 +334,15 @@ async fn beside_a_node_of_another_version_only_the_formats_of_the_last_release_a
     let server = start(&node("mixed", &[]), &store).await;
     let versions = async || {
         let caller = flightcache_base::caller::Caller::everybody();
-        let (table, _) =
-            server.engine().planner().table("s3://lake/t.parquet", false, None, &caller, &Arc::default()).await.unwrap();
+        let (table, _) = server
+            .engine()
+            .describe(
+                TableRequest { url: "s3://lake/t.parquet".into(), now: false, passed_on: false, part: None },
+                &caller,
+                &Arc::default(),
+            )
+            .await
+            .unwrap();
         (table.predicate_version, table.aggregation_version, table.options_version)
     };
     let newest =

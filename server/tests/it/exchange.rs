@@ -746,7 +746,7 @@ async fn scans_of_a_reader_that_stalls_keep_no_cores_from_others() {
     // All scans queue for a CPU permit. The first scan that gets a permit fills the client's flow control window.
     let engine = cache.server.engine();
     cache.settled().await;
-    let busy = engine.cpu().acquire_many(engine.cpu().available_permits() as u32).await.unwrap();
+    let busy = engine.store().cores.cpu.acquire_many(engine.store().cores.cpu.available_permits() as u32).await.unwrap();
     raw.ask(&serde_json::json!({"scans": (0..16).map(scan).collect::<Vec<_>>()}).to_string()).await;
     until("all are loaded", || engine.stats().resident_chunks >= 16 * 8).await;
     drop(busy);

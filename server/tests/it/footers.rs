@@ -8,7 +8,9 @@ use std::time::Duration;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_engine::plan::{FooterCache, PackedFooter, PeerFooter, PeerFooterFuture, PeerFooterQuery};
+use flightcache_engine::footers::FooterCache;
+use flightcache_engine::footers::PackedFooter;
+use flightcache_engine::footers::{PeerFooter, PeerFooterFuture, PeerFooterQuery};
 use flightcache_object::{ByteSegments, FetchLimits, Freshness, ObjectRef, SourceRegistry};
 use flightcache_proto::Version;
 use flightcache_proto::action::OverwrittenObject;
@@ -52,7 +54,7 @@ fn footers_that_tell(disk: &DiskConfig) -> (Arc<FooterCache>, Receiver<Overwritt
     });
     let metrics = Arc::clone(&METRICS);
     let disk = DiskCache::open(disk, &memory, &metrics).unwrap();
-    let (footers, overwritten) = FooterCache::new(&memory, Arc::clone(&disk), FetchLimits::new(8, metrics));
+    let (footers, overwritten) = FooterCache::new(&memory, Arc::clone(&disk), FetchLimits::new(8, metrics), Arc::default());
     (footers, overwritten, disk)
 }
 

@@ -174,7 +174,7 @@ async fn large_rows_pass_between_servers() {
     let rows = table(Arc::new(StringArray::from(texts(40_000, 33 << 20))));
     let file = parquet(&rows, Compression::UNCOMPRESSED, 4_000);
     for (name, sql_one_node) in [("large-rows-owners", ByteSize::gib(1)), ("large-rows-stages", ByteSize::b(1))] {
-        let three = ThreeServers::start(name, |settings| Settings { sql_one_node, ..roomy(settings) }).await;
+        let three = ThreeServers::start(name, |settings| Settings { sql_one_node: Some(sql_one_node), ..roomy(settings) }).await;
         three.store.put("large.parquet", file.clone()).await;
         until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(3))).await;
         for server in &three.servers {

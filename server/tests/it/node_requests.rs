@@ -229,7 +229,8 @@ async fn copies_spare_the_owners_until_an_eviction_or_an_overwrite() {
 #[tokio::test(flavor = "multi_thread")]
 async fn small_statements_on_a_large_table_run_on_one_node() {
     // Every column is larger than 64 KiB, the threshold above which a statement is distributed.
-    let mut cluster = Cluster::start("work-left", |settings| Settings { sql_one_node: ByteSize::kib(64), ..settings }).await;
+    let mut cluster =
+        Cluster::start("work-left", |settings| Settings { sql_one_node: Some(ByteSize::kib(64)), ..settings }).await;
     // Run each kind of statement a few times, so that the server learns how little data it returns.
     for kind in [look_up, panel, top_rows] {
         for turn in 1_000..1_003 {

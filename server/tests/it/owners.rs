@@ -107,7 +107,7 @@ async fn statements_and_exchanges_read_at_the_owners() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_fits_all_nodes_together_is_read_from_the_store_once() {
     // Statements run on one node in the first round, and on all nodes in the second.
-    for sql_one_node in [Settings::default().sql_one_node, ByteSize::b(1)] {
+    for sql_one_node in [Settings::default().sql_one_node, Some(ByteSize::b(1))] {
         let small = |settings| Settings { capacity: ByteSize::mib(5), sql_one_node, ..settings };
         let three = ThreeServers::start("working-set", small).await;
         until("all know each other", || three.servers.iter().all(|server| server.cluster().has_profiles(3))).await;
@@ -149,7 +149,7 @@ async fn rows_of_several_owners_are_bounded_together() {
 async fn what_its_owner_does_not_know_is_read_here() {
     let store = Arc::new(TestStore::new());
     store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
-    let settings = |seeds: &[&Server]| Settings { sql_one_node: ByteSize::b(1), ..node("sourceless", seeds) };
+    let settings = |seeds: &[&Server]| Settings { sql_one_node: Some(ByteSize::b(1)), ..node("sourceless", seeds) };
     let sources = vec![SourceSettings { url: "s3://lake/".to_owned(), ..SourceSettings::default() }];
     let server = start(&Settings { sources, ..settings(&[]) }, &store).await;
     let metrics = Arc::new(Metrics::new().unwrap());

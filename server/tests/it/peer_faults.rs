@@ -21,7 +21,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_cluster::Cluster;
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::ScanPlan;
+use flightcache_engine::plan::{Purpose, ScanPlan};
 use flightcache_engine::scan::ReadAt;
 use flightcache_object::{Freshness, SourceRegistry};
 use flightcache_proto::error::ERROR_KIND_METADATA;
@@ -78,7 +78,7 @@ impl NonOwner {
             &settings.engine(),
             sources(&store, settings),
             Arc::new(Metrics::new().unwrap()),
-            Arc::new(Cluster::fixed(map)),
+            &Arc::new(Cluster::fixed(map)),
             None,
         )
         .unwrap();
@@ -90,7 +90,7 @@ impl NonOwner {
     }
 
     async fn plan(&self, request: ScanRequest) -> flightcache::Result<Arc<ScanPlan>> {
-        self.engine.planner().plan(&Ticket::Scan(request), &Caller::everybody(), &Arc::default()).await
+        self.engine.planner().plan(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), &Arc::default()).await
     }
 
     async fn execute(&self, plan: Arc<ScanPlan>) -> flightcache::Result<Vec<RecordBatch>> {
@@ -155,7 +155,7 @@ impl Owner {
 
     /// Makes the owner cache the footer, and then blocks its reads from the store until `release` is called.
     async fn hold(&self) {
-        drop(self.server.engine().info(URL, &Caller::everybody()).await.unwrap());
+        drop(self.server.engine().reports.info(URL, &Caller::everybody()).await.unwrap());
         self.store.gate.forget_permits(Semaphore::MAX_PERMITS);
     }
 
@@ -268,7 +268,7 @@ fn compressed() -> bytes::Bytes {
 async fn a_footer_that_does_not_fit_the_object_is_read_anew() {
     // The owner's object has the same URL and version but another layout. Its store then fails, so it can serve only the footer.
     let owner = Owner::of(node("footer", &[]), compressed()).await;
-    drop(owner.server.engine().info(URL, &Caller::everybody()).await.unwrap());
+    drop(owner.server.engine().reports.info(URL, &Caller::everybody()).await.unwrap());
     owner.store.script(|_, _| Fate::Fail);
     let asking = NonOwner::new(&settings(), owner.uri()).await;
     assert!(values(&asking.scan().await.unwrap()).into_iter().eq(0..ROWS));
@@ -286,7 +286,7 @@ async fn a_footer_that_does_not_fit_the_object_is_read_anew() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_read_by_a_wrong_footer_is_nothing_to_the_right_one() {
     let owner = Owner::of(node("wrong-footer", &[]), compressed()).await;
-    drop(owner.server.engine().info(URL, &Caller::everybody()).await.unwrap());
+    drop(owner.server.engine().reports.info(URL, &Caller::everybody()).await.unwrap());
     let asking = NonOwner::new(&settings(), owner.uri()).await;
     // The peer supplies a wrong Parquet footer, and this scan is planned with it. The scan runs last, after another scan has
     // revealed that the footer is wrong.
@@ -374,7 +374,11 @@ async fn a_pull_ends_with_the_scan_it_is_for() {
         let engine = Arc::clone(&asking.engine);
         async move {
             let meter = Arc::new(ScanMeter::default());
-            let plan = engine.planner().plan(&Ticket::Scan(ScanRequest::new(URL)), &Caller::everybody(), &meter).await.unwrap();
+            let plan = engine
+                .planner()
+                .plan(Purpose::Read, &Ticket::Scan(ScanRequest::new(URL)), &Caller::everybody(), &meter)
+                .await
+                .unwrap();
             engine.scanner().execute(plan, meter, ReadAt::Here).try_for_each(|_| std::future::ready(Ok(()))).await
         }
     });

@@ -69,7 +69,7 @@ impl ThreeServers {
     /// Stops all servers at once. Their caches are emptied first, so that no server hands chunks over or waits for a lost peer.
     pub(crate) async fn stop(self) {
         for server in &self.servers {
-            server.engine().evict("s3://lake/", &Caller::everybody()).await.unwrap();
+            server.engine().changes.evict("s3://lake/", &Caller::everybody()).await.unwrap();
         }
         let stops = self.servers.into_iter().enumerate().map(async |(at, server)| {
             let (engine, began) = (Arc::clone(server.engine()), tokio::time::Instant::now());
@@ -495,7 +495,7 @@ async fn a_version_is_validated_by_who_asks_for_it_and_not_by_who_is_asked() {
 async fn what_servers_ask_of_each_other_is_no_heat() {
     let three = ThreeServers::start("heat", |settings| settings).await;
     let touched = |server: &Server| {
-        server.engine().publish_gauges();
+        server.engine().reports.publish_gauges();
         let map = server.engine().metrics().render().unwrap();
         let lines = map.lines().filter(|line| line.starts_with("flightcache_slot_touched_bytes_total"));
         lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>()

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use flightcache::ScanRequest;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_engine::plan::ScanPlan;
+use flightcache_engine::plan::{Purpose, ScanPlan};
 use flightcache_object::Freshness;
 use flightcache_proto::Ticket;
+use flightcache_proto::action::TableRequest;
 use flightcache_server::Settings;
 use futures::FutureExt as _;
 use parquet::arrow::ArrowWriter;
@@ -31,7 +32,7 @@ async fn plan(cache: &Cache, request: &ScanRequest) -> Arc<ScanPlan> {
         .server
         .engine()
         .planner()
-        .plan(&Ticket::Scan(request.clone()), &Caller::everybody(), &Arc::new(ScanMeter::default()))
+        .plan(Purpose::Read, &Ticket::Scan(request.clone()), &Caller::everybody(), &Arc::new(ScanMeter::default()))
         .await
         .unwrap()
 }
@@ -222,7 +223,7 @@ async fn who_waited_for_a_listing_that_failed_does_not_ask_again() {
     let ticket = Ticket::Scan(ScanRequest::new("s3://lake/none/"));
     let (catalog, caller, meter) = (cache.server.engine().planner(), Caller::everybody(), Arc::new(ScanMeter::default()));
     // The runtime has one thread, so all requests arrive before the first listing runs.
-    let asked = futures::future::join_all((0..30).map(|_| catalog.plan(&ticket, &caller, &meter))).await;
+    let asked = futures::future::join_all((0..30).map(|_| catalog.plan(Purpose::Read, &ticket, &caller, &meter))).await;
     assert!(asked.into_iter().all(|answer| answer.is_err_and(|error| error.kind == flightcache::ErrorKind::NotFound)));
     assert!(cache.store.listings() <= 3, "{}", cache.store.listings());
     cache.stop().await;
@@ -260,7 +261,16 @@ async fn overwritten_versions_leave_memory_though_their_footers_were_invalidated
     cache.values(URL, "c0").await.unwrap();
     cache.store.put("t.parquet", file(5, 10, 10, 2)).await;
     let engine = cache.server.engine();
-    drop(engine.planner().table(URL, true, None, &Caller::everybody(), &Arc::default()).await.unwrap());
+    drop(
+        engine
+            .describe(
+                TableRequest { url: URL.into(), now: true, passed_on: false, part: None },
+                &Caller::everybody(),
+                &Arc::default(),
+            )
+            .await
+            .unwrap(),
+    );
     until("the old version is gone", || engine.stats().resident_chunks == 0).await;
     cache.stop().await;
 }

@@ -90,7 +90,7 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
             assert_eq!(cache.store.take_reads(), []);
             // `info` reports a column as cached only if the whole column is cached. The scans read only the first pages of long
             // columns, so only short columns are reported. Evicting the object must remove those first pages too.
-            let infos = cache.server.engine().info(URL, &Caller::everybody()).await.unwrap();
+            let infos = cache.server.engine().reports.info(URL, &Caller::everybody()).await.unwrap();
             // Compare compressed bytes, because the bytes in memory depend on whether the columns have been encoded yet.
             let columns = infos.try_collect::<Vec<_>>().await.unwrap().remove(0).columns;
             let whole: u64 = columns.iter().filter(|it| it.resident_chunks > 0).map(|it| it.compressed_bytes).sum();

@@ -1,5 +1,6 @@
 //! Pushdown changes no result: scans with filters, against `DataFusion` filtering the same rows in memory.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -12,12 +13,16 @@ use arrow::datatypes::{Field, Int32Type, Int64Type};
 use datafusion::physical_plan::displayable;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache_pipeline::Profile;
+use flightcache_server::Settings;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
-use crate::support::Cache;
+use crate::store::TestStore;
+use crate::support::{Cache, settings, values};
 
 const ROWS: i64 = 3_000;
 const URL: &str = "s3://lake/t.parquet";
@@ -162,7 +167,7 @@ fn filters() -> impl Strategy<Value = String> {
 async fn oracle(context: &SessionContext, filter: &str) -> Result<Vec<i64>, String> {
     let frame = context.sql(&format!("SELECT id FROM t WHERE {filter}")).await.map_err(|e| e.to_string())?;
     let batches = frame.collect().await.map_err(|e| e.to_string())?;
-    let mut ids = crate::support::values(&batches);
+    let mut ids = values(&batches);
     ids.sort_unstable();
     Ok(ids)
 }
@@ -203,24 +208,24 @@ async fn compare_filters(cases: usize) {
         let cold = async { scan().send().await?.collect().await }.await;
         match (&expected, &cold) {
             (Ok(expected), cold) if filter.contains(FALLIBLE) => match cold {
-                Ok(cold) => assert_eq!(&crate::support::values(cold), expected, "case {case}: {filter}"),
+                Ok(cold) => assert_eq!(&values(cold), expected, "case {case}: {filter}"),
                 Err(error) => assert!(error.message.contains("Can't cast value"), "case {case}: {filter}: {error}"),
             },
             (Ok(expected), Ok(cold)) => {
-                assert_eq!(&crate::support::values(cold), expected, "case {case}: {filter}");
+                assert_eq!(&values(cold), expected, "case {case}: {filter}");
                 selected += usize::from(!expected.is_empty());
                 let limit = case % 50;
                 let few = scan().limit(limit).send().await.unwrap().collect().await.unwrap();
                 let first = &expected[..expected.len().min(limit as usize)];
-                assert_eq!(crate::support::values(&few), first, "case {case}, limit {limit}: {filter}");
+                assert_eq!(values(&few), first, "case {case}, limit {limit}: {filter}");
                 // Reads by row number skip statistics-based pruning, so the filter is evaluated on every row.
                 let all = scan().rows(0..ROWS as u64).send().await.unwrap().collect().await.unwrap();
-                assert_eq!(&crate::support::values(&all), expected, "case {case}, by rows: {filter}");
+                assert_eq!(&values(&all), expected, "case {case}, by rows: {filter}");
                 // Through a `DataFusion` table, the filter is either pushed down as a predicate or evaluated by the client.
                 let plan =
                     ours.sql(&format!("SELECT id FROM t WHERE {filter}")).await.unwrap().create_physical_plan().await.unwrap();
                 pushed += usize::from(!displayable(plan.as_ref()).indent(false).to_string().contains("FilterExec"));
-                let mut ids = crate::support::values(&datafusion::physical_plan::collect(plan, ours.task_ctx()).await.unwrap());
+                let mut ids = values(&datafusion::physical_plan::collect(plan, ours.task_ctx()).await.unwrap());
                 ids.sort_unstable();
                 assert_eq!(Ok(ids), oracle(&plain, &filter).await, "case {case}, from a table: {filter}");
             }
@@ -232,6 +237,43 @@ async fn compare_filters(cases: usize) {
     }
     assert!(selected > cases / 3, "the filters select something: {selected}");
     assert!(pushed > cases / 2, "most can be said as predicates: {pushed}");
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ticket_and_the_same_scan_in_sql_read_the_same_bytes() {
+    // A large column keeps the file from being read whole with its footer.
+    let table = table();
+    let noise: StringArray =
+        (0..ROWS as u64).map(|row| Some(format!("{:x}", row.wrapping_mul(0x9e37_79b9_7f4a_7c15)).repeat(40))).collect();
+    let columns = table.schema_ref().fields().iter().map(|field| field.name().as_str()).zip(table.columns().iter().cloned());
+    let table = RecordBatch::try_from_iter(columns.chain([("noise", Arc::new(noise) as ArrayRef)])).unwrap();
+    let cache = Cache::with(Settings { reuse: false, ..settings() }, TestStore::new()).await;
+    cache.store.put("t.parquet", parquet(&table)).await;
+    let reads = async |rows: BoxFuture<'_, flightcache::Result<Vec<RecordBatch>>>| {
+        cache.client.evict(URL).await.unwrap();
+        cache.client.scan(URL).limit(0).send().await.unwrap().collect().await.unwrap();
+        cache.store.take_reads();
+        let ids = values(&rows.await.ok()?).into_iter().collect::<BTreeSet<_>>();
+        Some((ids, cache.store.take_reads().iter().map(|range| format!("{range:?}")).collect::<BTreeSet<_>>()))
+    };
+    let mut runner = crate::support::runner();
+    let (mut distinct, mut different) = (BTreeSet::new(), Vec::new());
+    for _ in 0..200 {
+        let filter = filters().new_tree(&mut runner).unwrap().current();
+        let of_ticket =
+            reads(async { cache.client.scan(URL).filter(&filter).columns(["id"]).send().await?.collect().await }.boxed()).await;
+        let statement = format!("SELECT id FROM '{URL}' WHERE {filter}");
+        let of_sql = reads(async { cache.client.sql(statement).await?.collect().await }.boxed()).await;
+        if let (Some(of_ticket), Some(of_sql)) = (of_ticket, of_sql) {
+            assert_eq!(of_ticket.0, of_sql.0, "{filter}");
+            different
+                .extend((of_ticket.1 != of_sql.1).then(|| format!("{filter}: {:?}, but in SQL {:?}", of_ticket.1, of_sql.1)));
+            distinct.insert(of_ticket.1);
+        }
+    }
+    assert!(different.is_empty(), "{}", different.join("\n"));
+    assert!(distinct.len() > 20, "the filters read different bytes: {}", distinct.len());
     cache.stop().await;
 }
 

@@ -270,7 +270,7 @@ async fn a_cluster_keeps_results_at_the_owners_whichever_node_is_asked() {
     // The first node runs its statements alone. The other nodes distribute their statements over all nodes.
     let change = |settings: Settings| {
         let sql_one_node = if settings.seeds.is_empty() { ByteSize::gib(1) } else { ByteSize(0) };
-        Settings { sql_one_node, ..settings }
+        Settings { sql_one_node: Some(sql_one_node), ..settings }
     };
     let three = ThreeServers::start("reuse", change).await;
     let sum = |rest: i64| (0..peers::ROWS).filter(|row| row % 3 == 0 && row % 2 == rest).sum::<i64>();

@@ -94,7 +94,7 @@ fn sorted_file() -> Vec<u8> {
 
 /// Returns settings under which every scan is large enough to be distributed, and lost nodes stay listed for the whole test.
 fn spreading(settings: Settings) -> Settings {
-    Settings { sql_one_node: ByteSize::b(1), detection_bound: Duration::from_mins(10), ..tables(settings) }
+    Settings { sql_one_node: Some(ByteSize::b(1)), detection_bound: Duration::from_mins(10), ..tables(settings) }
 }
 
 /// Returns the settings of `spreading` with reuse off, so that a repeated statement is computed again.

@@ -13,6 +13,7 @@ pub mod error;
 pub mod identifiers;
 pub mod literals;
 pub mod markers;
+pub mod marks;
 mod names;
 mod null_structs;
 mod placeholders;

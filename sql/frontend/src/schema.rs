@@ -13,6 +13,8 @@ pub const UUID: &str = "arrow.uuid";
 pub const MIXED_ZONES: &str = "Etc/Universal";
 /// The key of a field's metadata that marks a double which is an integer in some files.
 pub const MIXED_NUMBERS: &str = "flightcache.mixed_numbers";
+/// The key of a file's metadata by which Iceberg marks its data files. A copy of their rows must not have it.
+pub const ICEBERG_SCHEMA: &str = "iceberg.schema";
 pub use flightcache_proto::table::PADDED_KEY;
 /// Arrow's canonical extension type of JSON.
 pub const JSON: &str = "arrow.json";

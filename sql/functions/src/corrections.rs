@@ -29,7 +29,7 @@ use crate::format::functions::PARSE_TIME;
 use crate::forms::{INTERVAL, TIMESTAMP};
 use crate::regexp_position::POSITION;
 use crate::time::{arithmetic, intervals, parts, zone};
-use crate::{json, list_casts, mixed_numbers};
+use crate::{json, list_casts};
 use flightcache_frontend::literals::session_zone;
 use flightcache_frontend::stand_in::stand_in;
 
@@ -150,7 +150,6 @@ impl FunctionRewrite for Corrections {
                 return plan_err!("reverse takes text: use list_reverse for a list");
             }
             Expr::ScalarFunction(call) => corrected(call, schema, config),
-            Expr::BinaryExpr(_) => mixed_numbers::rewrite(&expr, schema)?,
             other => list_casts::of_split_text(other, schema).or_else(|| list_casts::of_printed_list(other, schema)),
         };
         let corrected = corrected.map(|corrected| stand_in(&expr, in_own_zone(&corrected).unwrap_or(corrected)));

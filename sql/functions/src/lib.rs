@@ -50,7 +50,7 @@ use datafusion::logical_expr::scalar_doc_sections::{
 use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
 pub use format::grain::CoarsenTimeKeys;
-pub use mixed_numbers::check_mixed_numbers;
+pub use mixed_numbers::{GuardMixedNumbers, guard_mixed_numbers};
 pub use time::frames::CalendarFrames;
 pub use time::series::StreamSeries;
 pub use time::zone::{TimeZones, cast_in_zone, set_time_zone, table_as_of, zone_name};

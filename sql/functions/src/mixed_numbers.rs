@@ -3,9 +3,12 @@
 
 use arrow::array::AsArray as _;
 use arrow::datatypes::{DataType, Float64Type};
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
-use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, Operator, TryCast};
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast};
+use datafusion::optimizer::AnalyzerRule;
+use flightcache_frontend::marks::{Mark, Marked, literal};
 use flightcache_frontend::schema::MIXED_NUMBERS;
 
 use crate::forms::Form::Of;
@@ -23,66 +26,74 @@ pub(crate) const EXACT: Function =
         Ok(arguments.array(0).clone())
     });
 
-fn is_mixed(expr: &Expr, schema: &DFSchema) -> bool {
-    match expr {
-        Expr::Column(column) => {
-            schema.qualified_field_from_column(column).is_ok_and(|it| it.1.metadata().contains_key(MIXED_NUMBERS))
-        }
-        Expr::Negative(value) => is_mixed(value, schema),
-        Expr::ScalarFunction(call)
-            if matches!(call.name(), "corrected" | "abs" | "coalesce" | "nullif" | "greatest" | "least") =>
-        {
-            call.args.iter().any(|argument| is_mixed(argument, schema))
-        }
-        other => matches!(other, Expr::ScalarFunction(call) if call.name() == "_exact"),
+const MIXED: Mark = Mark {
+    key: MIXED_NUMBERS,
+    fits: DataType::is_floating,
+    also_through: "- _exact abs round floor ceil trunc sum",
+    needs_all: false,
+};
+
+/// This rule precedes type coercion, which turns all operands of such a column into doubles.
+#[derive(Debug)]
+pub struct GuardMixedNumbers;
+
+impl AnalyzerRule for GuardMixedNumbers {
+    fn name(&self) -> &'static str {
+        "guard_mixed_numbers"
+    }
+
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        MIXED.rewrite(plan, |expr, columns| expr.transform_up(|part| guarded(part, columns)))
     }
 }
 
 /// Returns the mixed operand of an operator, and the other operand.
-fn operands<'a>(BinaryExpr { left, right, .. }: &'a BinaryExpr, schema: &DFSchema) -> Option<(&'a Expr, &'a Expr)> {
-    [(&**left, &**right), (&**right, &**left)].into_iter().find(|(it, _)| is_mixed(it, schema))
+fn operands<'a>(BinaryExpr { left, right, .. }: &'a BinaryExpr, columns: &Marked<'_>) -> Option<(&'a Expr, &'a Expr)> {
+    [(&**left, &**right), (&**right, &**left)].into_iter().find(|(it, _)| columns.has(it))
 }
 
-/// Checks a sum, difference or product that would be exact for integers. The operands must have been rewritten already.
-pub(crate) fn rewrite(expr: &Expr, schema: &DFSchema) -> Result<Option<Expr>> {
-    let Expr::BinaryExpr(binary @ BinaryExpr { op: Operator::Plus | Operator::Minus | Operator::Multiply, .. }) = expr else {
-        return Ok(None);
+/// Checks a sum, difference, product or remainder that would be exact for integers. Its operands must be guarded already.
+fn guarded(expr: Expr, columns: &Marked<'_>) -> Result<Transformed<Expr>> {
+    use Operator::{Minus, Modulo, Multiply, Plus};
+    let Expr::BinaryExpr(binary @ BinaryExpr { op: Plus | Minus | Multiply | Modulo, .. }) = &expr else {
+        return Ok(Transformed::no(expr));
     };
-    let Some((mixed, other)) = operands(binary, schema) else { return Ok(None) };
-    let is_rounded = match other {
+    let Some((mixed, other)) = operands(binary, columns) else { return Ok(Transformed::no(expr)) };
+    let is_rounded = match (literal(other).map(|it| it.cast_to(&DataType::Float64)), other.get_type(&*columns.schema)) {
         // A double holds `0.5` and `0.125`, but not `0.07`.
-        Expr::Literal(ScalarValue::Float64(Some(value)), _) => (value * 1024.0).fract() != 0.0,
-        _ if is_mixed(other, schema) => false,
-        _ => match other.get_type(schema) {
-            Ok(of) if of.is_integer() || of.is_decimal() => of.is_decimal(),
-            _ => return Ok(None),
-        },
+        (Some(Ok(ScalarValue::Float64(Some(value)))), _) => (value * 1024.0).fract() != 0.0,
+        _ if columns.has(other) => false,
+        (_, Ok(of)) if of.is_integer() || of.is_decimal() => of.is_decimal(),
+        _ => return Ok(Transformed::no(expr)),
     };
     if is_rounded {
         return plan_err!("{expr} would be exact in some rows and rounded in others, because {mixed} {CAUSE}");
     }
-    Ok(Some(EXACT.call(vec![expr.clone()])))
+    Ok(Transformed::yes(EXACT.call(vec![expr])))
 }
 
-/// Fails if a scan's filter divides such a column as an integer, or turns it into text. A statement instead opens all files.
-pub fn check_mixed_numbers(filter: &Expr, schema: &DFSchema) -> Result<()> {
-    let is_whole = |it: &Expr| is_mixed(it, schema) || it.get_type(schema).is_ok_and(|of| of.is_integer());
-    let checked = filter.apply(|part| {
-        let mixed = match part {
-            Expr::BinaryExpr(binary) => operands(binary, schema)
+/// Guards a scan's filter. Also fails if it divides such a column as an integer, or turns it into text. A statement instead opens
+/// all files.
+pub fn guard_mixed_numbers(filter: Expr, schema: &DFSchema) -> Result<Expr> {
+    let columns = MIXED.in_table(schema);
+    let is_whole = |it: &Expr| columns.has(it) || it.get_type(schema).is_ok_and(|of| of.is_integer());
+    let checked = filter.transform_up(|part| {
+        let mixed = match &part {
+            Expr::BinaryExpr(binary) => operands(binary, &columns)
                 .filter(|(_, other)| binary.op == Operator::StringConcat || binary.op == Operator::Divide && is_whole(other))
                 .map(|(mixed, _)| mixed),
             Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) if field.data_type().is_string() => {
-                Some(&**expr).filter(|it| is_mixed(it, schema))
+                Some(&**expr).filter(|it| columns.has(it))
             }
             Expr::ScalarFunction(call) if part.get_type(schema).is_ok_and(|of| DataType::is_string(&of)) => {
-                call.args.iter().find(|it| is_mixed(it, schema))
+                call.args.iter().find(|it| columns.has(it) && it.get_type(schema).is_ok_and(|of| of.is_floating()))
             }
             _ => None,
         };
-        mixed.map_or(Ok(TreeNodeRecursion::Continue), |mixed| {
-            plan_err!("the value of {part} is not clear, because {mixed} {CAUSE}")
-        })
+        match mixed {
+            Some(mixed) => plan_err!("the value of {part} is not clear, because {mixed} {CAUSE}"),
+            None => guarded(part, &columns),
+        }
     });
-    checked.map(drop)
+    checked.data()
 }

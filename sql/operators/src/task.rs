@@ -171,7 +171,7 @@ pub(crate) async fn spawned_if<T: Send + 'static>(
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     if !is_spawned {
-        tokio::task::coop::consume_budget().await;
+        checkpoint().await;
         return work.await;
     }
     SpawnedTask::spawn(work).join_unwind().await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
@@ -185,11 +185,17 @@ pub(crate) fn on_cores<T: Send + 'static>(
     steps.map(move |step| spawned_if(cores > 1, step)).buffered(cores).boxed()
 }
 
-/// Makes each batch consume Tokio's cooperative budget. The task then yields even if the batches are always ready, so that the
+/// Lets other users have the core, and other tasks have the thread, once their turn has come.
+pub(crate) async fn checkpoint() {
+    flightcache_guard::checkpoint();
+    tokio::task::coop::consume_budget().await;
+}
+
+/// Puts a [`checkpoint`] before each batch. The task then yields even if the batches are always ready, so that the
 /// statement can be cancelled.
 pub(crate) fn cancellable(batches: Batches) -> Batches {
     let next = |batch| async {
-        tokio::task::coop::consume_budget().await;
+        checkpoint().await;
         batch
     };
     batches.then(next).boxed()

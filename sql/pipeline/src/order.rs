@@ -85,6 +85,7 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         // File functions are volatile, so `NumberDraws` would number their calls like calls of `random()` if it ran first.
         tables::rules::FileFunctions => is_statement,
         corrections::NumberDraws,
+        functions::GuardMixedNumbers => is_statement,
         // This rule needs the grouping expressions as the user wrote them.
         corrections::NameGroupingKeys,
         // This precedes the type coercion rules, so that they see the comparisons of `IN` and `ANY` as ordinary comparisons.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::account::{Account, Charge};
 use crate::armed::with_armed;
 use crate::blocks::{self, ALIGN, INTERVAL_BYTES};
-use crate::{Guard, exempt, initializer, pause, scheduler};
+use crate::{Guard, exempt, initializer};
 
 /// Number of bytes that a stopped job may still allocate, so that it can finish its current poll, before its large allocations
 /// fail. `PLAIN_BLOCKS_GROWTH` is the same threshold for strings and small boxes, and `ALL_BLOCKS_GROWTH` for all allocations.
@@ -67,15 +67,8 @@ impl<A> Accounted<A> {
     /// and the charged bytes of the replaced block.
     #[inline]
     fn admit(&self, layout: Layout, old_size: usize, old_charge: usize) -> Admission {
-        pause::note_allocator_call();
         let admission = with_armed(|guard| match blocks::sample(layout.size()) {
-            0 if !guard.account.is_stopped() => {
-                // An operator may compute for milliseconds between two sampled blocks, but allocates a buffer for each batch.
-                if layout.size() >= blocks::ALIGN {
-                    guard.payer().inspect(|payer| exempt(|| scheduler::preempt(payer, &guard.account)));
-                }
-                Admission::Untracked
-            }
+            0 if !guard.account.is_stopped() => Admission::Untracked,
             bytes => exempt(|| self.charge(guard, layout, bytes, old_size, old_charge)),
         });
         admission.unwrap_or(Admission::Untracked)
@@ -84,7 +77,6 @@ impl<A> Accounted<A> {
     #[cold]
     fn charge(&self, guard: &Guard, layout: Layout, bytes: usize, old_size: usize, old_charge: usize) -> Admission {
         let account = &guard.account;
-        guard.payer().inspect(|payer| scheduler::preempt(payer, account));
         let can_refuse = self.prepare_refusals();
         if let Some(charge) = account.try_charge(bytes, old_charge) {
             return Admission::Tracked(charge);
@@ -94,9 +86,6 @@ impl<A> Accounted<A> {
         let growth = account.growth_since_stop(bytes.saturating_sub(old_charge));
         if may_refuse && is_refused(layout, growth, account.is_overdue()) && !is_spared(account, layout) {
             return Admission::Refused;
-        }
-        if account.is_stuck() {
-            pause::before_allocation();
         }
         if bytes == 0 { Admission::Untracked } else { Admission::Tracked(account.charge(bytes)) }
     }
@@ -191,7 +180,6 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Accounted<A> {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        pause::note_allocator_call();
         let layout = blocks::untrack(block).and_then(|_charge| tracked(layout)).unwrap_or(layout);
         unsafe { self.inner.dealloc(block, layout) }
     }

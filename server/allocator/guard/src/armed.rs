@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::ptr;
 use std::sync::Arc;
-use std::sync::atomic::{Ordering, compiler_fence};
 
 use crate::guard::Guard;
 
@@ -19,25 +18,20 @@ thread_local! {
     static WORKS_FOR: Slot = const { Cell::new(ptr::null()) };
 }
 
-/// Restores a thread-local slot's previous value when a scope returns or unwinds. Compiler fences keep the scope's work inside
-/// the scope, as seen by a signal handler.
+/// Restores a thread-local slot's previous value when a scope returns or unwinds.
 struct Restore(&'static std::thread::LocalKey<Slot>, *const Arc<Guard>);
 
 impl Restore {
     #[inline]
     fn replacing(slot: &'static std::thread::LocalKey<Slot>, guard: *const Arc<Guard>) -> Self {
-        let restore = Self(slot, slot.replace(guard));
-        compiler_fence(Ordering::SeqCst);
-        restore
+        Self(slot, slot.replace(guard))
     }
 }
 
 impl Drop for Restore {
     #[inline]
     fn drop(&mut self) {
-        compiler_fence(Ordering::SeqCst);
         self.0.set(self.1);
-        compiler_fence(Ordering::SeqCst);
     }
 }
 
@@ -47,7 +41,7 @@ pub(crate) fn arm<T>(guard: &Arc<Guard>, work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Runs `work` without charging or refusing its allocations, and without pausing the thread. Use this for state that jobs share,
+/// Runs `work` without charging or refusing its allocations, and without waiting at a checkpoint. Use this for state that jobs share,
 /// such as a cache or the contents of a lock.
 #[inline]
 pub fn exempt<T>(work: impl FnOnce() -> T) -> T {

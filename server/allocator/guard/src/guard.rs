@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::account::{Account, Declared, Stop, allocated_bytes, limit_bytes};
+use crate::account::{Account, Declared, Stop};
 use crate::kernel::ThreadClock;
 use crate::progress::Progress;
 use crate::threads::Threads;
@@ -21,8 +21,6 @@ const GRACE: Duration = Duration::from_millis(200);
 const STUCK_AFTER: Duration = Duration::from_secs(1);
 /// Wall time after which a stopped job that has not returned from its poll is counted by `stuck_jobs_of`.
 const LINGERS_AFTER: Duration = Duration::from_secs(1);
-/// CPU time for which a stuck job may run unthrottled while memory is short, so that it can finish and free its memory.
-const FINISHING_TIME: Duration = Duration::from_secs(10);
 /// Parts of the panic messages that the standard library and Arrow use when a size overflows its type.
 const TOO_LARGE: [&str; 5] =
     ["capacity overflow", "offset overflow", "failed to round", "failed to create layout", "LayoutError"];
@@ -152,7 +150,7 @@ impl Guard {
         }
     }
 
-    /// Performs the watchdog's periodic check: enforces the time limit, ends the grace period, and throttles the job if it is
+    /// Performs the watchdog's periodic check: enforces the time limit, ends the grace period, and demotes the job if it is
     /// stuck.
     pub(crate) fn watch(&self, now: Instant) {
         if self.time_limit.is_some_and(|(clock, end)| clock.read() >= end) {
@@ -166,20 +164,12 @@ impl Guard {
             self.account.set_overdue();
         }
         drop(progress);
-        if computed < STUCK_AFTER {
-            return;
-        }
-        if !self.account.is_stuck() {
+        if computed >= STUCK_AFTER && !self.account.is_stuck() {
             self.account.set_stuck();
             let owner = self.names.as_ref().map(|names| &*names.share().user);
             tracing::warn!(owner, ?cause, "a stopped statement or filter is still computing: it goes on at the lowest priority");
             self.threads.upgrade().inspect(|threads| threads.demote());
-        }
-        // Lowering a stuck thread's priority does not stop it from using up a container's CPU quota, so pause the thread too.
-        // If memory is short, let it run for a while instead, because the job frees its memory only when it finishes.
-        let may_finish = computed < FINISHING_TIME && allocated_bytes() > limit_bytes() / 2;
-        if !may_finish {
-            self.threads.upgrade().inspect(|threads| threads.pause());
+            self.names.as_ref().map(Names::share).inspect(|share| scheduler::take_back_cores(share));
         }
     }
 }

@@ -12,18 +12,18 @@
 //!
 //! 1. Its tasks are not polled again.
 //! 2. A thread that stays in one poll has an allocation refused, and unwinds to the start of that poll. [`set_unwinding`] turns this off.
-//! 3. A thread that does not even allocate gets the lowest priority, is made to sleep most of the time, and is not used again.
+//! 3. A thread that does not even allocate gets the lowest priority, and is not used again.
 //!
 //! A program opts in by making [`Accounted`] its global allocator. Without that, only mechanisms 1 and 3 apply.
 //!
 //! # Locks
 //!
 //! Each lock is described where it is declared. Locks are held briefly, never across an `await`, and only while the thread's
-//! allocations are not charged to a job. A thread that holds a lock is therefore never denied memory or paused, and a cancelled
-//! future holds no lock.
+//! allocations are not charged to a job. A thread that holds a lock is therefore never denied memory, and a cancelled future holds
+//! no lock. No thread waits inside the allocator.
 //!
 //! Reading order: `job`, `guard`, `progress`, `armed`, `allocator`, `initializer`, `account`, `blocks`, `threads`, `watchdog`,
-//! `scheduler`, `pause`, `kernel`, `system`.
+//! `scheduler`, `kernel`, `system`.
 //!
 //! Tests: `server/allocator/tests/guard.rs`, `server/tests/it/guard.rs`, `ci/tests/test_hostile.py`.
 
@@ -35,7 +35,6 @@ mod guard;
 mod initializer;
 mod job;
 mod kernel;
-mod pause;
 mod progress;
 mod scheduler;
 mod system;
@@ -51,10 +50,10 @@ pub use allocator::{Accounted, SetHook, is_enforced, set_unwinding};
 pub use armed::{exempt, exempt_future};
 pub use guard::{Guard, open_jobs, stuck_jobs_of};
 pub use job::{Job, confine, inherit, inherit_blocking};
-pub use scheduler::{Core, Payer, Share, scheduled, set_cores};
+pub use scheduler::{Core, Payer, Share, checkpoint, scheduled, set_cores};
 pub use system::{host_memory_bytes, process_cpu_time};
 pub use threads::{Purpose, Threads, before_parking};
-pub use watchdog::{limit_resident_bytes, throttle_stuck_jobs};
+pub use watchdog::limit_resident_bytes;
 
 /// Locks `mutex` and ignores poisoning. No lock of this crate guards more than one collection, so a panic leaves nothing half
 /// changed.

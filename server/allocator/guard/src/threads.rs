@@ -61,7 +61,7 @@ struct Workers {
     runtime: Runtime,
     count: usize,
     /// The kernel ids of the live threads. Each thread takes the lock when it starts and ends, and the watchdog takes the lock to
-    /// signal the threads.
+    /// demote the threads.
     ids: Arc<Mutex<Vec<u32>>>,
     /// Whether the threads have the lowest priority. This is permanent, because raising a priority needs a privilege.
     is_demoted: AtomicBool,
@@ -76,10 +76,7 @@ impl Workers {
             .worker_threads(count)
             .thread_name("sql")
             .thread_stack_size(STACK_BYTES)
-            .on_thread_start(move || {
-                register_for_parking();
-                lock(&started).extend(kernel::thread_id());
-            })
+            .on_thread_start(move || lock(&started).extend(kernel::thread_id()))
             .on_thread_stop(move || {
                 scheduler::release();
                 lock(&stopped).retain(|&id| Some(id) != kernel::thread_id());
@@ -97,24 +94,11 @@ impl Workers {
         self.is_demoted.load(Ordering::Relaxed)
     }
 
-    fn for_each_thread(&self, act: fn(u32)) {
-        // While the lock is held, no listed thread can end, so its id cannot be reused by another thread.
-        lock(&self.ids).iter().copied().for_each(act);
-    }
-
     fn take_idle(count: usize) -> Option<Self> {
         let mut idle = lock(&IDLE);
         let at = idle.iter().rposition(|(workers, _)| workers.count == count && !workers.is_demoted())?;
         Some(idle.remove(at).0)
     }
-}
-
-/// Makes the current thread known to `parking_lot`, before the thread runs a job.
-///
-/// A thread's first wait may grow that library's global table, which allocates while all buckets are locked. If the allocator
-/// preempted the thread there, waking the next thread would need one of these locks, and the whole process would hang.
-fn register_for_parking() {
-    parking_lot::Condvar::new().wait_for(&mut parking_lot::Mutex::new(()).lock(), Duration::ZERO);
 }
 
 impl Threads {
@@ -160,15 +144,8 @@ impl Threads {
     pub(crate) fn demote(&self) {
         if let Some(workers) = self.workers.as_ref().filter(|_| self.purpose.is_some()) {
             workers.is_demoted.store(true, Ordering::Relaxed);
-            workers.for_each_thread(kernel::lower_priority);
-        }
-    }
-
-    /// Signals this runtime's threads to sleep until shortly before the watchdog's next check, if their priority has been
-    /// lowered. A thread sleeps only if it is running a stuck job, and only at a safe point.
-    pub(crate) fn pause(&self) {
-        if let Some(workers) = self.workers.as_ref().filter(|workers| workers.is_demoted()) {
-            workers.for_each_thread(kernel::pause);
+            // While the lock is held, no listed thread can end, so its id cannot be reused by another thread.
+            lock(&workers.ids).iter().copied().for_each(kernel::lower_priority);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{LazyLock, Mutex};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use crate::{account, guard, kernel, lock, pause, scheduler, system, threads};
+use crate::{account, guard, lock, scheduler, system, threads};
 
 const TICK: Duration = Duration::from_millis(25);
 /// Number of ticks without a job after which the watchdog parks. Until then, a new job does not need to wake it.
@@ -31,12 +31,6 @@ static WATCHDOG: LazyLock<Option<Thread>> = LazyLock::new(|| {
 /// since a library does not own its process.
 pub fn limit_resident_bytes(limit: impl Fn() -> u64 + Send + 'static) {
     *lock(&RESIDENT_LIMIT) = Some(Box::new(limit));
-}
-
-/// Enables throttling of jobs that keep computing after they were stopped: their threads then sleep nearly all the time. This
-/// installs a handler for `SIGURG`, so only a program should call it, not a library.
-pub fn throttle_stuck_jobs() {
-    kernel::install_pause(pause::on_signal);
 }
 
 pub(crate) fn wake() {

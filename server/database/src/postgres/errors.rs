@@ -80,7 +80,15 @@ fn is_refusal(error: &io::Error) -> bool {
 
 /// Recognizes the refusals of `PgBouncer`, which have the same SQLSTATE as its outages.
 fn kind_of_pooler_message(message: &str) -> Option<ErrorKind> {
-    let refusals = ["authentication failed", "no such user", "login rejected", "SSL required", "not allowed"];
+    let refusals = [
+        "authentication failed",
+        "no such user",
+        "login rejected",
+        "SSL required",
+        "not allowed",
+        "not permitted",
+        "permission denied",
+    ];
     if refusals.iter().any(|refusal| message.contains(refusal)) {
         return Some(ErrorKind::Denied);
     }
@@ -113,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_poolers_refusal_is_no_outage() {
-        let messages = ["SASL authentication failed", "no such user", "no such database: x", "query_wait_timeout"];
+        let messages =
+            ["SASL authentication failed", "role \"r\" is not permitted to log in", "no such database: x", "query_wait_timeout"];
         let kinds = [Some(ErrorKind::Denied), Some(ErrorKind::Denied), Some(ErrorKind::InvalidRequest), None];
         assert_eq!(messages.map(kind_of_pooler_message), kinds);
     }

@@ -4,6 +4,7 @@
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::ScalarValue;
 use flightcache_object::Freshness;
+use flightcache_proto::ScanRequest;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -92,7 +93,7 @@ async fn the_greatest_value_is_found_by_type_in_every_branch() {
         lake.put(&format!("t/month=1001/hour={hour}/a.parquet"), file(&[hour])).await;
         tokio::time::advance(Duration::from_secs(1)).await;
         let open =
-            Box::pin(lake.engine.planner.open_table(TABLE, Instant::now(), &Caller::everybody(), &Arc::default())).await.unwrap();
+            Box::pin(lake.engine.opener.open_table(TABLE, Instant::now(), &Caller::everybody(), &Arc::default())).await.unwrap();
         let greatest = open.extreme(&Field::new("hour", DataType::Int64, true), true).await.unwrap();
         assert_eq!(greatest, Some(ScalarValue::from(hour)));
         assert_eq!(values(&lake, &format!("hour = {hour}")).await, [hour]);

@@ -2,6 +2,7 @@
 //! paths become tables, and `ci/tests/test_discovery.py` covers SQL and rights.
 
 use flightcache_object::Freshness;
+use flightcache_proto::ScanRequest;
 
 use super::outage_tests::{Lake, Mode, delta_commit, file};
 use super::*;
@@ -11,7 +12,7 @@ const RUNS: [&str; 2] = ["3f2b1c9e-0d4a-4c1e-9b7f-5a6e8d2c4b10", "b1946ac9-2492-
 
 /// Starts discovery, and waits for the first search.
 async fn discover(lake: &Lake) {
-    let tables = lake.engine.planner.tables();
+    let tables = lake.engine.tables();
     tables.discover(&["s3://lake/".to_owned()], &[], &Arc::default());
     tables.names().finish_discovery().await;
 }
@@ -27,13 +28,13 @@ async fn searched(freshness: Freshness, keys: &str) -> Lake {
 }
 
 async fn listed(lake: &Lake) -> Vec<String> {
-    let names = lake.engine.planner.tables().names();
+    let names = lake.engine.tables().names();
     names.discover(&Caller::everybody()).await;
     names.names(&Caller::everybody())
 }
 
 fn list_warnings(lake: &Lake) -> String {
-    lake.engine.planner.tables().names().listing_warnings(false, &Caller::everybody()).join(" ")
+    lake.engine.tables().names().listing_warnings(false, &Caller::everybody()).join(" ")
 }
 
 async fn values(lake: &Lake, name: &str) -> Result<Vec<i64>> {
@@ -120,7 +121,7 @@ async fn lists_and_refreshes_of_unknown_names_begin_few_searches() {
     // takes no further request.
     assert_eq!((listed(&lake).await.len(), lake.take_pages()), (0, 1));
     for number in 0..20 {
-        let refreshed = Box::pin(lake.engine.refresh(&[format!("missing{number}")], &Caller::everybody())).await;
+        let refreshed = Box::pin(lake.engine.changes.refresh(&[format!("missing{number}")], &Caller::everybody())).await;
         assert!(refreshed.unwrap_err().message.contains("no such table"));
     }
     // Table discovery is rate-limited: refreshes may trigger three searches in a row, and so may lookups of unknown table

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use flightcache_object::Freshness;
+use flightcache_proto::{ErrorKind, ScanRequest};
 use flightcache_table::ListingPeers;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -23,7 +24,7 @@ struct Owner(Arc<Engine>, Network);
 
 impl ListingPeers for Owner {
     fn listing(self: Arc<Self>, _: String, request: Vec<u8>, meter: Arc<ScanMeter>) -> BoxFuture<'static, Option<Bytes>> {
-        async move { self.1.carry(self.0.planner.tables().listing_for_peer(&request, &meter)).await.ok().map(Bytes::from) }
+        async move { self.1.carry(self.0.tables().directories().listing_for_peer(&request, &meter)).await.ok().map(Bytes::from) }
             .boxed()
     }
 }
@@ -48,7 +49,7 @@ async fn check(seed: u64, other_files: usize) {
     let config = EngineConfig::default();
     let node = || Lake::cold(store.clone(), Freshness::Ttl(TTL), Duration::ZERO, &config);
     let nodes = [node().await, node().await];
-    nodes[1].engine.planner.tables().share_listings(Arc::new(Owner(Arc::clone(&nodes[0].engine), network.clone())));
+    nodes[1].engine.tables().directories().share_listings(Arc::new(Owner(Arc::clone(&nodes[0].engine), network.clone())));
     let first = file(&[0]);
     for key in (0..other_files).map(|at| format!("t/k=-1/{at}.parquet")).chain(["t/k=0/a.parquet".to_owned()]) {
         nodes[0].put(&key, first.clone()).await;

@@ -10,10 +10,10 @@ use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use async_trait::async_trait;
 use flightcache_object::{Freshness, PAGE_KEYS};
-use flightcache_proto::Warning;
+use flightcache_proto::{ErrorKind, Node, ScanRequest, Warning};
 use flightcache_tiers::disk::DiskConfig;
-use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
@@ -227,8 +227,8 @@ impl Lake {
         let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store.clone()), freshness).unwrap();
         let sources = sources.with_stale_if_error(window);
         let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
-        let engine = Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap();
-        engine.store.disk().restored().await;
+        let engine = Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), &cluster, None).unwrap();
+        engine.parts.store.disk().restored().await;
         Self { store, engine }
     }
 
@@ -295,7 +295,7 @@ impl Lake {
     async fn execute(&self, request: ScanRequest, meter: &Arc<ScanMeter>) -> Result<Response> {
         let plan = self.engine.plan_to_read(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), meter).await?;
         let schema = Arc::clone(&plan.schema);
-        let batches = self.engine.scanner.execute(plan, Arc::clone(meter), ReadAt::Here);
+        let batches = self.engine.parts.scanner.execute(plan, Arc::clone(meter), ReadAt::Here);
         let values = batches.map_ok(|batch| batch.rows.column(0).as_primitive::<Int64Type>().values().to_vec()).try_concat();
         Ok(Response { schema, values: values.await?, warnings: meter.warnings() })
     }
@@ -398,11 +398,11 @@ async fn a_store_that_hangs_delays_one_request_and_its_late_response_counts() {
     let began_at = Instant::now();
     lake.expect_all(&Ok((vec![1], true))).await;
     assert_eq!(began_at.elapsed().as_secs(), 2);
-    let (_, confirmed_at) = lake.engine.planner.footers().resident_of(OBJECT).unwrap();
+    let (_, confirmed_at) = lake.engine.footers.resident_of(OBJECT).unwrap();
     assert!(confirmed_at.elapsed() > TTL, "other servers are told its true age");
     lake.store.mode.send_replace(Mode::Up);
     sleep(Duration::from_secs(1)).await;
-    let (_, confirmed_at) = lake.engine.planner.footers().resident_of(OBJECT).unwrap();
+    let (_, confirmed_at) = lake.engine.footers.resident_of(OBJECT).unwrap();
     assert!(confirmed_at >= began_at, "the revalidation went on without a request");
     assert_eq!(lake.scan(OBJECT).await, Ok((vec![2], false)));
 }
@@ -440,7 +440,7 @@ async fn what_is_evicted_during_the_wait_is_not_served_and_other_tables_are() {
         lake.after_ttl(Mode::Hangs).await;
         let evicting = async {
             sleep(Duration::from_secs(1)).await;
-            lake.engine.evict(url, &Caller::everybody()).await.unwrap();
+            lake.engine.changes.evict(url, &Caller::everybody()).await.unwrap();
             sleep(Duration::from_secs(5)).await;
             lake.store.mode.send_replace(Mode::Refuses);
         };
@@ -474,12 +474,12 @@ async fn a_footer_on_disk_is_served_with_its_true_age() {
         DiskConfig { directories: vec![directory.path().to_owned()], capacity_bytes: 64 << 20, ..EngineConfig::default().disk };
     let config = EngineConfig { disk, ..EngineConfig::default() };
     let lake = Lake::warm(Freshness::Ttl(TTL), WINDOW, &config).await;
-    let memory = lake.engine.store.memory();
+    let memory = lake.engine.parts.store.memory();
     let empty_memory = async || {
-        lake.engine.store.disk().flush().await;
+        lake.engine.parts.store.disk().flush().await;
         memory.set_capacity(0);
         memory.set_capacity(64 << 20);
-        assert!(lake.engine.planner.footers().resident_of(OBJECT).is_none());
+        assert!(lake.engine.footers.resident_of(OBJECT).is_none());
     };
     empty_memory().await;
     lake.after_ttl(Mode::Refuses).await;

@@ -2,11 +2,12 @@
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use flightcache_object::Freshness;
-use flightcache_proto::Populate;
-use flightcache_proto::action::PrefetchStats;
+use flightcache_proto::action::{self, PrefetchStats};
+use flightcache_proto::{Populate, ScanRequest};
 use futures::TryStreamExt as _;
 use parquet::arrow::ArrowWriter;
 use tokio::time::{advance, sleep};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::outage_tests::{Flaky, Lake, Mode, Network, file};
 use super::*;
@@ -63,7 +64,7 @@ impl Served {
         let engine = &self.lake.engine;
         let meter = Arc::<ScanMeter>::default();
         let plan = engine.plan_to_read(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), &meter).await.unwrap();
-        engine.scanner.execute(plan, Arc::clone(&meter), ReadAt::Here).map_ok(drop).try_collect::<()>().await.unwrap();
+        engine.parts.scanner.execute(plan, Arc::clone(&meter), ReadAt::Here).map_ok(drop).try_collect::<()>().await.unwrap();
         (meter.snapshot().rows, meter.snapshot().chunks_missed)
     }
 
@@ -95,7 +96,7 @@ impl Served {
 
     async fn refresh(&self) {
         sleep(Duration::from_secs(10)).await;
-        self.lake.engine.refresh(&[TABLE.to_owned()], &Caller::everybody()).await.unwrap();
+        self.lake.engine.changes.refresh(&[TABLE.to_owned()], &Caller::everybody()).await.unwrap();
     }
 }
 
@@ -104,7 +105,12 @@ async fn a_refresh_is_followed_within_a_second_and_counts_as_no_demand() {
     let served = Served::rich(MINUTE).await;
     let engine = &served.lake.engine;
     let demand = || {
-        (engine.stats().chunks_hit, engine.stats().chunks_missed, engine.metrics().needed_bytes.get(), engine.counts().miss_bytes)
+        (
+            engine.stats().chunks_hit,
+            engine.stats().chunks_missed,
+            engine.metrics().needed_bytes.get(),
+            engine.reports.counts().miss_bytes,
+        )
     };
     let before = demand();
     served.add(1).await;
@@ -243,7 +249,7 @@ async fn an_eviction_cancels_the_work_and_a_scan_that_does_not_populate_is_not_r
     let held = served.lake.hold("t/1.parquet");
     served.refresh().await;
     let response = held.await.unwrap();
-    served.lake.engine.evict("s3://lake/t/0.parquet", &Caller::everybody()).await.unwrap();
+    served.lake.engine.changes.evict("s3://lake/t/0.parquet", &Caller::everybody()).await.unwrap();
     drop(response);
     for _ in 0..3 {
         served.read(ScanRequest { populate: Populate::Never, ..scan(TABLE, "a") }).await;

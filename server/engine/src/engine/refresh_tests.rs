@@ -2,6 +2,7 @@
 //! that nodes share.
 
 use flightcache_object::Freshness;
+use flightcache_proto::{ErrorKind, ScanRequest};
 use tokio::time::{Instant, advance};
 
 use super::outage_tests::{Lake, delta_commit, file};
@@ -26,7 +27,7 @@ async fn commit(lake: &Lake, version: i64) {
 /// Refreshes `url`. The clock advances before and after the refresh, so that no other event has the same timestamp.
 async fn refresh(lake: &Lake, url: &str) {
     advance(Duration::from_millis(1)).await;
-    Box::pin(lake.engine.refresh(&[url.to_owned()], &Caller::everybody())).await.unwrap();
+    Box::pin(lake.engine.changes.refresh(&[url.to_owned()], &Caller::everybody())).await.unwrap();
     advance(Duration::from_millis(1)).await;
 }
 
@@ -91,19 +92,20 @@ async fn a_delta_log_in_flight_does_not_outlast_a_refresh() {
 async fn an_eviction_frees_only_the_plans_and_descriptions_of_its_own_table() {
     let lake = Lake::empty(Freshness::Immutable).await;
     let planner = lake.engine.planner();
+    let engine = &lake.engine;
     let caller = Caller::everybody();
     let mut cached = Vec::new();
     for table in ["t", "t2"] {
         lake.put(&format!("{table}/a.parquet"), file(&[1])).await;
         let url = format!("s3://lake/{table}/");
         let meter = Arc::default();
-        let plan = planner.plan(&Ticket::Scan(ScanRequest::new(&url)), &caller, &meter).await.unwrap();
-        let open = planner.open_table(&url, Instant::now(), &caller, &meter).await.unwrap();
-        let description = planner.description(&open, crate::plan::Described::Objects(None), &meter).await.unwrap();
-        let columns = planner.column_statistics(&description, &[0], &meter).await.unwrap();
+        let plan = planner.plan(Purpose::Read, &Ticket::Scan(ScanRequest::new(&url)), &caller, &meter).await.unwrap();
+        let open = engine.opener.open_table(&url, Instant::now(), &caller, &meter).await.unwrap();
+        let description = engine.describer.description(&open, crate::describe::Described::Objects(None), &meter).await.unwrap();
+        let columns = engine.describer.column_statistics(&description, &[0], &meter).await.unwrap();
         cached.push((Arc::downgrade(&plan), Arc::downgrade(&description), Arc::downgrade(&columns[0])));
     }
-    lake.engine.evict(TABLE, &caller).await.unwrap();
+    lake.engine.changes.evict(TABLE, &caller).await.unwrap();
     let counts =
         cached.iter().map(|(plan, description, column)| [plan.strong_count(), description.strong_count(), column.strong_count()]);
     assert_eq!(counts.map(|counts| counts.map(|count| count > 0)).collect::<Vec<_>>(), [[false; 3], [true; 3]]);

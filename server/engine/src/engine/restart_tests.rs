@@ -3,6 +3,7 @@
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use flightcache_object::Freshness;
+use flightcache_proto::{ErrorKind, ScanRequest};
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 

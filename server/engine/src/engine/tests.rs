@@ -7,9 +7,8 @@ use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
 use bytesize::ByteSize;
 use flightcache_object::Freshness;
-use flightcache_proto::Populate;
-use flightcache_tiers::disk::DiskConfig;
-use flightcache_tiers::disk::{RecordKey, RecordPart};
+use flightcache_proto::{ErrorKind, Node, Populate, ScanRequest};
+use flightcache_tiers::disk::{DiskConfig, RecordKey, RecordPart};
 use futures::{FutureExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -19,8 +18,9 @@ use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
 
 use super::*;
+use crate::chunks::{PinnedChunk, RowGroupRef};
+use crate::footers::PackedFooter;
 use crate::scan::{Batch, ReadAt, RowReader};
-use crate::store::PinnedChunk;
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -54,7 +54,7 @@ fn file_of_groups(rows: i64, group_rows: usize) -> PutPayload {
 fn engine_over(store: InMemory, config: &EngineConfig) -> Arc<Engine> {
     let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
     let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
-    Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), cluster, None).unwrap()
+    Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), &cluster, None).unwrap()
 }
 
 impl TieredEngine {
@@ -71,11 +71,16 @@ impl TieredEngine {
         let config =
             EngineConfig { capacity_bytes: capacity.as_u64(), reserve_bytes: capacity.as_u64(), disk, ..EngineConfig::default() };
         let engine = engine_over(store, &config);
-        engine.store.disk().restored().await;
+        engine.parts.store.disk().restored().await;
 
         let meter = Arc::default();
-        let plan = engine.planner.plan(&Ticket::Scan(ScanRequest::new(URL)), &Caller::everybody(), &meter).await.unwrap();
-        let footer = engine.planner.open(&plan.objects[0].footer, &meter).await.unwrap();
+        let plan = engine
+            .parts
+            .planner
+            .plan(Purpose::Read, &Ticket::Scan(ScanRequest::new(URL)), &Caller::everybody(), &meter)
+            .await
+            .unwrap();
+        let footer = engine.footers.open(&plan.objects[0].footer, &meter).await.unwrap();
         let part = RecordPart::Chunk { row_group: 0, column: 0 };
         let record = RecordKey { object: footer.id.clone().unwrap(), part };
         let populate = Populate::Auto;
@@ -86,13 +91,13 @@ impl TieredEngine {
     /// Reads the chunk on behalf of the request with this number.
     async fn read(&self, request: u64) -> Vec<PinnedChunk> {
         let group = RowGroupRef { request, ..self.group.clone() };
-        self.engine.store.chunks(&group, &[0]).await.unwrap()
+        self.engine.parts.store.loader.chunks(&group, &[0]).await.unwrap()
     }
 
     /// Leaves the chunk in memory but not on disk, as if the disk had been full.
     async fn load_into_memory_only(&self) {
         self.read(1).await;
-        self.engine.store.disk().forget(None, &|_| true, || ()).await.1.unwrap();
+        self.engine.parts.store.disk().forget(None, &|_| true, || ()).await.1.unwrap();
     }
 }
 
@@ -108,16 +113,19 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 #[tokio::test]
 async fn the_third_reader_of_parquet_pages_waits_until_they_are_encoded() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
-    let store = &tiers.engine.store;
+    let store = &tiers.engine.parts.store;
     let is_encoded = |chunks: &[PinnedChunk]| matches!(*chunks[0], flightcache_piece::Chunk::Pieces(_));
     let mut chunks = tiers.read(1).await;
     tiers.read(2).await;
     for _ in 0..2 {
-        store.encode_if_shared(&tiers.group, &[0], &mut chunks).await;
+        store.encoder.encode_if_shared(&tiers.group, &[0], &mut chunks).await;
         assert!(!is_encoded(&chunks));
     }
     let [one, other] = &mut [chunks.clone(), chunks];
-    tokio::join!(store.encode_if_shared(&tiers.group, &[0], one), store.encode_if_shared(&tiers.group, &[0], other));
+    tokio::join!(
+        store.encoder.encode_if_shared(&tiers.group, &[0], one),
+        store.encoder.encode_if_shared(&tiers.group, &[0], other)
+    );
     assert!(is_encoded(one) && is_encoded(other));
     assert_eq!(store.metrics().encoded_chunks.get(), 1);
 }
@@ -137,7 +145,7 @@ async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_
     let (_end, ended) = mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || ended.recv());
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
-    let (engine, disk, memory) = (&tiers.engine, tiers.engine.store.disk(), tiers.engine.store.memory());
+    let (engine, disk, memory) = (&tiers.engine, tiers.engine.parts.store.disk(), tiers.engine.parts.store.memory());
     tiers.read(1).await;
     disk.flush().await;
     memory.set_capacity(0);
@@ -160,7 +168,7 @@ async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_
     until("it waits for the disk", || memory.usage().in_flight > 0).await;
 
     let caller = Caller::everybody();
-    let mut evicting = pin!(engine.evict(URL, &caller));
+    let mut evicting = pin!(engine.changes.evict(URL, &caller));
     assert!(evicting.as_mut().now_or_never().is_none(), "the disk has to be told as well");
     assert_eq!((disk.usage().records, engine.metrics.disk_chunks.get()), (0, 0));
     drop(release);
@@ -182,11 +190,11 @@ async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_
 #[tokio::test]
 async fn what_leaves_memory_while_it_is_encoded_is_written_to_disk() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
-    let (store, metrics) = (&tiers.engine.store, &tiers.engine.metrics);
+    let (store, metrics) = (&tiers.engine.parts.store, &tiers.engine.metrics);
     tiers.load_into_memory_only().await;
     // The second request triggers the chunk's encoding, which waits for a core.
-    let cores = store.cpu().available_permits() as u32;
-    let busy = store.cpu().acquire_many(cores).await.unwrap();
+    let cores = store.cores.cpu.available_permits() as u32;
+    let busy = store.cores.cpu.acquire_many(cores).await.unwrap();
     tiers.read(2).await;
     until("it is being encoded", || store.memory().usage().in_flight > 0).await;
     store.memory().set_capacity(0);
@@ -199,7 +207,7 @@ async fn what_leaves_memory_while_it_is_encoded_is_written_to_disk() {
 #[tokio::test]
 async fn what_there_is_no_memory_to_encode_is_written_to_disk_as_it_is() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
-    let (disk, memory) = (tiers.engine.store.disk(), tiers.engine.store.memory());
+    let (disk, memory) = (tiers.engine.parts.store.disk(), tiers.engine.parts.store.memory());
     tiers.load_into_memory_only().await;
     let free = memory.capacity_bytes() + memory.reserve_bytes() - memory.usage().total();
     let _others = memory.try_reserve_free(free).unwrap();
@@ -215,7 +223,7 @@ async fn what_memory_has_no_room_for_is_read_from_disk_the_next_time() {
     let tiers = TieredEngine::new(200_000, ByteSize::mib(1)).await;
     let metrics = &tiers.engine.metrics;
     let chunks = tiers.read(1).await;
-    tiers.engine.store.disk().flush().await;
+    tiers.engine.parts.store.disk().flush().await;
     drop(chunks);
     let requests = metrics.store_requests.get();
     tiers.read(2).await;
@@ -230,21 +238,23 @@ async fn what_is_read_for_one_reader_alone_is_counted_once() {
     // Keep the chunk off the disk, because reading it from disk would need memory for both the raw record and the parsed chunk.
     tiers.load_into_memory_only().await;
     let _resident = tiers.read(1).await;
-    let _again = tiers.engine.store.uncached(&tiers.group, &[0]).await.unwrap();
+    let _again = tiers.engine.parts.store.loader.uncached(&tiers.group, &[0]).await.unwrap();
     assert_eq!(tiers.engine.stats().resident_chunks, 1);
 }
 
 #[tokio::test]
 async fn a_reader_of_rows_keeps_no_plan_that_is_evicted() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
-    let (engine, memory) = (&tiers.engine, tiers.engine.store.memory());
+    let (engine, memory) = (&tiers.engine, tiers.engine.parts.store.memory());
     let (reader, caller, meter) = (RowReader::new(ScanRequest::new(URL)), Caller::everybody(), Arc::<ScanMeter>::default());
     let read = async || {
-        let picked = engine.scanner.read_rows(&reader, &[1], &[7], &caller, &meter).await.unwrap();
+        let picked = engine.parts.scanner.read_rows(&reader, &[1], &[7], &caller, &meter).await.unwrap();
         picked.map(|picked| picked.rows.num_rows())
     };
     assert_eq!(read().await, Some(1));
-    let plan = Arc::downgrade(&engine.planner.plan(&Ticket::Scan(ScanRequest::new(URL)), &caller, &meter).await.unwrap());
+    let plan = Arc::downgrade(
+        &engine.parts.planner.plan(Purpose::Read, &Ticket::Scan(ScanRequest::new(URL)), &caller, &meter).await.unwrap(),
+    );
     assert!(plan.upgrade().is_some(), "it is kept");
     memory.set_capacity(0);
     assert!(plan.upgrade().is_none());
@@ -255,13 +265,13 @@ async fn a_reader_of_rows_keeps_no_plan_that_is_evicted() {
 #[tokio::test]
 async fn who_joins_a_load_of_another_servers_waits_for_memory() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(1)).await;
-    let (store, memory) = (&tiers.engine.store, tiers.engine.store.memory());
+    let (store, memory) = (&tiers.engine.parts.store, tiers.engine.parts.store.memory());
     let free = memory.capacity_bytes() + memory.reserve_bytes() - memory.usage().total();
     let others = memory.try_reserve_free(free).unwrap();
     let requests = || tiers.engine.metrics.store_requests.get();
     let before = requests();
     let of_peer = RowGroupRef { is_for_peer: true, ..tiers.group.clone() };
-    let mut of_peer = pin!(store.chunks(&of_peer, &[0]));
+    let mut of_peer = pin!(store.loader.chunks(&of_peer, &[0]));
     let mut of_users = pin!(futures::future::join(tiers.read(1), tiers.read(2)));
     assert!(of_peer.as_mut().now_or_never().is_none(), "it begins the load");
     assert!(of_users.as_mut().now_or_never().is_none(), "they join the load");
@@ -283,16 +293,16 @@ async fn a_plan_of_many_objects_holds_none_of_their_footers() {
         store.put(&Path::from(format!("many/{at}.parquet")), file(10)).await.unwrap();
     }
     let engine = engine_over(store, &EngineConfig::default());
-    let (memory, meter) = (engine.store.memory(), Arc::<ScanMeter>::default());
+    let (memory, meter) = (engine.parts.store.memory(), Arc::<ScanMeter>::default());
     let ticket = Ticket::Scan(ScanRequest::new("s3://lake/many/"));
-    let plan = engine.planner.plan(&ticket, &Caller::everybody(), &meter).await.unwrap();
-    let footers: Vec<std::sync::Weak<PackedFooter>> = engine.planner.footers().resident().iter().map(Arc::downgrade).collect();
+    let plan = engine.parts.planner.plan(Purpose::Read, &ticket, &Caller::everybody(), &meter).await.unwrap();
+    let footers: Vec<std::sync::Weak<PackedFooter>> = engine.footers.resident().iter().map(Arc::downgrade).collect();
     assert_eq!(footers.len(), 100);
     memory.set_capacity(0);
     assert!(footers.iter().all(|footer| footer.upgrade().is_none()));
     // The evicted footers are read again.
     memory.set_capacity(64 << 20);
-    let batches: Vec<Batch> = engine.scanner.execute(plan, meter, ReadAt::Here).try_collect().await.unwrap();
+    let batches: Vec<Batch> = engine.parts.scanner.execute(plan, meter, ReadAt::Here).try_collect().await.unwrap();
     assert_eq!(batches.iter().map(|batch| batch.rows.num_rows()).sum::<usize>(), 1_000);
 }
 
@@ -305,10 +315,10 @@ async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reade
     store.put(&Path::from("t.parquet"), file_of_groups(GROUPS * GROUP_ROWS, GROUP_ROWS as usize)).await.unwrap();
     let config = EngineConfig { capacity_bytes: 4 << 20, reserve_bytes: 4 << 20, ..EngineConfig::default() };
     let engine = engine_over(store, &config);
-    let (memory, meter) = (engine.store.memory(), Arc::<ScanMeter>::default());
+    let (memory, meter) = (engine.parts.store.memory(), Arc::<ScanMeter>::default());
     let request = ScanRequest { rows: Some((0..(GROUPS * GROUP_ROWS) as u64).collect()), ..ScanRequest::new(URL) };
-    let plan = engine.planner.plan(&Ticket::Scan(request), &Caller::everybody(), &meter).await.unwrap();
-    let mut batches = pin!(engine.scanner.execute(plan, Arc::clone(&meter), ReadAt::Here));
+    let plan = engine.parts.planner.plan(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), &meter).await.unwrap();
+    let mut batches = pin!(engine.parts.scanner.execute(plan, Arc::clone(&meter), ReadAt::Here));
     let mut values: Vec<i64> = Vec::new();
     while let Some(Batch { rows, held }) = batches.try_next().await.unwrap() {
         values.extend_from_slice(rows.column(0).as_primitive::<Int64Type>().values());
@@ -325,7 +335,7 @@ async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reade
 #[tokio::test(start_paused = true)]
 async fn a_paused_reader_loses_its_lease_before_others_lose_their_chunks() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(4)).await;
-    let memory = tiers.engine.store.memory();
+    let memory = tiers.engine.parts.store.memory();
     tiers.read(1).await;
     let lease = memory.lease();
     lease.put(memory.charge(6 << 20));
@@ -340,14 +350,14 @@ async fn a_paused_reader_loses_its_lease_before_others_lose_their_chunks() {
 #[tokio::test]
 async fn reused_chunks_that_the_disk_has_lost_are_written_again() {
     let tiers = TieredEngine::new(20_000, ByteSize::mib(64)).await;
-    let (store, disk) = (&tiers.engine.store, tiers.engine.store.disk());
+    let (store, disk) = (&tiers.engine.parts.store, tiers.engine.parts.store.disk());
     tiers.load_into_memory_only().await;
-    store.write_reused().await;
+    store.tiers.write_reused().await;
     assert!(!disk.has_or_expects(&tiers.record), "it was used once");
     tiers.read(2).await;
     until("it is written", || disk.has_or_expects(&tiers.record)).await;
     disk.forget(None, &|_| true, || ()).await.1.unwrap();
-    store.write_reused().await;
+    store.tiers.write_reused().await;
     assert!(disk.has_or_expects(&tiers.record));
     assert!(disk.has_or_expects(&RecordKey { part: RecordPart::Footer, ..tiers.record.clone() }));
 }
@@ -360,11 +370,11 @@ async fn an_overwrite_removes_all_row_groups_on_a_node_with_many_partitions() {
     }
     let engine = engine_over(store, &EngineConfig { capacity_bytes: 512 << 30, ..EngineConfig::default() });
     for url in [URL, "s3://lake/u.parquet"] {
-        engine.warm(ScanRequest::new(url), Caller::everybody(), Arc::default()).try_collect::<Vec<_>>().await.unwrap();
+        engine.warmer().warm(ScanRequest::new(url), Caller::everybody(), Arc::default()).try_collect::<Vec<_>>().await.unwrap();
     }
     assert_eq!(engine.stats().resident_chunks, 80);
     let objects = vec![flightcache_proto::action::OverwrittenObject { url: URL.to_owned(), version: None }];
-    engine.forget_overwritten(&flightcache_proto::action::RenewedRequest { objects }).await;
+    engine.changes.forget_overwritten(&flightcache_proto::action::RenewedRequest { objects }).await;
     assert_eq!(engine.stats().resident_chunks, 40);
 }
 
@@ -390,11 +400,16 @@ impl BeforeShutdown {
         let disk = DiskConfig { directories, capacity_bytes: 64 << 20, ..EngineConfig::default().disk };
         let config = EngineConfig { disk, ..EngineConfig::default() };
         let engine = engine_over(store, &config);
-        let disk = engine.store.disk();
+        let disk = engine.parts.store.disk();
         disk.restored().await;
         for url in [URL, OTHER_URL] {
-            engine.warm(ScanRequest::new(url), Caller::everybody(), Arc::default()).try_collect::<Vec<_>>().await.unwrap();
-            engine.planner.tables().changes().record(url, flightcache_object::Demand::Check);
+            engine
+                .warmer()
+                .warm(ScanRequest::new(url), Caller::everybody(), Arc::default())
+                .try_collect::<Vec<_>>()
+                .await
+                .unwrap();
+            engine.tables().changes().record(url, flightcache_object::Demand::Check);
         }
         disk.flush().await;
         // A directory in place of the new tombstone file makes the write fail.
@@ -414,7 +429,7 @@ impl BeforeShutdown {
 async fn a_shutdown_with_a_pending_tombstone_stores_only_the_objects_that_need_a_check() {
     let before = BeforeShutdown::new().await;
     before.engine.close_disks().await;
-    assert_eq!(engine_over(InMemory::new(), &before.config).store.disk().refreshed_before().urls, [OTHER_URL]);
+    assert_eq!(engine_over(InMemory::new(), &before.config).parts.store.disk().refreshed_before().urls, [OTHER_URL]);
 }
 
 #[tokio::test]

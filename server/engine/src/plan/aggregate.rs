@@ -13,15 +13,15 @@ use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::empty::EmptyExec;
 use flightcache_aggregate::Plan;
 use flightcache_base::opaque::Opaque;
+use flightcache_pipeline::StepBound;
 use flightcache_proto::Result;
 use flightcache_proto::aggregation::Aggregation;
 use flightcache_proto::predicate::{Expression, Kind};
 use lru::LruCache;
 
-use super::layout::{KeyFormula, StateLayout};
-use super::open_ended::is_open_ended;
-use super::{StepBound, on_deep_stack};
+use crate::filter::{is_open_ended, on_deep_stack};
 use crate::guard;
+use crate::reuse::{KeyFormula, StateLayout};
 
 /// Maximum serialized size of an aggregation that is known to fit a thread's regular stack. Larger ones may nest too deeply.
 const SHALLOW_BYTES: usize = 4 << 10;
@@ -94,7 +94,7 @@ impl Aggregate {
         let plan = || {
             let exec =
                 flightcache_datafusion::aggregate::read(&aggregation, Arc::new(EmptyExec::new(Arc::clone(columns))), &bound)?;
-            Ok((Plan::new(&exec).map_err(|error| super::of_expression(&error).about("aggregation"))?, exec))
+            Ok((Plan::new(&exec).map_err(|error| crate::filter::of_expression(&error).about("aggregation"))?, exec))
         };
         let (plan, exec) = guard::confine("the aggregation", bytes.len(), || on_deep_stack(plan))?;
         Ok(Self {

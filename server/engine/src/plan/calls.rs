@@ -12,11 +12,11 @@ use flightcache_datafusion::kernels::with_kernels;
 use flightcache_proto::Result;
 use flightcache_table::ColumnSource;
 
-use super::of_expression;
+use crate::filter::of_expression;
 use crate::guard;
 
 /// The nested function calls that compute a virtual column from a text column, bound to the server's SQL functions.
-pub(super) struct BoundCalls {
+pub(crate) struct BoundCalls {
     /// The column or nested field that is the input of the innermost function call.
     pub(super) text: Field,
     /// The nested calls, as an expression over a schema that has only `text`.

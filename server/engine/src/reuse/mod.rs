@@ -11,7 +11,7 @@
 //! - **Memory** (`cache.rs`). Results are entries of the one budget, and never take more than an eighth of the capacity.
 //! - **Copies** of other nodes' results count against the same limit. They may use the space that this node's results leave
 //!   free, and always at least half of the limit.
-//! - **Single flight.** The first request for a key computes in its own task, and later ones wait. If it drops its [`Publisher`], because of an
+//! - **Single flight.** The first request for a key computes in its own task, and later ones wait. If it drops its `Publisher`, because of an
 //!   error, a cancellation or a panic, one of the waiters takes over. Waits cannot cycle: answers wait for states, states for
 //!   masks, masks for values, and values for chunks.
 //! - **Locks.** A mutex serializes insertions, so that the memory limit is never exceeded. Partition locks are taken while it
@@ -22,6 +22,7 @@
 mod cache;
 mod compact;
 mod key;
+mod layout;
 mod mask;
 mod sightings;
 #[cfg(test)]
@@ -31,4 +32,5 @@ pub(crate) use self::cache::{CopyPermit, ResultCache};
 pub use self::cache::{Kept, Publisher, Reuse};
 pub use self::compact::compacted;
 pub(crate) use self::key::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
+pub(crate) use self::layout::{ColumnUse, KeyFormula, StateLayout};
 pub(crate) use self::mask::Mask;

@@ -35,6 +35,6 @@ impl Sightings {
 }
 
 /// Returns a key's fingerprint. It is never 0, which marks an empty slot.
-fn fingerprint(key: u64) -> u32 {
+pub(crate) fn fingerprint(key: u64) -> u32 {
     (key >> 32) as u32 | 1
 }

@@ -11,7 +11,10 @@ use flightcache_tiers::memory::{Cache, CacheKey, Memory, MemoryConfig, Segmented
 use futures::FutureExt as _;
 use proptest::prelude::*;
 
-use super::*;
+use super::cache::{Publisher, ResultCache, Reuse};
+use super::compact::compacted;
+use super::key::{KeyWriter, ResultKey, ResultKind};
+use super::mask::Mask;
 
 const CAPACITY_BYTES: u64 = 8 << 20;
 const SHARE_BYTES: u64 = 1 << 20;

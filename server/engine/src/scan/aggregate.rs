@@ -34,73 +34,73 @@ use self::unit::{Progress, Run};
 use super::owners::{OwnerRead, by_owner};
 use super::unit_reader::{CurrentRun, FinerStates, UnitReader};
 use super::{Batch, ReadAt, Scanner};
-use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit, of_expression, task_panicked};
+use crate::filter::of_expression;
+use crate::footers::task_panicked;
+use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit};
 
 /// Maximum number of rows in a batch of the response.
 const BATCH_ROWS: usize = 8 << 10;
 /// Maximum number of rows in a batch of states that is merged here. Merging more would delay the task that sends the response.
 const MAX_MERGED_ROWS: usize = 32 << 10;
 
-impl Scanner {
-    /// Streams the partial aggregate states of a scan, in no particular order. Each server aggregates the row groups that it
-    /// owns. Dropping the stream stops the work.
-    pub(super) fn states(
-        self: &Arc<Self>,
-        plan: &Arc<ScanPlan>,
-        aggregate: &Arc<Aggregate>,
-        meter: &Arc<ScanMeter>,
-        read_at: ReadAt,
-    ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
-        let reader = UnitReader::new(Arc::clone(self), Arc::clone(plan), Arc::clone(meter));
-        let owner_of = |unit: &Unit| self.owner_of(&plan.objects[unit.object], unit.row_group, read_at);
-        let (here, elsewhere) = by_owner(reader.possible_units(), owner_of);
-        let has_other_owners = !elsewhere.is_empty();
-        let mut copied = VecDeque::new();
-        let mut finer = None;
-        let mut states = SelectAll::new();
-        for (owner, mut units) in elsewhere {
-            units.retain(|&unit| {
-                let found = reader.cached_states(unit).or_else(|| reader.derived_states(unit, &mut finer));
-                found.map(|found| copied.extend(found.into_iter().map(|rows| self.charged(rows)))).is_none()
-            });
-            for units in units.chunks(MAX_SHARE_OBJECTS) {
-                let mut read = OwnerRead::new(self, plan.of_units(units), owner.clone(), meter);
-                let of_owner = async_stream::try_stream! {
-                    while let Some(batch) = read.next_of(0).await? {
-                        yield batch;
-                    }
-                };
-                states.push(of_owner.boxed());
-            }
-        }
-        // Run the aggregate locally if no other server contributes, because even an empty input can produce a row of states.
-        if states.is_empty() || !here.is_empty() || !copied.is_empty() {
-            let (reader, units) = if has_other_owners {
-                let own = Arc::new(plan.of_units(&here));
-                let units = own.units().collect();
-                (reader.over(own), units)
-            } else {
-                (reader, here)
-            };
-            states.push(Self::states_here(reader, Arc::clone(aggregate), units, copied).boxed());
-        }
-        states
-    }
-
-    /// Aggregates the row groups `units` on this server, and merges the partial states with `copied`, the local copies of other
-    /// servers' states. Dropping the stream stops the work.
-    fn states_here(
-        reader: UnitReader,
-        aggregate: Arc<Aggregate>,
-        units: Vec<Unit>,
-        copied: VecDeque<Batch>,
-    ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
-        async_stream::try_stream! {
-            let mut driver = Driver::new(reader, aggregate, units, copied);
-            while let Some(Batch { rows, held }) = driver.next().await? {
-                for first in (0..rows.num_rows()).step_by(BATCH_ROWS) {
-                    yield Batch { rows: rows.slice(first, BATCH_ROWS.min(rows.num_rows() - first)), held: held.clone() };
+/// Streams the partial aggregate states of a scan, in no particular order. Each server aggregates the row groups that it
+/// owns. Dropping the stream stops the work.
+pub(super) fn partial_states(
+    scanner: &Arc<Scanner>,
+    plan: &Arc<ScanPlan>,
+    aggregate: &Arc<Aggregate>,
+    meter: &Arc<ScanMeter>,
+    read_at: ReadAt,
+) -> impl Stream<Item = Result<Batch>> + Send + use<> {
+    let reader = UnitReader::new(Arc::clone(scanner), Arc::clone(plan), Arc::clone(meter));
+    let owner_of = |unit: &Unit| scanner.owner_of(&plan.objects[unit.object], unit.row_group, read_at);
+    let (here, elsewhere) = by_owner(reader.possible_units(), owner_of);
+    let has_other_owners = !elsewhere.is_empty();
+    let mut copied = VecDeque::new();
+    let mut finer = None;
+    let mut states = SelectAll::new();
+    for (owner, mut units) in elsewhere {
+        units.retain(|&unit| {
+            let found = reader.cached_states(unit).or_else(|| reader.derived_states(unit, &mut finer));
+            found.map(|found| copied.extend(found.into_iter().map(|rows| scanner.charged(rows)))).is_none()
+        });
+        for units in units.chunks(MAX_SHARE_OBJECTS) {
+            let mut read = OwnerRead::new(scanner, plan.of_units(units), owner.clone(), meter);
+            let of_owner = async_stream::try_stream! {
+                while let Some(batch) = read.next_of(0).await? {
+                    yield batch;
                 }
+            };
+            states.push(of_owner.boxed());
+        }
+    }
+    // Run the aggregate locally if no other server contributes, because even an empty input can produce a row of states.
+    if states.is_empty() || !here.is_empty() || !copied.is_empty() {
+        let (reader, units) = if has_other_owners {
+            let own = Arc::new(plan.of_units(&here));
+            let units = own.units().collect();
+            (reader.over(own), units)
+        } else {
+            (reader, here)
+        };
+        states.push(states_here(reader, Arc::clone(aggregate), units, copied).boxed());
+    }
+    states
+}
+
+/// Aggregates the row groups `units` on this server, and merges the partial states with `copied`, the local copies of other
+/// servers' states. Dropping the stream stops the work.
+fn states_here(
+    reader: UnitReader,
+    aggregate: Arc<Aggregate>,
+    units: Vec<Unit>,
+    copied: VecDeque<Batch>,
+) -> impl Stream<Item = Result<Batch>> + Send + use<> {
+    async_stream::try_stream! {
+        let mut driver = Driver::new(reader, aggregate, units, copied);
+        while let Some(Batch { rows, held }) = driver.next().await? {
+            for first in (0..rows.num_rows()).step_by(BATCH_ROWS) {
+                yield Batch { rows: rows.slice(first, BATCH_ROWS.min(rows.num_rows() - first)), held: held.clone() };
             }
         }
     }

@@ -23,12 +23,14 @@ use flightcache_piece::ChunkIndex;
 use flightcache_proto::Populate;
 use flightcache_proto::relay::{ByteRange, RelayOptions, ResultCopy, WantedResults};
 
-use super::indexes::KeptIndex;
+use super::Scanner;
+use super::indexes::{Indexes, KeptIndex};
+use super::owners::Owners;
+use super::reuse_keys::PlannedUnit;
 use super::reused_states::KeptStates;
-use super::{PlannedUnit, Scanner};
+use crate::chunks::Demand;
 use crate::plan::{ScanPlan, Unit};
-use crate::reuse::{CopyPermit, Digest, ResultKey, ResultKind, compacted};
-use crate::store::Demand;
+use crate::reuse::{CopyPermit, Digest, ResultCache, ResultKey, ResultKind, compacted};
 
 /// The cached results (indexes and partial aggregates) that one request wants to copy from the node that owns the data.
 pub(super) struct WantedCopies {
@@ -42,15 +44,15 @@ impl WantedCopies {
     /// Decides which cached results to copy from the node that owns the data of `plan`, so that later scans can run locally. A
     /// result is copied only if an earlier scan needed it too. Returns `None` if there is nothing to copy.
     pub(super) fn of(scanner: &Scanner, plan: &Arc<ScanPlan>) -> Option<Self> {
-        (scanner.keeps_copies(plan) && plan.request.rows.is_none()).then_some(())?;
+        (scanner.copies.keeps_copies(plan) && plan.request.rows.is_none()).then_some(())?;
         let units: Vec<Unit> = plan.units().collect();
-        let finer = if plan.aggregate.is_some() { scanner.layouts.usable_for(plan) } else { Vec::new() };
+        let finer = if plan.aggregate.is_some() { scanner.states.layouts.usable_for(plan) } else { Vec::new() };
         let mut wanted: Vec<WantedResults> = Vec::new();
         let mut places: HashMap<Digest, usize> = HashMap::new();
         let mut position = 0;
         for of_object in units.chunk_by(|a, b| a.object == b.object) {
             let object = &plan.objects[of_object[0].object];
-            let lookups = scanner.possible_lookups_in(plan, object);
+            let lookups = scanner.indexes.possible_lookups_in(plan, object);
             for &unit in of_object {
                 let planned = PlannedUnit { plan, object, row_group: plan.row_group(unit) };
                 let finer_keys = finer.iter().filter_map(|(published, rollup)| published.key(planned, rollup.applied(planned)));
@@ -59,7 +61,9 @@ impl WantedCopies {
                     states.extend((!states.contains(&key)).then_some(key));
                 }
                 let keys = lookups.keys(unit.row_group).map(|key| (true, key)).chain(states.into_iter().map(|key| (false, key)));
-                for (is_index, key) in keys.filter(|(_, key)| !scanner.results.contains(key) && scanner.wants_copy(key, object)) {
+                for (is_index, key) in
+                    keys.filter(|(_, key)| !scanner.results.contains(key) && scanner.copies.wants_copy(key, object))
+                {
                     let place = *places.entry(*key.digest()).or_insert_with(|| {
                         wanted.push(WantedResults { is_index, digest: key.digest().to_vec(), positions: Vec::new() });
                         wanted.len() - 1
@@ -98,10 +102,17 @@ impl WantedCopies {
     }
 }
 
-impl Scanner {
+/// Decides which results to copy from other nodes, and makes the copies that they want.
+pub(super) struct CopyExchange {
+    pub(super) indexes: Arc<Indexes>,
+    pub(super) owners: Arc<dyn Owners>,
+    pub(super) results: Arc<ResultCache>,
+}
+
+impl CopyExchange {
     /// Returns whether a scan may copy cached results from other nodes.
     pub(super) fn keeps_copies(&self, plan: &ScanPlan) -> bool {
-        self.results.is_on() && plan.request.populate == Populate::Auto && self.may_relay()
+        self.results.is_on() && plan.request.populate == Populate::Auto && !self.owners.cluster().has_other_versions()
     }
 
     /// Records that the result `key` had to be requested from another node. Returns whether to keep a local copy, which
@@ -109,7 +120,7 @@ impl Scanner {
     pub(super) fn wants_copy(&self, key: &ResultKey, object: &crate::plan::ObjectPlan) -> bool {
         // The set of recently seen hashes also tracks this key for another purpose. Invert the hash to get a separate entry for
         // remote requests.
-        self.results.sightings().note(!u64::from(key)) && self.store.peers().may_copy(object.footer.object.url())
+        self.results.sightings().note(!u64::from(key)) && self.owners.may_copy(object.footer.object.url())
     }
 
     /// Returns the cached results that another node wants. `positions` has each row group of `plan` with its position in the
@@ -149,7 +160,7 @@ impl Scanner {
     fn index_copy(&self, plan: &ScanPlan, unit: Unit, key: &ResultKey, request: u64, left_bytes: &mut u64) -> Option<ResultCopy> {
         let kept = self.results.get::<KeptIndex>(key, request)?;
         let rest_bytes = left_bytes.checked_sub(kept.weight_bytes())?;
-        self.possible_lookups_in(plan, &plan.objects[unit.object]).is_ruled_out_by(key, &kept.index).then_some(())?;
+        self.indexes.possible_lookups_in(plan, &plan.objects[unit.object]).is_ruled_out_by(key, &kept.index).then_some(())?;
         *left_bytes = rest_bytes;
         Some(ResultCopy { demand: Some(kept.demand.to_message()), parts: kept.index.to_parts(), ..ResultCopy::default() })
     }

@@ -7,14 +7,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_datafusion::top::Top;
 use flightcache_guard::scheduled;
 use flightcache_proto::Result;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 
-use super::{AnswerPart, Delivery, ReadAt, ScanEvent, Scanner};
-use crate::plan::{ObjectPlan, ScanPlan, versions};
-use crate::restart;
+use super::aggregate::partial_states;
+use super::stream::rows_in_order;
+use super::top::top_rows;
+use super::unit_reader::UnitReader;
+use super::{AnswerPart, Batch, Delivery, ReadAt, ScanEvent, Scanner};
+use crate::describe::versions;
+use crate::plan::{ObjectPlan, ScanPlan};
+use crate::restart::restart_on_change;
 
 /// The parts of a response, each with the index of its object. The index is 0 if the rows do not come object by object.
 type Parts = BoxStream<'static, (usize, Result<ScanEvent>)>;
@@ -43,7 +49,7 @@ impl Scanner {
         delivery: Delivery,
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<ScanEvent>> + Send + use<> {
-        plan.note_table(&meter);
+        plan.snapshot.note_use(&plan.request.url, &meter);
         let parts = Ok(self.parts(&plan, &meter, delivery, read_at));
         let left = plan.request.limit;
         let mut run = Execution {
@@ -58,7 +64,7 @@ impl Scanner {
             left,
         };
         async_stream::try_stream! {
-            while let Some(part) = restart::on_change(&mut run, |run| scheduled(run.meter.payer(), run.next()).boxed(), Execution::may_restart).await? {
+            while let Some(part) = restart_on_change(&mut run, |run| scheduled(run.meter.payer(), run.next()).boxed(), Execution::may_restart).await? {
                 let (rows, is_abandoned) = match &part {
                     _ if run.delivery.is_inner => (0, None),
                     ScanEvent::Part(AnswerPart::Batch(batch)) => (batch.rows.num_rows() as u64, None),
@@ -83,10 +89,20 @@ impl Scanner {
         let meter = Arc::clone(meter);
         let unordered = |batch: Result<_>| (0, batch.map(AnswerPart::Batch).map(ScanEvent::Part));
         match plan.aggregate.clone() {
-            Some(aggregate) => self.states(&plan, &aggregate, &meter, read_at).map(unordered).boxed(),
+            Some(aggregate) => partial_states(self, &plan, &aggregate, &meter, read_at).map(unordered).boxed(),
             None if plan.request.rows.is_some() => self.rows(plan, meter, read_at).err_into().map(unordered).boxed(),
-            None => self.units(plan, meter, delivery, read_at).boxed(),
+            None => rows_in_order(self, plan, meter, delivery, read_at).boxed(),
         }
+    }
+
+    /// Runs `plan` as a top-k scan, with the sort order and the limit given by `top`.
+    pub fn top_rows(
+        self: &Arc<Self>,
+        plan: Arc<ScanPlan>,
+        top: Arc<Top>,
+        meter: Arc<ScanMeter>,
+    ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
+        top_rows(UnitReader::new(Arc::clone(self), plan, meter), top)
     }
 }
 
@@ -115,7 +131,7 @@ impl Execution {
         let first = self.sent_of.map(|_| failed);
         let plan = self.scanner.planner.replan(&self.plan, first, self.left, &self.meter).await?;
         self.finished.extend_from_slice(&self.plan.objects[..first.unwrap_or(0)]);
-        self.meter.versions.store(versions(self.finished.iter().chain(&plan.objects)), Ordering::Relaxed);
+        self.meter.versions.store(versions(self.finished.iter().chain(&plan.objects).map(|it| &it.footer)), Ordering::Relaxed);
         self.parts = Ok(self.scanner.parts(&plan, &self.meter, self.delivery, self.read_at));
         self.plan = plan;
         self.sent_of = None;

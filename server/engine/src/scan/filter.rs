@@ -29,11 +29,13 @@ use flightcache_proto::Result;
 use flightcache_table::ColumnSource;
 
 use super::indexes::Search;
+use super::reuse_keys::PlannedUnit;
+use super::selection::RowSelector;
 use super::values::Loaded;
-use super::{PlannedUnit, Scanner};
+use crate::chunks::{PinnedChunk, RowGroupRef};
+use crate::filter::Conjunct;
+use crate::footers::panicked;
 use crate::guard;
-use crate::plan::{Conjunct, panicked};
-use crate::store::{PinnedChunk, RowGroupRef};
 
 /// Maximum total size in bytes of a filter's input columns for the filter to be evaluated directly on the async thread.
 const MAX_INLINE_BYTES: usize = 256 << 10;
@@ -58,7 +60,7 @@ pub(super) struct Unfiltered {
     later: Vec<usize>,
 }
 
-impl Scanner {
+impl RowSelector {
     /// Returns a mask of the `live` (not deleted) rows of a row group that satisfy all conjuncts. Optional dynamic filters may
     /// be skipped if they remove few rows.
     pub(super) async fn matching(
@@ -94,7 +96,7 @@ impl Scanner {
                 later = unit.object.file_columns(&unit.plan.output);
             }
         }
-        let live = self.rows_by_indexes(conjuncts, unit, live, group);
+        let live = self.indexes.rows_by_indexes(conjuncts, unit, live, group);
         let rows = live.map_or_else(|| Selection::all(group.rows()), Selection::matching);
         Ok(Unfiltered { conjuncts: conjuncts.to_vec(), rows, later })
     }
@@ -148,12 +150,13 @@ impl Scanner {
         } else {
             let what = format!("row group {}: the filter", group.row_group);
             self.store
+                .cores
                 .compute(group.meter.payer(), evaluate)
                 .await
                 .unwrap_or_else(|panic| Err(panicked(group.footer.object.url(), &what, panic)))
         }?;
         for search in &searches {
-            self.note_search(unit, group, search);
+            self.indexes.note_search(unit, group, search);
         }
         if postponed.is_empty() || found.count_set_bits() == 0 {
             return Ok(found);

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Scanner;
 use super::reuse_keys::PlannedUnit;
 use super::unit_reader::MAX_AHEAD;
-use crate::store::RowGroupRef;
-use crate::store::peers::Rate;
+use crate::chunks::RowGroupRef;
+use crate::rate::Rate;
 
 /// Maximum time for which a step of speculative work waits for an idle server. The work then runs at its low weight
 /// for `TURN`, so that it also ends on a server that is never idle.
@@ -73,9 +73,9 @@ impl Gate {
         let bytes = |columns: &[usize]| {
             columns.iter().map(|&it| group.footer.compressed_bytes(group.row_group, it)).fold(0, u64::saturating_add)
         };
-        missing.retain(|&column| store.whole_in_memory(&group.footer, group.row_group, column).is_none());
+        missing.retain(|&column| store.tiers.whole_in_memory(&group.footer, group.row_group, column).is_none());
         let memory_bytes = bytes(&missing);
-        missing.retain(|&column| !store.has_any_of(&unit.object.footer, group.row_group, column));
+        missing.retain(|&column| !store.tiers.has_any_of(&unit.object.footer, group.row_group, column));
         let store_bytes = bytes(&missing).min(group.footer.size);
         // Footers and the gaps between chunks are charged once they have been read.
         let read_bytes = group.meter.store_bytes.load(Ordering::Relaxed);
@@ -90,12 +90,5 @@ impl Gate {
         }
         self.row_groups.fetch_add(1, Ordering::Relaxed);
         Ok(())
-    }
-}
-
-impl Scanner {
-    /// Notes that a user's statement has run, even if it opened no row group.
-    pub(crate) fn note_activity(&self) {
-        self.idle.note_unit();
     }
 }

@@ -26,11 +26,12 @@ use lru::LruCache;
 use prometheus::IntGauge;
 use tokio::sync::Semaphore;
 
+use super::reuse_keys::PlannedUnit;
 use super::unit_reader::UnitReader;
-use super::{PlannedUnit, Scanner};
-use crate::plan::{Conjunct, ObjectPlan, ScanPlan, Unit};
-use crate::reuse::{Kept, ResultKey, ResultKind, Reuse};
-use crate::store::{Demand, RowGroupRef};
+use crate::chunks::{Demand, RowGroupRef, Store};
+use crate::filter::{Conjunct, count_pruned};
+use crate::plan::{ObjectPlan, ScanPlan, Unit};
+use crate::reuse::{Kept, ResultCache, ResultKey, ResultKind, Reuse};
 
 /// Relative cost of building an index, where one search of an integer column with as many rows costs 1. `TEXT_COST` is the cost
 /// of searching a text column, on the same scale.
@@ -128,14 +129,14 @@ fn lookups(conjuncts: &[Arc<Conjunct>]) -> impl Iterator<Item = (&Conjunct, &Sou
 /// The index lookups that a plan's filter can make in one object. The cache keys of the indexes are hashed once for all row
 /// groups.
 pub(crate) struct ObjectLookups<'a> {
-    scanner: &'a Scanner,
+    indexes: &'a Indexes,
     keys: Vec<(ResultKey, &'a SoughtValues)>,
 }
 
 impl ObjectLookups<'_> {
     fn ruling_out(&self, row_group: u32, request: u64) -> Option<Kept<KeptIndex>> {
         self.keys.iter().find_map(|(key, sought)| {
-            let kept = self.scanner.results.get::<KeptIndex>(&key.in_row_group(row_group)?, request)?;
+            let kept = self.indexes.results.get::<KeptIndex>(&key.in_row_group(row_group)?, request)?;
             kept.index.rules_out(sought).then_some(kept)
         })
     }
@@ -171,7 +172,7 @@ impl UnitReader {
         let mut units = Vec::new();
         let mut ruled_out = Vec::new();
         for of_object in plan.units().collect::<Vec<_>>().chunk_by(|a, b| a.object == b.object) {
-            let lookups = scanner.lookups_in(plan, &plan.objects[of_object[0].object]);
+            let lookups = scanner.indexes.lookups_in(plan, &plan.objects[of_object[0].object]);
             for &unit in of_object {
                 match lookups.ruling_out(unit.row_group, self.request) {
                     Some(kept) => ruled_out.push((unit, kept)),
@@ -180,20 +181,28 @@ impl UnitReader {
             }
         }
         if let count @ 1.. = ruled_out.len() as u64 {
-            scanner.planner.count_pruned(count, meter);
-            scanner.count_indexes(count, ruled_out.iter().map(|(_, kept)| kept.index.weight_bytes()).sum(), meter);
-            scanner.store.count_unopened(meter, ruled_out.iter().map(|(unit, kept)| (self.line(*unit), &kept.demand)));
+            count_pruned(&scanner.metrics, count, meter);
+            scanner.indexes.count_indexes(count, ruled_out.iter().map(|(_, kept)| kept.index.weight_bytes()).sum(), meter);
+            scanner.store.usage.count_unopened(meter, ruled_out.iter().map(|(unit, kept)| (self.line(*unit), &kept.demand)));
         }
         units
     }
 }
 
-impl Scanner {
+/// Builds and searches the indexes of chunks.
+pub(crate) struct Indexes {
+    pub(super) store: Arc<Store>,
+    pub(super) results: Arc<ResultCache>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) index_builds: IndexBuilds,
+}
+
+impl Indexes {
     pub(crate) fn lookups_in<'a>(&'a self, plan: &'a ScanPlan, object: &ObjectPlan) -> ObjectLookups<'a> {
         if self.has_indexes() {
             self.possible_lookups_in(plan, object)
         } else {
-            ObjectLookups { scanner: self, keys: Vec::new() }
+            ObjectLookups { indexes: self, keys: Vec::new() }
         }
     }
 
@@ -202,7 +211,7 @@ impl Scanner {
         let unit = object.row_groups.first().map(|row_group| PlannedUnit { plan, object, row_group });
         let all = plan.predicate.iter().flat_map(|predicate| lookups(predicate.conjuncts()));
         ObjectLookups {
-            scanner: self,
+            indexes: self,
             keys: all.filter_map(|(conjunct, sought)| Some((unit?.index_key(conjunct.columns()[0])?, sought))).collect(),
         }
     }
@@ -258,10 +267,12 @@ impl Scanner {
             // erase has already removed the chunk, and a later erase cancels the pending index. Either way, no index of erased
             // data is cached.
             let Reuse::Compute(publisher) = results.look_up::<KeptIndex>(&key, request).await else { return };
-            let Some(chunk) = store.whole_in_memory(&footer, row_group, column).filter(|_| publisher.is_wanted()) else { return };
+            let Some(chunk) = store.tiers.whole_in_memory(&footer, row_group, column).filter(|_| publisher.is_wanted()) else {
+                return;
+            };
             let _entries = store.memory().charge(8 * chunk.rows() as u64);
             let work = move || build(&chunk, footer.field(column).data_type(), &source);
-            let Ok(Some(index)) = store.compute(Arc::<ScanMeter>::default().payer(), work).await else {
+            let Ok(Some(index)) = store.cores.compute(Arc::<ScanMeter>::default().payer(), work).await else {
                 return publisher.bypass();
             };
             let (kept, weight_bytes) = KeptIndex::new(index, demand, store.metrics());

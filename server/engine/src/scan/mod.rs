@@ -30,6 +30,7 @@ mod reuse_keys;
 mod reused_states;
 mod row_group;
 mod rows;
+mod runs;
 mod selection;
 mod stream;
 mod top;
@@ -45,20 +46,28 @@ use arrow::datatypes::SchemaRef;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::{Recorder, RequestRecord};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, Part, Result, Slot};
+use flightcache_table::Tables;
 use futures::{Stream, StreamExt as _};
 
-pub(crate) use self::families::Family;
+use self::aggregate::CoreShares;
+use self::copies::CopyExchange;
 use self::families::Layouts;
 pub(crate) use self::gate::Gate;
 use self::idle::IdleWork;
-use self::indexes::IndexBuilds;
+use self::indexes::{IndexBuilds, Indexes};
+use self::owners::Owner;
+pub(crate) use self::owners::{Owners, Received, UNREAD_BYTES};
 pub use self::relay::ResponsePart;
 pub(crate) use self::reuse_keys::PlannedUnit;
+use self::reused_states::StateCache;
 pub use self::rows::{PickedRows, RowReader};
-use crate::plan::{ScanPlan, ScanPlanner, Unit};
+use self::selection::RowSelector;
+use crate::chunks::{ChunkSet, Store};
+use crate::describe::Opener;
+use crate::footers::FooterCache;
+use crate::plan::{ObjectPlan, ScanPlan, ScanPlanner, Unit};
 use crate::reuse::ResultCache;
-use crate::store::{ChunkSet, Store};
 
 /// A record batch of a response.
 pub struct Batch {
@@ -112,13 +121,18 @@ pub struct Scanner {
     planner: Arc<ScanPlanner>,
     store: Arc<Store>,
     results: Arc<ResultCache>,
-    layouts: Layouts,
+    tables: Arc<Tables>,
+    footers: Arc<FooterCache>,
+    owners: Arc<dyn Owners>,
+    pub(crate) indexes: Arc<Indexes>,
+    selector: Arc<RowSelector>,
+    pub(crate) states: Arc<StateCache>,
+    copies: CopyExchange,
     idle: Arc<IdleWork>,
-    index_builds: IndexBuilds,
     metrics: Arc<Metrics>,
     /// Bytes of memory currently used by the groups of all running partial aggregations.
     aggregates: Arc<AtomicUsize>,
-    aggregate_cores: aggregate::CoreShares,
+    aggregate_cores: CoreShares,
     read_ahead_bytes: u64,
     recorder: Option<Arc<Recorder>>,
     requests: AtomicU64,
@@ -126,24 +140,45 @@ pub struct Scanner {
 
 impl Scanner {
     /// Creates a scanner that reads up to `read_ahead_bytes` of compressed row groups ahead of each reader.
-    pub fn new(
-        planner: &Arc<ScanPlanner>,
+    pub(crate) fn new(
+        (opener, planner): (&Opener, &Arc<ScanPlanner>),
         store: &Arc<Store>,
         results: &Arc<ResultCache>,
-        metrics: Arc<Metrics>,
+        owners: Arc<dyn Owners>,
         read_ahead_bytes: u64,
         recorder: Option<Arc<Recorder>>,
     ) -> Arc<Self> {
+        let (metrics, footers) = (Arc::clone(store.metrics()), Arc::clone(&opener.footers));
+        let indexes = Arc::new(Indexes {
+            store: store.clone(),
+            results: results.clone(),
+            metrics: metrics.clone(),
+            index_builds: IndexBuilds::new(),
+        });
+        let selector = Arc::new(RowSelector {
+            indexes: indexes.clone(),
+            footers: footers.clone(),
+            store: store.clone(),
+            results: results.clone(),
+            metrics: metrics.clone(),
+        });
+        let states =
+            StateCache { selector: selector.clone(), store: store.clone(), results: results.clone(), layouts: Layouts::new() };
         Arc::new(Self {
+            copies: CopyExchange { indexes: indexes.clone(), owners: owners.clone(), results: results.clone() },
+            tables: Arc::clone(&opener.tables),
+            footers,
+            owners,
+            indexes,
+            selector,
+            states: Arc::new(states),
             planner: Arc::clone(planner),
             store: Arc::clone(store),
             results: Arc::clone(results),
-            layouts: Layouts::new(),
             idle: IdleWork::new(flightcache_base::cores::count()),
-            index_builds: IndexBuilds::new(),
             metrics,
             aggregates: Arc::default(),
-            aggregate_cores: aggregate::CoreShares::default(),
+            aggregate_cores: CoreShares::default(),
             read_ahead_bytes,
             recorder,
             requests: AtomicU64::new(0),
@@ -175,6 +210,34 @@ impl Scanner {
         read_at: ReadAt,
     ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
         self.deliver(plan, meter, Delivery::default(), read_at).map(|event| event?.into_part()?.into_batch())
+    }
+
+    /// Returns the owner at which a row group is read, or `None` if it is read here. An object without a version is always read
+    /// here, because another server could not tell whether it sees the same object.
+    pub(super) fn owner_of(&self, object: &ObjectPlan, row_group: u32, read_at: ReadAt) -> Option<Owner> {
+        object.footer.version().filter(|_| read_at == ReadAt::Owners)?;
+        let cluster = self.owners.cluster();
+        let map = Some(self.owners.serving_map()).filter(|map| map.nodes().len() > 1)?;
+        let slot = Slot::of(object.footer.object.url(), Part::RowGroup(row_group));
+        let is_own = map.owners(slot).any(|owner| owner.id == cluster.node_id());
+        (!is_own).then(|| Owner { node: map.owner(slot).id.clone(), slot })
+    }
+
+    /// Returns whether this node owns a row group that can be cached.
+    pub(crate) fn caches(&self, plan: &ScanPlan, unit: Unit) -> bool {
+        let object = &plan.objects[unit.object];
+        object.footer.id.is_some() && self.owner_of(object, unit.row_group, ReadAt::Owners).is_none()
+    }
+
+    /// Returns whether scan requests to other nodes may include ticket options. Nodes of a different release might ignore or
+    /// misinterpret the options.
+    pub(super) fn may_relay(&self) -> bool {
+        !self.owners.cluster().has_other_versions()
+    }
+
+    /// Notes that a user's statement has run, even if it opened no row group.
+    pub(crate) fn note_activity(&self) {
+        self.idle.note_unit();
     }
 }
 

@@ -8,29 +8,61 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
 use flightcache::peer::OwnerRequest;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_cluster::Cluster;
 use flightcache_proto::relay::{FirstRows, Note, RelayOptions, ShareOptions};
-use flightcache_proto::{Error, ErrorKind, Part, Result, Slot};
+use flightcache_proto::{Error, ErrorKind, Part, Result, Slot, SlotMap};
 use flightcache_tiers::memory::{Charge, Lease};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 
 use super::copies::WantedCopies;
-use super::{Batch, Delivery, ReadAt, ResponsePart, Scanner};
-use crate::plan::{ObjectPlan, ScanPlan, Unit};
-use crate::store::peers::{OwnerAnswer, Received, UNREAD_BYTES};
+use super::relay::ResponsePart;
+use super::{Batch, Delivery, Scanner};
+use crate::plan::{ScanPlan, Unit};
 
 /// The unread bytes of another node's response count against the memory budget, but at most `1 / UNREAD_DIVISOR` of the memory
 /// limit is charged per response.
 const UNREAD_DIVISOR: u64 = 64;
 
+/// Maximum number of bytes of another node's response that are buffered before this server reads them.
+pub(crate) const UNREAD_BYTES: u32 = 2 << 20;
+
+/// The other nodes of the cluster. Their rows, states and top rows all arrive through [`Owners::read`].
+pub(crate) trait Owners: Send + Sync {
+    fn cluster(&self) -> &Arc<Cluster>;
+
+    /// Returns the slot map without its unhealthy nodes.
+    fn serving_map(&self) -> Arc<SlotMap>;
+
+    /// Returns whether cached results for the object at `url` may be copied from other nodes.
+    fn may_copy(&self, url: &str) -> bool;
+
+    /// Returns the response to a request for rows of `schema`. The request is sent when the response is first read, and
+    /// dropping the response stops the work at the owner.
+    fn read(
+        &self,
+        request: OwnerRequest,
+        schema: &SchemaRef,
+        meter: &Arc<ScanMeter>,
+    ) -> Result<BoxStream<'static, Result<Received>>>;
+}
+
+/// One message of an owner's response.
+pub(crate) enum Received {
+    Rows(RecordBatch),
+    Note(Note),
+}
+
 /// Another server that owns some row groups.
 #[derive(Clone)]
-pub(super) struct Owner {
-    node: String,
+pub(crate) struct Owner {
+    pub(super) node: String,
     /// The slot of the first row group.
-    slot: Slot,
+    pub(super) slot: Slot,
 }
 
 /// Reads part of a scan from the node that owns its row groups. Falls back to a local read if no owner is available.
@@ -73,38 +105,13 @@ struct Source {
 }
 
 enum SourceStream {
-    Owner { response: Box<OwnerAnswer>, copies: Option<WantedCopies>, _unread: Charge },
+    Owner { response: BoxStream<'static, Result<Received>>, copies: Option<WantedCopies>, _unread: Charge },
     Here(BoxStream<'static, Result<ResponsePart>>),
 }
 
 enum Message {
     Rows(Batch),
     Note(Note),
-}
-
-impl Scanner {
-    /// Returns the owner at which a row group is read, or `None` if it is read here. An object without a version is always read
-    /// here, because another server could not tell whether it sees the same object.
-    pub(super) fn owner_of(&self, object: &ObjectPlan, row_group: u32, read_at: ReadAt) -> Option<Owner> {
-        object.footer.version().filter(|_| read_at == ReadAt::Owners)?;
-        let cluster = self.store.peers().cluster();
-        let map = Some(self.store.peers().serving_map()).filter(|map| map.nodes().len() > 1)?;
-        let slot = Slot::of(object.footer.object.url(), Part::RowGroup(row_group));
-        let is_own = map.owners(slot).any(|owner| owner.id == cluster.node_id());
-        (!is_own).then(|| Owner { node: map.owner(slot).id.clone(), slot })
-    }
-
-    /// Returns whether this node owns a row group that can be cached.
-    pub(crate) fn caches(&self, plan: &ScanPlan, unit: Unit) -> bool {
-        let object = &plan.objects[unit.object];
-        object.footer.id.is_some() && self.owner_of(object, unit.row_group, ReadAt::Owners).is_none()
-    }
-
-    /// Returns whether scan requests to other nodes may include ticket options. Nodes of a different release might ignore or
-    /// misinterpret the options.
-    pub(super) fn may_relay(&self) -> bool {
-        !self.store.peers().cluster().has_other_versions()
-    }
 }
 
 /// Groups items by the node that reads them, either this node or a remote owner. The order within each group is preserved.
@@ -221,7 +228,7 @@ impl OwnerRead {
                 Some(ResponsePart::Note(note)) => Some(Message::Note(note)),
                 None => None,
             },
-            SourceStream::Owner { response, .. } => match response.next().await? {
+            SourceStream::Owner { response, .. } => match response.next().await.transpose()? {
                 Some(Received::Rows(_)) if !self.is_acknowledged => {
                     return Err(Error::new(ErrorKind::Unavailable, "the owner has ignored the options of its ticket"));
                 }
@@ -291,7 +298,7 @@ impl OwnerRead {
             copies.add_to(options.relay.get_or_insert_default());
         }
         let ticket = part.relayed_ticket();
-        let map = self.scanner.store.peers().serving_map();
+        let map = self.scanner.owners.serving_map();
         let slots =
             part.units().map(|unit| Slot::of(part.objects[unit.object].footer.object.url(), Part::RowGroup(unit.row_group)));
         let mut slots = slots.peekable();
@@ -302,7 +309,7 @@ impl OwnerRead {
             is_of_rows: self.is_resumable(),
             needs_preferred_owner: slots.any(|other| map.owner_indexes(other) != map.owner_indexes(slot)),
         };
-        let response = Box::new(self.scanner.store.peers().ask_owner(request, part.answer_schema(), &self.meter)?);
+        let response = self.scanner.owners.read(request, part.answer_schema(), &self.meter)?;
         let memory = self.scanner.store.memory();
         let unread_bytes = part.estimated_bytes().min(UNREAD_BYTES.into()).min(memory.limit_bytes() / UNREAD_DIVISOR);
         Ok(Source { stream: SourceStream::Owner { response, copies, _unread: memory.charge(unread_bytes) }, prefetched: None })
@@ -314,7 +321,7 @@ impl OwnerRead {
         if !may_resume || !matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Denied) {
             if error.kind == ErrorKind::Changed {
                 let failed = self.units[self.requested.clone()].iter().map(|unit| &self.part.objects[unit.object]);
-                self.scanner.planner.invalidate_objects(failed.map(|object| object.footer.object.url()));
+                self.scanner.footers.invalidate_urls(&failed.map(|object| object.footer.object.url()).collect());
             }
             return Err(error);
         }

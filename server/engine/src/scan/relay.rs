@@ -17,6 +17,8 @@ use flightcache_proto::{Error, Result, Ticket};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
+use super::top::relayed_top_rows;
+use super::unit_reader::UnitReader;
 use super::{AnswerPart, Delivery, ReadAt, ScanEvent, Scanner};
 use crate::plan::{ScanPlan, Unit};
 
@@ -70,10 +72,15 @@ impl Scanner {
         delivery: Delivery,
     ) -> ResponseParts {
         let relay = options.relay.unwrap_or_default();
-        let copies = self.copies(&plan, &relay, &positions, meter.number());
+        let copies = self.copies.copies(&plan, &relay, &positions, meter.number());
         let copies = stream::iter(copies).map(|copy| Ok(ResponsePart::Note(Note::Copy(copy))));
         if let Some(top) = options.top {
-            let rows = self.relayed_top_rows(plan, Top::from_request(top), relay, positions, Arc::clone(&meter));
+            let rows = relayed_top_rows(
+                UnitReader::new(Arc::clone(self), plan, Arc::clone(&meter)),
+                Top::from_request(top),
+                relay,
+                positions,
+            );
             return meter_top_rows(copies.chain(rows), meter, delivery);
         }
         let positions: HashMap<_, u32> = positions.into_iter().map(|(position, unit)| (unit, position)).collect();

@@ -19,7 +19,8 @@ use std::sync::Arc;
 use arrow::buffer::BooleanBuffer;
 use flightcache_table::ColumnSource;
 
-use crate::plan::{Conjunct, ObjectPlan, Predicate, RowGroupPlan, ScanPlan};
+use crate::filter::{Conjunct, Predicate};
+use crate::plan::{ObjectPlan, RowGroupPlan, ScanPlan};
 use crate::reuse::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
 
 /// A row group of a plan. None of its methods needs the footer.

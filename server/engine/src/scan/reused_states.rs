@@ -21,12 +21,13 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::copied_bytes;
 use flightcache_proto::{Populate, Result};
 
+use super::families::Layouts;
+use super::record_batch;
 use super::reuse_keys::PlannedUnit;
-use super::selection::Selected;
-use super::{Scanner, record_batch};
+use super::selection::{RowSelector, Selected};
+use crate::chunks::{Demand, RowGroupRef, Store, Tally};
 use crate::plan::ScanPlan;
 use crate::reuse::{Kept, Publisher, ResultCache, ResultKey, ResultKind, Reuse, compacted};
-use crate::store::{Demand, RowGroupRef, Tally};
 
 /// A row group's partial aggregate is cached only if it has at least this many input rows per group. With more groups, merging
 /// the cached result would take about as long as recomputing it.
@@ -106,13 +107,13 @@ impl StatesPublisher {
         self.max_rows
     }
 
-    /// Returns whether [`Scanner::rows_to_aggregate`] selects rows without the scan's optional dynamic filters.
+    /// Returns whether `rows_to_aggregate` selects rows without the scan's optional dynamic filters.
     pub(super) fn ignores_hints(&self) -> bool {
         matches!(self.step, PublishMode::Publish(_))
     }
 
     /// Caches a row group's partial aggregate, unless it is too large. `states` must cover all rows that
-    /// [`Scanner::rows_to_aggregate`] selected.
+    /// `rows_to_aggregate` selected.
     pub(super) fn publish(self, states: &[RecordBatch]) {
         let rows = count_rows(states);
         match self.step {
@@ -142,7 +143,15 @@ impl StatesPublisher {
     }
 }
 
-impl Scanner {
+/// Reuses the states of partial aggregates.
+pub(crate) struct StateCache {
+    pub(super) selector: Arc<RowSelector>,
+    pub(super) store: Arc<Store>,
+    pub(super) results: Arc<ResultCache>,
+    pub(super) layouts: Layouts,
+}
+
+impl StateCache {
     /// Returns whether the partial aggregates of a row group are cached and a scan would use them. Does not count as a cache
     /// access.
     pub(crate) fn has_states(&self, unit: PlannedUnit<'_>) -> bool {
@@ -199,7 +208,7 @@ impl Scanner {
         match self.results.look_up::<KeptStates>(&key, group.request).await {
             Reuse::Hit(kept) => {
                 let Some(states) = self.reuse(unit, &kept, &group.meter) else { return compute(PublishMode::Unwanted) };
-                self.store.count_reuse(&group.tally, group.record.as_deref(), &kept.demand);
+                self.store.usage.count_reuse(&group.tally, group.record.as_deref(), &kept.demand);
                 Reuse::Hit(states)
             }
             Reuse::Compute(publisher) if publisher.is_wanted() => {
@@ -222,7 +231,7 @@ impl Scanner {
         let unit = PlannedUnit::find(plan, object, group)?;
         let applies_hints = !publisher.ignores_hints();
         let conjuncts = unit.conjuncts().filter(|conjunct| applies_hints || !conjunct.is_hint()).cloned().collect();
-        let selection = self.rows_matching(unit, conjuncts, group).await?;
+        let selection = self.selector.rows_matching(unit, conjuncts, group).await?;
         if let PublishMode::Trial { selected_rows, .. } = &mut publisher.step {
             *selected_rows = selection.rows.len();
         }
@@ -251,7 +260,7 @@ impl Scanner {
         meter.row_groups.fetch_add(1, Ordering::Relaxed);
         self.results.count_reuse(ResultKind::States, meter);
         if kept.mark_reused() {
-            self.settle_inputs(unit, if states.is_empty() { &[] } else { &unit.plan.output });
+            self.selector.settle_inputs(unit, if states.is_empty() { &[] } else { &unit.plan.output });
         }
     }
 }

@@ -23,11 +23,13 @@ use flightcache_tiers::memory::Lease;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::piece_slices::{aligned_batch_rows, piece_slices};
+use super::reuse_keys::PlannedUnit;
 use super::selection::Selected;
 use super::values::Loaded;
-use super::{Batch, Delivery, PlannedUnit, Scanner, record_batch};
-use crate::plan::{ScanPlan, panicked};
-use crate::store::{ChunkSet, PinnedChunk, RowGroupRef, Store};
+use super::{Batch, Delivery, Scanner, record_batch};
+use crate::chunks::{ChunkSet, PinnedChunk, RowGroupRef, Store};
+use crate::footers::panicked;
+use crate::plan::ScanPlan;
 
 /// Target size of a batch, in bytes of Arrow data. This size was measured to be the fastest on the wire.
 const TARGET_BATCH_BYTES: u64 = 1 << 20;
@@ -145,7 +147,7 @@ impl Scanner {
         group: RowGroupRef,
         delivery: Delivery,
     ) -> Result<OpenRowGroup> {
-        let selected = self.selected_rows(&plan, object, &group).await?;
+        let selected = self.selector.selected_rows(&plan, object, &group).await?;
         self.open_selected(plan, object, group, selected, delivery).await
     }
 
@@ -188,15 +190,15 @@ impl Scanner {
         };
         let mut looked_up = None;
         if let Some(files) =
-            files.filter(|files| max_set_bytes > 0 && is_whole && !self.store.needs_windows(&rows.group, files, 0))
+            files.filter(|files| max_set_bytes > 0 && is_whole && !self.store.pages.needs_windows(&rows.group, files, 0))
         {
-            let mut chunks = self.store.chunks(&rows.group, &files).await?;
+            let mut chunks = self.store.loader.chunks(&rows.group, &files).await?;
             rows.group.keep_only(&[]);
             if plain_bytes(&chunks) >= MIN_SET_BYTES {
-                self.store.encode_viewed_fields(&rows.group, &files, &mut chunks).await;
+                self.store.encoder.encode_viewed_fields(&rows.group, &files, &mut chunks).await;
             }
             if chunk_set_benefit(&chunks) == Some(ChunkSetBenefit::ClientDecodes) {
-                self.store.encode_if_shared(&rows.group, &files, &mut chunks).await;
+                self.store.encoder.encode_if_shared(&rows.group, &files, &mut chunks).await;
             }
             let chunks = Arc::new(chunks);
             if chunk_set_benefit(&chunks).is_some()
@@ -234,7 +236,7 @@ impl RowGroupRows {
             self.sources().for_each(|source| loaded.add(source, &files));
             loaded
         } else {
-            self.scanner.load(unit, &self.group, &self.plan.output, &[], &self.rest.rows).await?
+            self.scanner.selector.load(unit, &self.group, &self.plan.output, &[], &self.rest.rows).await?
         };
         self.group.keep_only(&[]);
         self.window_rows = window_rows;
@@ -282,7 +284,7 @@ impl RowGroupRows {
     pub(super) async fn next_batch(&mut self) -> Result<Option<Batch>> {
         if self.rest.rows.is_empty() && !self.rest.is_finished() {
             let unit = PlannedUnit::find(&self.plan, self.object, &self.group)?;
-            self.scanner.select_more(&mut self.rest, unit, &self.group).await?;
+            self.scanner.selector.select_more(&mut self.rest, unit, &self.group).await?;
         }
         if self.rest.rows.is_empty() {
             return Ok(None);
@@ -416,13 +418,13 @@ impl ColumnReaders {
     /// becomes an error that names the object.
     async fn decode(self, store: Arc<Store>, group: RowGroupRef, next: Selection) -> Result<(Vec<ArrayRef>, Self)> {
         let Self { mut readers, sources, held, is_slow } = self;
-        let tasks = store.idle_cores().clamp(1, readers.len().max(1));
+        let tasks = store.cores.idle_cores().clamp(1, readers.len().max(1));
         let a_task = readers.len().div_ceil(tasks).max(1);
         let mut decoding = Vec::with_capacity(tasks);
         while !readers.is_empty() {
             let mut some: Vec<_> = readers.drain(..a_task.min(readers.len())).collect();
             let (group, next, metrics) = (group.clone(), next.clone(), Arc::clone(store.metrics()));
-            decoding.push(store.compute(group.meter.payer(), move || {
+            decoding.push(store.cores.compute(group.meter.payer(), move || {
                 let started = Instant::now();
                 let arrays = read_all(&mut some, &next, &group)?;
                 add_time(&group.meter.decode_us, started.elapsed());

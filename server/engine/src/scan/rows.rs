@@ -23,6 +23,7 @@ use arrow::error::ArrowError;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::record::RequestRecord;
+use flightcache_datafusion::schema::fixed_bytes;
 use flightcache_object::UrlTarget;
 use flightcache_piece::{Selection, compact, copied_bytes, held_bytes};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Ticket};
@@ -32,8 +33,9 @@ use futures::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 
 use super::owners::{OwnerRead, by_owner};
 use super::{Batch, ReadAt, Scanner, record_batch as batch};
-use crate::plan::{Footer, ScanPlan, fixed_bytes, panicked};
-use crate::store::{PinnedChunk, RowGroupRef, WantedRows};
+use crate::chunks::{PinnedChunk, RowGroupRef, WantedRows};
+use crate::footers::{Footer, panicked};
+use crate::plan::{Purpose, ScanPlan};
 
 /// Maximum number of row groups from which rows are picked concurrently.
 const ROW_GROUPS_AT_A_TIME: usize = 4;
@@ -300,16 +302,16 @@ impl Scanner {
         if let Some(planned) = reads.planned().filter(|planned| planned.footer.object.url() == reads.request.url) {
             // Check the caller's permission again, because it may have changed since the plan was made.
             caller.check_read(&reads.request.url)?;
-            let footer = self.planner.footer(&planned.footer.object, meter).await?;
+            let footer = self.footers.current(&planned.footer.object, meter).await?;
             if Arc::ptr_eq(&footer, &planned.footer) {
                 return Ok(Some(planned));
             }
-        } else if !matches!(self.planner.tables().locate(&reads.request.url, caller).await?.1, UrlTarget::Object(_)) {
+        } else if !matches!(self.tables.locate(&reads.request.url, caller).await?.1, UrlTarget::Object(_)) {
             return Ok(None);
         }
-        let plan = self.planner.plan(&Ticket::Scan(reads.request.clone()), caller, meter).await?;
+        let plan = self.planner.plan(Purpose::Read, &Ticket::Scan(reads.request.clone()), caller, meter).await?;
         let Some(object) = plan.objects.first().filter(|_| plan.snapshot.is_one_object) else { return Ok(None) };
-        let footer = self.planner.open(&object.footer, meter).await?;
+        let footer = self.footers.open(&object.footer, meter).await?;
         let planned = RowReadPlan { footer, plan };
         *reads.last() = Some(LastPlan::new(&planned));
         Ok(Some(planned))
@@ -394,7 +396,7 @@ impl Scanner {
             let populate = plan.request.populate;
             let group = RowGroupRef { populate, record, ..RowGroupRef::new(footer, row_group, request, Arc::clone(meter)) };
             let pick = self.pick(&object.columns, &read, &schema, group, offsets, &answer_bytes);
-            picks.push(pick.map_err(move |error| self.planner.invalidate_after(error, &object.footer)));
+            picks.push(pick.map_err(move |error| self.footers.invalidate_after(error, &object.footer)));
         }
         let picks = futures::stream::iter(picks).buffered(ROW_GROUPS_AT_A_TIME);
         let others = futures::stream::iter(others).buffered(OWNER_READS_AT_A_TIME);
@@ -428,8 +430,8 @@ impl Scanner {
             if own.is_empty() {
                 continue;
             }
-            let footer = self.planner.open(&object.footer, meter).await;
-            let footer = footer.map_err(|error| self.planner.invalidate_after(error, &object.footer))?;
+            let footer = self.footers.open(&object.footer, meter).await;
+            let footer = footer.map_err(|error| self.footers.invalidate_after(error, &object.footer))?;
             let live: Vec<u64> = own.iter().map(|row| row - first_row).collect();
             let positions = object.deleted.as_ref().map(|deleted| deleted.positions(&live));
             for (row_group, offsets) in footer.locate(positions.as_ref().unwrap_or(&live)) {
@@ -466,9 +468,9 @@ impl Scanner {
         group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
         let group = group.keeping(self.store.memory());
         let files: Vec<usize> = read.iter().filter_map(|&column| sources[column].file_column()).collect();
-        let is_whole = self.store.pageable(&group, &files).is_empty()
-            && files.iter().all(|&column| self.store.parted_holder(&group, column).is_none())
-            && !self.store.needs_windows(&group, &files, 0);
+        let is_whole = self.store.pages.pageable(&group, &files).is_empty()
+            && files.iter().all(|&column| self.store.pages.parted_holder(&group, column).is_none())
+            && !self.store.pages.needs_windows(&group, &files, 0);
         let mut picked = Vec::new();
         while !offsets.is_empty() {
             let (chunks, rows) = if is_whole {
@@ -477,10 +479,10 @@ impl Scanner {
                     offsets.get(first).is_some_and(|&row| (row as usize) < rows.end)
                 };
                 let wanted = WantedRows { count: offsets.len(), end: offsets.last().map_or(0, |&row| row as usize + 1), has_any };
-                (self.store.chunks_for(&group, &files, &wanted).await?, offsets.len())
+                (self.store.loader.chunks_for(&group, &files, &wanted).await?, offsets.len())
             } else {
                 let rows = Selection::of_rows(offsets.iter().map(|&row| row as usize), group.rows());
-                self.store.chunks_of_rows(&group, &files, &[], &rows).await?
+                self.store.pages.chunks_of_rows(&group, &files, &[], &rows).await?
             };
             let window = offsets.drain(..rows).collect();
             let rows =
@@ -519,7 +521,7 @@ impl Scanner {
             pick()
         } else {
             let what = format!("row group {}", of_group.row_group);
-            let task = self.store.compute(of_group.meter.payer(), pick);
+            let task = self.store.cores.compute(of_group.meter.payer(), pick);
             task.await.unwrap_or_else(|panic| Err(panicked(of_group.footer.object.url(), &what, panic)))
         }
     }

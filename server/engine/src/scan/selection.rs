@@ -16,15 +16,18 @@ use std::sync::atomic::Ordering;
 
 use arrow::buffer::BooleanBuffer;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_piece::Selection;
 use flightcache_proto::{Error, ErrorKind, Populate, Result};
 
-use super::Scanner;
 use super::filter::Unfiltered;
+use super::indexes::Indexes;
 use super::reuse_keys::PlannedUnit;
-use crate::plan::{Conjunct, ScanPlan};
-use crate::reuse::{Kept, Mask, Publisher, ResultKind, Reuse};
-use crate::store::{Demand, RowGroupRef};
+use crate::chunks::{Demand, RowGroupRef, Store};
+use crate::filter::{Conjunct, count_pruned};
+use crate::footers::FooterCache;
+use crate::plan::ScanPlan;
+use crate::reuse::{Kept, Mask, Publisher, ResultCache, ResultKind, Reuse};
 
 /// A cached filter mask, with the object store reads that computing it would need without a cache.
 type KeptMask = (Mask, Demand);
@@ -59,7 +62,16 @@ impl<'a> PlannedUnit<'a> {
     }
 }
 
-impl Scanner {
+/// Finds the rows of a row group that match a filter.
+pub(super) struct RowSelector {
+    pub(super) indexes: Arc<Indexes>,
+    pub(super) footers: Arc<FooterCache>,
+    pub(super) store: Arc<Store>,
+    pub(super) results: Arc<ResultCache>,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+impl RowSelector {
     /// Returns the rows of a row group that are not deleted and match the plan's filter. Counts the row group as read.
     pub(super) async fn selected_rows(&self, plan: &ScanPlan, object: usize, group: &RowGroupRef) -> Result<Selected> {
         let unit = PlannedUnit::find(plan, object, group)?;
@@ -77,7 +89,7 @@ impl Scanner {
         group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
         let columns: Vec<usize> = conjuncts.iter().flat_map(|conjunct| conjunct.columns()).copied().collect();
         let mut selected = Selected::only(Selection::all(0));
-        if self.store.needs_windows(group, &unit.object.file_columns(&columns), 0) {
+        if self.store.pages.needs_windows(group, &unit.object.file_columns(&columns), 0) {
             selected.unfiltered = Some(self.unfiltered(&conjuncts, unit, unit.live(), group).await?);
             self.select_more(&mut selected, unit, group).await?;
         } else {
@@ -85,7 +97,7 @@ impl Scanner {
             selected.rows = mask.map_or_else(|| Selection::all(group.rows()), Selection::matching);
         }
         if selected.rows.is_empty() {
-            self.planner.count_pruned(1, &group.meter);
+            count_pruned(&self.metrics, 1, &group.meter);
         }
         group.keep_only(&unit.object.file_columns(&unit.plan.output));
         Ok(selected)
@@ -108,7 +120,7 @@ impl Scanner {
         let mask = self.results.get::<KeptMask>(&key, request).filter(|mask| mask.0.is_empty())?;
         self.count_mask(unit, &mask, meter);
         meter.row_groups.fetch_add(1, Ordering::Relaxed);
-        self.planner.count_pruned(1, meter);
+        count_pruned(&self.metrics, 1, meter);
         Some(mask)
     }
 
@@ -126,7 +138,7 @@ impl Scanner {
         let publisher = match found {
             Reuse::Hit(mask) => {
                 self.count_mask(unit, &mask, &group.meter);
-                self.store.count_reuse(&group.tally, group.record.as_deref(), &mask.1);
+                self.store.usage.count_reuse(&group.tally, group.record.as_deref(), &mask.1);
                 let bits = mask.0.bits(group.rows());
                 // Release the cached mask, so that its memory can be reclaimed. The next step loads more columns, and may have
                 // to wait for memory.
@@ -183,6 +195,6 @@ impl Scanner {
     pub(super) fn settle_inputs(&self, unit: PlannedUnit<'_>, columns: &[usize]) {
         let keyed = unit.conjuncts().filter(|conjunct| conjunct.canonical().is_some());
         let columns: Vec<usize> = keyed.flat_map(|conjunct| conjunct.columns()).chain(columns).copied().collect();
-        self.store.settle_resident(&unit.object.footer, unit.row_group.number, &unit.object.file_columns(&columns));
+        self.store.encoder.settle_resident(&unit.object.footer, unit.row_group.number, &unit.object.file_columns(&columns));
     }
 }

@@ -22,7 +22,8 @@ use super::owners::{Owner, OwnerRead, by_owner};
 use super::row_group::OpenRowGroup;
 use super::unit_reader::{CurrentRun, UnitReader};
 use super::{AnswerPart, Batch, Delivery, ReadAt, ScanEvent, Scanner};
-use crate::plan::{MAX_SHARE_OBJECTS, ScanPlan, Unit, task_panicked};
+use crate::footers::task_panicked;
+use crate::plan::{MAX_SHARE_OBJECTS, ScanPlan, Unit};
 
 /// Maximum number of row groups that a scan with a limit requests from another node at once. That node plans all of them before
 /// it sends the first row.
@@ -162,76 +163,74 @@ impl OpenUnit {
     }
 }
 
-impl Scanner {
-    /// Returns the rows of a plan's row groups, each part with the index of its object. The stream ends with its first error.
-    pub(super) fn units(
-        self: &Arc<Self>,
-        plan: Arc<ScanPlan>,
-        meter: Arc<ScanMeter>,
-        delivery: Delivery,
-        read_at: ReadAt,
-    ) -> impl Stream<Item = (usize, Result<ScanEvent>)> + Send + use<> {
-        let scanner = Arc::clone(self);
-        async_stream::stream! {
-            let mut left = plan.request.limit.unwrap_or(u64::MAX);
-            let mut driver = Driver::new(UnitReader::new(Arc::clone(&scanner), Arc::clone(&plan), meter), delivery, read_at);
+/// Returns the rows of a plan's row groups, each part with the index of its object. The stream ends with its first error.
+pub(super) fn rows_in_order(
+    scanner: &Arc<Scanner>,
+    plan: Arc<ScanPlan>,
+    meter: Arc<ScanMeter>,
+    delivery: Delivery,
+    read_at: ReadAt,
+) -> impl Stream<Item = (usize, Result<ScanEvent>)> + Send + use<> {
+    let scanner = Arc::clone(scanner);
+    async_stream::stream! {
+        let mut left = plan.request.limit.unwrap_or(u64::MAX);
+        let mut driver = Driver::new(UnitReader::new(Arc::clone(&scanner), Arc::clone(&plan), meter), delivery, read_at);
+        while left > 0 {
+            driver.fill();
+            let Some((unit, opening)) = driver.running.pop_front() else { break };
+            if delivery.reports_units {
+                yield (unit.object, Ok(ScanEvent::Unit(unit)));
+            }
+            let (is_here, record) = match &opening {
+                Opening::Here(_, record) => (true, record.clone()),
+                Opening::Elsewhere(_) => (false, None),
+            };
+            let mut opened = driver.opened(opening).await;
+            driver.ahead = (driver.ahead * 2).min(driver.max_ahead);
+            let count = |rows: usize| record.iter().for_each(|record| record.rows(rows as u64));
             while left > 0 {
-                driver.fill();
-                let Some((unit, opening)) = driver.running.pop_front() else { break };
-                if delivery.reports_units {
-                    yield (unit.object, Ok(ScanEvent::Unit(unit)));
+                if let Ok(OpenUnit::Here(OpenRowGroup::Chunks(sets))) = &mut opened && let Some(set) = sets.next() {
+                    let rows = set.rows;
+                    let is_abandoned = Arc::clone(&set.is_abandoned);
+                    driver.fill();
+                    yield (unit.object, Ok(ScanEvent::Part(AnswerPart::Chunks(set))));
+                    if is_abandoned.load(Ordering::Relaxed) {
+                        sets.abandon();
+                    } else {
+                        sets.sent(rows);
+                        count(rows);
+                    }
+                    continue;
                 }
-                let (is_here, record) = match &opening {
-                    Opening::Here(_, record) => (true, record.clone()),
-                    Opening::Elsewhere(_) => (false, None),
+                let batch = match &mut opened {
+                    Ok(opened) => opened.next_batch().await,
+                    Err(error) => Err(error.clone()),
                 };
-                let mut opened = driver.opened(opening).await;
-                driver.ahead = (driver.ahead * 2).min(driver.max_ahead);
-                let count = |rows: usize| record.iter().for_each(|record| record.rows(rows as u64));
-                while left > 0 {
-                    if let Ok(OpenUnit::Here(OpenRowGroup::Chunks(sets))) = &mut opened && let Some(set) = sets.next() {
-                        let rows = set.rows;
-                        let is_abandoned = Arc::clone(&set.is_abandoned);
-                        driver.fill();
-                        yield (unit.object, Ok(ScanEvent::Part(AnswerPart::Chunks(set))));
-                        if is_abandoned.load(Ordering::Relaxed) {
-                            sets.abandon();
-                        } else {
-                            sets.sent(rows);
-                            count(rows);
-                        }
-                        continue;
+                let mut batch = match batch {
+                    Ok(Some(batch)) => batch,
+                    Ok(None) => break,
+                    Err(error) => {
+                        drop((driver, opened));
+                        // Invalidate cached metadata only after a local failure. A remote node has already invalidated
+                        // whatever it found to be outdated.
+                        let footer = &plan.objects[unit.object].footer;
+                        yield (unit.object, Err(if is_here { scanner.footers.invalidate_after(error, footer) } else { error }));
+                        return;
                     }
-                    let batch = match &mut opened {
-                        Ok(opened) => opened.next_batch().await,
-                        Err(error) => Err(error.clone()),
-                    };
-                    let mut batch = match batch {
-                        Ok(Some(batch)) => batch,
-                        Ok(None) => break,
-                        Err(error) => {
-                            drop((driver, opened));
-                            // Invalidate cached metadata only after a local failure. A remote node has already invalidated
-                            // whatever it found to be outdated.
-                            let footer = &plan.objects[unit.object].footer;
-                            yield (unit.object, Err(if is_here { scanner.planner.invalidate_after(error, footer) } else { error }));
-                            return;
-                        }
-                    };
-                    if batch.rows.num_rows() as u64 > left {
-                        batch.rows = batch.rows.slice(0, left as usize);
-                    }
-                    left -= batch.rows.num_rows() as u64;
-                    count(batch.rows.num_rows());
-                    // Start opening the next row groups now, so that they load while this batch is encoded and sent.
-                    if left > 0 {
-                        driver.fill();
-                    }
-                    yield (unit.object, Ok(ScanEvent::Part(AnswerPart::Batch(batch))));
+                };
+                if batch.rows.num_rows() as u64 > left {
+                    batch.rows = batch.rows.slice(0, left as usize);
                 }
-                if let Ok(OpenUnit::Elsewhere(read, remote)) = opened && left > 0 {
-                    driver.prefetch(read, Remote { position: remote.position + 1, ..remote });
+                left -= batch.rows.num_rows() as u64;
+                count(batch.rows.num_rows());
+                // Start opening the next row groups now, so that they load while this batch is encoded and sent.
+                if left > 0 {
+                    driver.fill();
                 }
+                yield (unit.object, Ok(ScanEvent::Part(AnswerPart::Batch(batch))));
+            }
+            if let Ok(OpenUnit::Elsewhere(read, remote)) = opened && left > 0 {
+                driver.prefetch(read, Remote { position: remote.position + 1, ..remote });
             }
         }
     }

@@ -15,8 +15,9 @@ use super::Scanner;
 use super::families::{Published, Rollup};
 use super::gate::{self, Gate};
 use super::reuse_keys::PlannedUnit;
+use super::runs::run_from;
+use crate::chunks::{Demand, RowGroupRef, Run};
 use crate::plan::{ScanPlan, Unit};
-use crate::store::{Demand, RowGroupRef, Run};
 
 /// Maximum number of row groups that one scan opens ahead of its reader.
 pub(super) const MAX_AHEAD: usize = 8;
@@ -96,7 +97,7 @@ impl UnitReader {
             object
                 .file_columns(&columns)
                 .into_iter()
-                .all(|column| scanner.store.has_any_of(&object.footer, unit.row_group, column))
+                .all(|column| scanner.store.tiers.has_any_of(&object.footer, unit.row_group, column))
         };
         let (mut cached, others): (VecDeque<Unit>, VecDeque<Unit>) = units.into_iter().partition(is_cached);
         cached.extend(others);
@@ -111,7 +112,7 @@ impl UnitReader {
         }
         let left = self.plan.row_groups_from(unit);
         if !current.as_ref().is_some_and(|(object, places, _)| *object == unit.object && places.contains(&left.len())) {
-            let run = Run::starting(&self.plan, unit, self.scanner.store.peers().cluster().slot_map().nodes().len() > 1);
+            let run = run_from(&self.plan, unit, self.scanner.owners.cluster().slot_map().nodes().len() > 1);
             *current = run.map(|run| (unit.object, left.len() + 1 - run.count()..left.len() + 1, Arc::new(run)));
         }
         BegunUnit { record: self.line(unit), run: current.as_ref().map(|(.., run)| Arc::clone(run)) }
@@ -128,7 +129,7 @@ impl UnitReader {
 
     /// Opens the footer of a row group. Loads no chunk.
     pub(super) async fn open(&self, unit: Unit, BegunUnit { record, run }: BegunUnit) -> Result<RowGroupRef> {
-        let footer = self.scanner.planner.open(&self.plan.objects[unit.object].footer, &self.meter).await?;
+        let footer = self.scanner.footers.open(&self.plan.objects[unit.object].footer, &self.meter).await?;
         let group = RowGroupRef::new(footer, unit.row_group, self.request, Arc::clone(&self.meter));
         if let Some(gate) = self.meter.gate::<Gate>() {
             Box::pin(gate.pass(&self.scanner, self.planned(unit), &group)).await?;
@@ -139,7 +140,7 @@ impl UnitReader {
     /// Handles a failure to read a row group: invalidates any cached metadata that the error shows to be outdated, and returns
     /// the error.
     pub(super) fn failed(&self, unit: Unit, error: Error) -> Error {
-        self.scanner.planner.invalidate_after(error, &self.plan.objects[unit.object].footer)
+        self.scanner.footers.invalidate_after(error, &self.plan.objects[unit.object].footer)
     }
 
     /// Returns whether the plan's partial aggregates are eligible for caching.
@@ -149,16 +150,17 @@ impl UnitReader {
 
     /// Returns the partial aggregates of a row group if they are cached. This neither parses the footer nor spawns a task.
     pub(super) fn cached_states(&self, unit: Unit) -> Option<Vec<RecordBatch>> {
-        let (states, kept) = self.scanner.cached_states(self.planned(unit), self.request, &self.meter)?;
+        let (states, kept) = self.scanner.states.cached_states(self.planned(unit), self.request, &self.meter)?;
         self.count_unopened(unit, &kept.demand);
         Some(states)
     }
 
     /// Returns the partial aggregates of a row group if they can be derived from the cached states of a similar statement.
     pub(super) fn derived_states(&self, unit: Unit, finer: &mut FinerStates) -> Option<Vec<RecordBatch>> {
-        let finer = finer
-            .get_or_insert_with(|| if self.reuses_states() { self.scanner.layouts.usable_for(&self.plan) } else { Vec::new() });
-        let derived = self.scanner.derived_states(self.planned(unit), finer, self.request, &self.meter)?;
+        let finer = finer.get_or_insert_with(|| {
+            if self.reuses_states() { self.scanner.states.layouts.usable_for(&self.plan) } else { Vec::new() }
+        });
+        let derived = self.scanner.states.derived_states(self.planned(unit), finer, self.request, &self.meter)?;
         self.count_unopened(unit, &derived.demand);
         Some(derived.states)
     }
@@ -166,13 +168,13 @@ impl UnitReader {
     /// Returns whether a cached filter mask shows that a row group has no matching row. This neither parses the footer nor
     /// spawns a task.
     pub(super) fn skips(&self, unit: Unit) -> bool {
-        let mask = self.scanner.empty_mask(self.planned(unit), self.request, &self.meter);
+        let mask = self.scanner.selector.empty_mask(self.planned(unit), self.request, &self.meter);
         mask.inspect(|mask| self.count_unopened(unit, &mask.1)).is_some()
     }
 
     /// Counts the store reads that were saved because a row group's result was reused.
     pub(super) fn count_unopened(&self, unit: Unit, demand: &Demand) {
-        self.scanner.store.count_unopened(&self.meter, std::iter::once((self.line(unit), demand)));
+        self.scanner.store.usage.count_unopened(&self.meter, std::iter::once((self.line(unit), demand)));
     }
 
     pub(super) fn planned(&self, unit: Unit) -> PlannedUnit<'_> {

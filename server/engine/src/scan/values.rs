@@ -27,10 +27,11 @@ use flightcache_proto::{Error, Populate, Result};
 use flightcache_table::ColumnSource;
 
 use super::list_values::of_encoded_lists;
-use super::{PlannedUnit, Scanner};
+use super::reuse_keys::PlannedUnit;
+use super::selection::RowSelector;
+use crate::chunks::{PinnedChunk, RowGroupRef};
 use crate::guard;
 use crate::reuse::{Publisher, ResultKind, Reuse};
-use crate::store::{PinnedChunk, RowGroupRef};
 
 const AT_ONCE_SHARE: usize = 2;
 const REPEATED_SHARE: usize = 128;
@@ -66,8 +67,8 @@ impl Loaded {
     }
 }
 
-impl Scanner {
-    /// Loads the chunks of table columns, as [`Store::chunks_of_rows`](crate::store::Store::chunks_of_rows) does for file
+impl RowSelector {
+    /// Loads the chunks of table columns, as `ChunkLoader::chunks_of_rows` does for file
     /// columns.
     pub(super) async fn load(
         &self,
@@ -90,7 +91,7 @@ impl Scanner {
         }
         let read: Vec<usize> = columns.iter().copied().filter(|column| !values.contains_key(column)).collect();
         let files = unit.object.file_columns(&read);
-        let (chunks, window_rows) = self.store.chunks_of_rows(group, &files, later, rows).await?;
+        let (chunks, window_rows) = self.store.pages.chunks_of_rows(group, &files, later, rows).await?;
         let mut loaded = Loaded::of_files(group, &files, chunks, window_rows);
         if !missing.is_empty() {
             let calls = missing.iter().map(|&column| (sources[column].clone(), type_of(column))).collect();
@@ -107,7 +108,7 @@ impl Scanner {
                 continue;
             };
             loaded.columns.push((ColumnSource::File(file), Some(loaded.chunks.len())));
-            loaded.chunks.push(self.store.computed_chunk(pieces.clone(), *bytes as u64));
+            loaded.chunks.push(self.store.tiers.computed_chunk(pieces.clone(), *bytes as u64));
             loaded.stored_as.push((file, type_of(column)));
         }
         Ok(loaded)
@@ -127,7 +128,7 @@ impl Scanner {
             && !group.meter.is_concealed()
             && rows * REPEATED_SHARE >= group.rows()
             && (rows * AT_ONCE_SHARE >= group.rows() || is_first_use && sightings.note(&key))
-            && !self.store.needs_windows(group, &[file], 0);
+            && !self.store.pages.needs_windows(group, &[file], 0);
         let found = if is_worth_it {
             self.results.look_up::<PieceList>(&key, group.request).await
         } else {
@@ -137,7 +138,7 @@ impl Scanner {
             Reuse::Hit(values) => {
                 if is_first_use {
                     self.results.count_reuse(ResultKind::Values, &group.meter);
-                    self.store.count_demand(group, &[file], group.ranges(&[file]));
+                    self.store.usage.count_demand(group, &[file], group.ranges(&[file]));
                 }
                 if is_first_use && values.mark_reused() {
                     self.settle_inputs(unit, &[column]);
@@ -150,7 +151,7 @@ impl Scanner {
                 // Compute in a separate task. Other requests may wait for this result, so it must make progress even if this
                 // request's client stops reading.
                 let publish = eager_task::spawn(async move {
-                    let texts = [file].into_iter().zip(store.chunks(&group, &[file]).await.ok()?).collect();
+                    let texts = [file].into_iter().zip(store.loader.chunks(&group, &[file]).await.ok()?).collect();
                     Computation { rows: Selection::all(group.rows()), group, texts, calls }.publish(publisher, max_bytes).await
                 });
                 publish.await.ok()?

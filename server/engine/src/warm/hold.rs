@@ -24,7 +24,7 @@ use super::listing::Turn;
 use super::load::Loader;
 use super::placement::{self, Item, total_bytes};
 use super::{Throttle, Warmer, caller};
-use crate::store::{Pin, Store, Tier};
+use crate::chunks::{Pin, Store, Tier};
 
 /// Maximum number of footers and row groups that one warm rule loads concurrently.
 const LOADS_OF_A_RULE: usize = 4;
@@ -174,7 +174,7 @@ impl Holder {
         if self.placed != id && turn.leader != self.warmer.cluster().node_id() {
             // Expire this node's cached listing of the table. Otherwise queries would keep reading old files that are no longer
             // kept warm. Errors are ignored, because the rule's leader already reports a missing table.
-            let _unknown = self.warmer.planner.tables().expire(&turn.rule.table, &caller()).await;
+            let _unknown = self.warmer.parts.tables.expire(&turn.rule.table, &caller()).await;
         }
         let (items, quota_bytes) = self.place(turn).await;
         let Some(listing) = &turn.listing else { return Ok(Some(())) };
@@ -223,8 +223,8 @@ impl Holder {
             if used_bytes >= quota_bytes || !is_current() {
                 break;
             }
-            self.warmer.store.encode_resident(item.keys().collect()).await;
-            used_bytes = used_bytes.saturating_sub(item.bytes).saturating_add(item.measure(&self.warmer.store));
+            self.warmer.parts.store.encoder.encode_resident(item.keys().collect()).await;
+            used_bytes = used_bytes.saturating_sub(item.bytes).saturating_add(item.measure(&self.warmer.parts.store));
         }
         drop(loads);
         failure.map_or(Ok(()), Err)?;
@@ -235,12 +235,11 @@ impl Holder {
     /// Assigns a warm rule's footers and row groups to memory or disk, and updates the pins. Returns the items, and the rule's
     /// quota of memory in bytes.
     async fn place(&mut self, turn: &Turn) -> (Arc<Vec<Item>>, u64) {
-        let store = Arc::clone(&self.warmer.store);
+        let store = Arc::clone(&self.warmer.parts.store);
         let cluster = self.warmer.cluster();
         let mut items = Vec::new();
         if let Some(listing) = &turn.listing {
-            items =
-                placement::items(listing, &cluster.slot_map(), cluster.node_id(), &store, self.warmer.planner.footers()).await;
+            items = placement::items(listing, &cluster.slot_map(), cluster.node_id(), &store, &self.warmer.parts.footers).await;
         }
         let need_bytes = total_bytes(&items);
         let has_other_need = std::mem::replace(&mut self.holding.state().need_bytes, need_bytes) != need_bytes;
@@ -256,7 +255,7 @@ impl Holder {
         for item in items.iter().filter(|_| turn.rule.pin) {
             tokio::task::consume_budget().await;
             for place in item.keys().flat_map(|key| item.tiers.iter().map(move |&tier| (key.clone(), tier))) {
-                let pin = self.pins.remove(&place).unwrap_or_else(|| store.pin(place.0.clone(), place.1));
+                let pin = self.pins.remove(&place).unwrap_or_else(|| store.pins.pin(place.0.clone(), place.1));
                 pins.insert(place, pin);
             }
         }
@@ -267,7 +266,7 @@ impl Holder {
         let before = std::mem::replace(&mut self.holding.state().items, Arc::clone(&items));
         if let Some(listing) = turn.listing.as_ref().filter(|listing| self.placed != Some(listing.id)) {
             for key in placement::dropped_keys(&before, listing) {
-                store.evict_unpinned(&key);
+                store.tiers.evict_unpinned(&key);
             }
         }
         self.placed = turn.listing.as_ref().map(|listing| listing.id);
@@ -287,8 +286,8 @@ impl Holder {
     ///
     /// Unpinned rules leave room for other work, which would otherwise evict their data.
     fn room_bytes(&self, tier: Tier, is_pinned: bool) -> u64 {
-        let memory = self.warmer.store.memory();
-        let disk_bytes = self.warmer.store.disk().capacity_bytes();
+        let memory = self.warmer.parts.store.memory();
+        let disk_bytes = self.warmer.parts.store.disk().capacity_bytes();
         let disk_pin_bytes = (disk_bytes as f64 * self.throttle.disk_pin_share) as u64;
         match (tier, is_pinned) {
             (Tier::Memory, true) => memory.pin_capacity_bytes(),

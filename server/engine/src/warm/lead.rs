@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::listing::Turn;
 use super::{PeerMessage, Warmer};
-use crate::store::peers::STALL;
+use crate::peers::STALL;
 
 /// Time after which the listing of a warm rule's table is sent again if a node did not receive it.
 const RESEND: Duration = Duration::from_secs(2);
@@ -66,7 +66,7 @@ impl Warmer {
         if due.is_some() {
             self.release(&name);
             // A node that misses this message releases the rule after its grace period.
-            self.store.peers().act_on_all(action::WARMING, &PeerMessage::Release(name).body(), STALL).await;
+            self.parts.peers.act_on_all(action::WARMING, &PeerMessage::Release(name).body(), STALL).await;
         }
     }
 
@@ -78,7 +78,7 @@ impl Warmer {
         let better: Vec<_> = map.ranked(Slot::of(name, Part::Footer)).take_while(|node| node.id != me).collect();
         for node in better {
             let body = PeerMessage::Knows(name.to_owned()).body();
-            let knows = match self.store.peers().act_on(node, map, action::WARMING, body, STALL).await {
+            let knows = match self.parts.peers.act_on(node, map, action::WARMING, body, STALL).await {
                 Ok(results) => results.first().is_some_and(|result| **result == *b"true"),
                 Err(_) => true,
             };
@@ -92,7 +92,7 @@ impl Warmer {
     /// Returns the newest listing of a warm rule's table that any other node has.
     async fn last_turn_elsewhere(&self, rule: &WarmRule) -> Option<Turn> {
         let body = PeerMessage::LastTurn(rule.name.clone()).body();
-        let responses = self.store.peers().act_on_all(action::WARMING, &body, STALL).await;
+        let responses = self.parts.peers.act_on_all(action::WARMING, &body, STALL).await;
         let turns =
             responses.into_iter().filter_map(|(_, response)| serde_json::from_slice::<Turn>(response.ok()?.first()?).ok());
         turns.filter(|turn| turn.listing.is_some() && turn.rule.table == rule.table).min_by_key(|turn| turn.age_ms)
@@ -138,7 +138,7 @@ impl Warmer {
         if self.cluster().all_zones_map().nodes().len() < 2 {
             return is_held;
         }
-        let responses = self.store.peers().act_on_all(action::WARMING, &PeerMessage::Hold(Box::new(turn)).body(), STALL).await;
+        let responses = self.parts.peers.act_on_all(action::WARMING, &PeerMessage::Hold(Box::new(turn)).body(), STALL).await;
         is_held && responses.iter().all(|(_, response)| response.is_ok())
     }
 }

@@ -14,9 +14,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
+use super::recency::newest_first;
 use super::{Warmer, caller};
-use crate::plan::{ObjectPlan, OpenTable, Purpose, ScanPlan, restart_on_change};
-use crate::store::ChunkKey;
+use crate::chunks::ChunkKey;
+use crate::describe::OpenTable;
+use crate::plan::{ObjectPlan, Purpose, ScanPlan};
+use crate::read_path::ReadPath;
+use crate::restart::restart_on_change;
 
 /// Maximum size of a listing, beyond which older files are left out. A listing is sent in one request, and servers accept at most
 /// 16 MiB.
@@ -93,12 +97,12 @@ impl Warmer {
     ) -> Result<(OpenTable, Arc<ScanPlan>, String)> {
         let named = self.names().find(TableDefinition::parse(&rule.table)?.url(), caller)?;
         let is_unknown_name =
-            named.is_none() && !rule.table.contains("://") && self.planner.tables().catalogs().parse(&rule.table).is_none();
+            named.is_none() && !rule.table.contains("://") && self.parts.tables.catalogs().parse(&rule.table).is_none();
         if let Some(view) = named.filter(|named| NameKind::of(&named.text) == NameKind::View) {
             return Err(Error::invalid(format!("{:?} is a view: write a warm rule for each table that it reads", view.name)));
         }
         let since = Instant::now();
-        let location = self.planner.tables().expire(&rule.table, caller).await.map_err(|error| {
+        let location = self.parts.tables.expire(&rule.table, caller).await.map_err(|error| {
             if is_unknown_name && error.kind == ErrorKind::InvalidRequest {
                 let message = format!("no table {:?}: write its bare name or its URL", rule.table);
                 self.names().explain_missing(Error { message, ..error }, caller)
@@ -108,13 +112,14 @@ impl Warmer {
         })?;
         meter.reads(&location);
         let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(&rule.table) };
-        let mut planning = (&self.planner, &Ticket::Scan(scan), caller, meter);
+        let mut planning = (&self.parts, &Ticket::Scan(scan), caller, meter);
         let planned = restart_on_change(
             &mut planning,
-            |(planner, ticket, caller, meter)| {
+            |(parts, ticket, caller, meter)| {
+                let ReadPath { opener, planner, .. } = &***parts;
                 async move {
-                    let open = planner.open_table(&ticket.request().url, tokio::time::Instant::now(), caller, meter).await?;
-                    let plan = planner.plan_table(&open, ticket, Purpose::Describe).await?;
+                    let open = opener.open_table(&ticket.request().url, tokio::time::Instant::now(), caller, meter).await?;
+                    let plan = planner.of_table(&open, ticket, Purpose::Describe).await?;
                     // A single object has no listing that reports its version, so confirm the version with the store.
                     if plan.snapshot.is_one_object && planner.is_unconfirmed(&plan, since) {
                         planner.confirm(&plan, since, meter).await?;
@@ -152,7 +157,7 @@ impl Warmer {
         let mut message_bytes = share.as_ref().map_or(0, |share| 4 * share.len());
         let mut chunks = 0;
         let mut listing = Listing { id, location, share, files: Vec::new(), unopened: Vec::new(), left_out_bytes: 0 };
-        for object in self.planner.newest_first(&open, &plan, &meter).await? {
+        for object in newest_first(&self.parts.footers, &open, &plan, &meter).await? {
             let file = self.listed(object, &columns)?;
             message_bytes += file.message_bytes();
             chunks += file.columns.len() * file.row_groups.len();
@@ -183,8 +188,8 @@ impl Warmer {
             url: Arc::clone(&id.url),
             version: id.version.to_string(),
             footer: id.footer,
-            footer_bytes: self.planner.footers().residency(id).map_or(0, |(bytes, _)| bytes),
-            table: self.planner.footers().table_of(id),
+            footer_bytes: self.parts.footers.residency(id).map_or(0, |(bytes, _)| bytes),
+            table: self.parts.footers.table_of(id),
             row_groups: row_groups.map(|group| (group.number, group.compressed_bytes)).collect(),
             columns,
         })

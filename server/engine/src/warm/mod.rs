@@ -2,7 +2,7 @@
 //! `prefetch/` needs no rule: it repeats recent scans on new files, under the same loop and rate.
 //!
 //! ```text
-//!  rule --lead.rs, on one node--> listing.rs: files, newest first --to every node--> hold.rs --placement.rs--> store/: load, pin, encode
+//!  rule --lead.rs, on one node--> listing.rs: files, newest first --to every node--> hold.rs --placement.rs--> chunks/: load, pin, encode
 //!                                                                                       \--> status.rs: actions and metrics
 //! ```
 //!
@@ -18,8 +18,10 @@ mod hold;
 mod lead;
 mod listing;
 mod load;
+mod once;
 mod placement;
 mod prefetch;
+mod recency;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -39,10 +41,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::hold::{Holder, Holding};
 use self::listing::Turn;
-pub use self::prefetch::{Occurrence, Prefetcher};
-use crate::plan::ScanPlanner;
-use crate::store::Store;
-use crate::store::peers::Rate;
+use self::prefetch::Message;
+pub use self::prefetch::Occurrence;
+pub(crate) use self::prefetch::Prefetcher;
+use crate::peers::PeerReads;
+use crate::rate::Rate;
+use crate::read_path::ReadPath;
 
 /// Maximum number of row groups and footers that all rules of a node load concurrently.
 const LOADS: usize = 8;
@@ -89,13 +93,13 @@ enum PeerMessage {
     Figures,
     /// Requests the node's latest listing of the table that the named cache warming rule keeps loaded.
     LastTurn(String),
-    Prefetch(Box<prefetch::Message>),
+    Prefetch(Box<Message>),
 }
 
 /// Runs the warm rules of a node, and keeps the node's part of their tables cached.
 pub struct Warmer {
-    planner: Arc<ScanPlanner>,
-    store: Arc<Store>,
+    parts: Arc<ReadPath>,
+    reads: Arc<PeerReads>,
     ledger: Arc<Ledger>,
     pub(crate) prefetcher: Arc<Prefetcher>,
     /// The rules of the configuration file, by name. They take precedence over rules of the same name that users created.
@@ -116,17 +120,12 @@ fn background_caller(name: &str) -> Caller {
 }
 
 impl Warmer {
-    pub(crate) fn new(
-        planner: &Arc<ScanPlanner>,
-        store: &Arc<Store>,
-        ledger: &Arc<Ledger>,
-        prefetcher: Arc<Prefetcher>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(parts: &Arc<ReadPath>, reads: &Arc<PeerReads>, ledger: &Arc<Ledger>) -> Arc<Self> {
         Arc::new(Self {
-            planner: Arc::clone(planner),
-            store: Arc::clone(store),
+            parts: Arc::clone(parts),
+            reads: Arc::clone(reads),
             ledger: Arc::clone(ledger),
-            prefetcher,
+            prefetcher: Prefetcher::new(parts, ledger),
             configured: watch::Sender::default(),
             holdings: Mutex::default(),
             holdings_changed: Notify::new(),
@@ -149,14 +148,14 @@ impl Warmer {
     /// It waits for `ready` first, because a node that has not yet found its cluster would consider itself the owner of all
     /// slots.
     pub async fn run(self: Arc<Self>, limits: WarmLimits, ready: impl Future<Output = ()>) {
-        self.store.memory().set_pin_share(limits.pin_share);
+        self.parts.store.memory().set_pin_share(limits.pin_share);
         let throttle = Arc::new(Throttle {
             disk_pin_share: limits.disk_pin_share,
             rate: Arc::new(Rate::new(Some(limits.bytes_per_second))),
             loads: Semaphore::new(LOADS),
         });
         ready.await;
-        let _late = tokio::time::timeout(RESTORE_PATIENCE, self.store.disk().restored()).await;
+        let _late = tokio::time::timeout(RESTORE_PATIENCE, self.parts.store.disk().restored()).await;
         let mut configured = self.configured.subscribe();
         let mut created = self.names().version();
         let mut leaders: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
@@ -266,11 +265,11 @@ impl Warmer {
     }
 
     fn names(&self) -> &Arc<TableRegistry> {
-        self.planner.tables().names()
+        self.parts.tables.names()
     }
 
     fn cluster(&self) -> &Arc<Cluster> {
-        self.store.peers().cluster()
+        self.parts.peers.cluster()
     }
 }
 

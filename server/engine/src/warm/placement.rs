@@ -13,8 +13,8 @@ use flightcache_proto::{ObjectId, Part, Slot, SlotMap};
 use flightcache_tiers::disk::{RecordKey, RecordPart};
 
 use super::listing::{ListedFile, Listing};
-use crate::plan::FooterCache;
-use crate::store::{CHUNK_OVERHEAD_BYTES, Store, Tier};
+use crate::chunks::{CHUNK_OVERHEAD_BYTES, Store, Tier};
+use crate::footers::FooterCache;
 
 /// A footer, or the selected chunks of a row group.
 pub(super) struct Item {
@@ -45,7 +45,7 @@ impl Item {
         let mut bytes = 0;
         for key in self.keys() {
             let on_disk = || store.disk().record_bytes(&key).map(|bytes| bytes + CHUNK_OVERHEAD_BYTES);
-            match store.residency(&key).map(|(bytes, _)| bytes).or_else(on_disk) {
+            match store.tiers.residency(&key).map(|(bytes, _)| bytes).or_else(on_disk) {
                 Some(cached) => bytes += cached,
                 None => least = self.bytes,
             }
@@ -56,7 +56,7 @@ impl Item {
     /// Returns whether the whole footer or row group is in the cache tiers that it was assigned to.
     pub(super) fn is_in_place(&self, store: &Store, is_pinned: bool) -> bool {
         let is_in = |key: &RecordKey, tier: Tier| match tier {
-            Tier::Memory => store.residency(key).is_some_and(|(_, has_pin)| has_pin || !is_pinned),
+            Tier::Memory => store.tiers.residency(key).is_some_and(|(_, has_pin)| has_pin || !is_pinned),
             Tier::Disk => store.disk().has_or_expects(key),
         };
         self.keys().all(|key| self.tiers.iter().all(|&tier| is_in(&key, tier)))
@@ -135,7 +135,7 @@ pub(super) fn figures(items: &[Item], store: &Store, is_pinned: bool) -> WarmFig
         let mut own = WarmFigures::default();
         own.wanted_bytes = item.measure(store);
         for key in item.keys() {
-            let (bytes, has_pin) = store.residency(&key).unwrap_or_default();
+            let (bytes, has_pin) = store.tiers.residency(&key).unwrap_or_default();
             own.resident_bytes += bytes;
             own.pinned_bytes += if has_pin { bytes } else { 0 };
             own.disk_bytes += store.disk().record_bytes(&key).unwrap_or(0);

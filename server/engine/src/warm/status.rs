@@ -86,8 +86,7 @@ impl Warmer {
             return rules;
         }
         let body = PeerMessage::Figures.body();
-        let (mut own, responses) =
-            tokio::join!(self.local_figures(), self.store.peers().ask_all(action::WARMING, &body, PATIENCE));
+        let (mut own, responses) = tokio::join!(self.local_figures(), self.parts.peers.ask_all(action::WARMING, &body, PATIENCE));
         for status in &mut rules {
             let name = &status.rule.name;
             status.figures = own.remove(name).unwrap_or_default();
@@ -141,7 +140,7 @@ impl Warmer {
         let turn = self.holding(&rule.name).map(|holding| holding.turn()).filter(|turn| turn.rule.table == rule.table);
         match turn.and_then(|turn| turn.listing) {
             Some(listing) => TableDefinition::may_read(&listing.location, caller),
-            None => caller.may_manage() && self.planner.sources().iter().all(|source| caller.may_read(source.root())),
+            None => caller.may_manage() && self.parts.tables.sources().iter().all(|source| caller.may_read(source.root())),
         }
     }
 
@@ -151,7 +150,7 @@ impl Warmer {
         if holdings.is_empty() {
             return BTreeMap::new();
         }
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.parts.store);
         let measure = move || holdings.into_iter().map(|(name, holding)| (name, holding.figures(&store))).collect();
         tokio::task::spawn_blocking(measure).await.unwrap_or_default()
     }
@@ -162,9 +161,9 @@ impl Warmer {
     /// number instead, unless `is_open` says that the server has no access control.
     pub async fn publish_gauges(self: &Arc<Self>, is_open: bool) {
         let rules = self.local_figures().await;
-        let metrics = self.store.metrics();
-        metrics.pinned_bytes.set(self.store.memory().pinned_bytes() as i64);
-        metrics.pin_capacity_bytes.set(self.store.memory().pin_capacity_bytes() as i64);
+        let metrics = self.parts.store.metrics();
+        metrics.pinned_bytes.set(self.parts.store.memory().pinned_bytes() as i64);
+        metrics.pin_capacity_bytes.set(self.parts.store.memory().pin_capacity_bytes() as i64);
         for gauges in [&metrics.warm_bytes, &metrics.warm_behind_seconds, &metrics.warm_interval_seconds, &metrics.warm_failing] {
             gauges.reset();
         }

@@ -58,7 +58,7 @@ impl PutCall {
             loop {
                 let next = messages.next_large().await?;
                 let renewed = ours.renew()?;
-                sql.engine().writer().check(&url, &renewed)?;
+                sql.table_writer.targets.check(&url, &renewed)?;
                 let Some((data, reserved)) = next else { break };
                 let batch = decoder.decode(data, &reserved).await?;
                 if let Some(batch) = batch {

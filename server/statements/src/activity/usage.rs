@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use datafusion::common::runtime::SpawnedTask;
 use flightcache_base::caller::Caller;
 use flightcache_proto::action::{self, Sizing, TableUsage, Totals, Usage, UsageRequest, UsageRow};
 use flightcache_proto::{Error, Result};
@@ -69,13 +70,13 @@ impl Activity {
 
     fn own_sizing(&self) -> Sizing {
         let mut own = Sizing::default();
-        own.add(self.engine.sizing());
+        own.add(self.engine.reports.sizing());
         own
     }
 
     async fn of_this_node(&self) -> Result<Usage> {
         let engine = Arc::clone(&self.engine);
-        let resident = tokio::task::spawn_blocking(move || engine.resident_tables(&Caller::everybody()));
+        let resident = SpawnedTask::spawn_blocking(move || engine.reports.resident_tables(&Caller::everybody()));
         let resident = resident.await.map_err(Error::internal_from)?.into_iter().take(MAX_RESIDENT_TABLES);
         let tables = resident.map(|table| TableUsage {
             url: table.url,
@@ -138,7 +139,7 @@ impl Activity {
             UsageRow { user, url, totals }
         };
         let rows = rows.into_iter().map(with_table).collect();
-        let mut names = self.engine.table_names_by_url(caller);
+        let mut names = self.engine.reports.table_names_by_url(caller);
         let mut tables: Vec<_> =
             tables.into_iter().map(|(url, totals)| TableUsage { name: names.remove(&url), url, totals }).collect();
         tables.sort_by_key(|table| std::cmp::Reverse(table.totals.cpu_us));

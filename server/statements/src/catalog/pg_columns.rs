@@ -14,7 +14,7 @@ use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, TableProviderFilterPushDown, TableType, ident, lit};
 use datafusion::physical_plan::{ExecutionPlan, collect};
-use flightcache_engine::plan::sql_schema;
+use flightcache_engine::footers::sql_schema;
 use flightcache_macros::async_impl;
 use flightcache_postgres::catalog::{Listing, Table};
 use futures::{FutureExt as _, StreamExt as _};

@@ -3,7 +3,7 @@
 //! 1. The node waits until gossip has found the other nodes. If it hears of none for [`ROUNDS_ALONE`] rounds, it is the first.
 //! 2. The node merges the history of each node that it sees, ready or not. So nodes that start together do not wait for each
 //!    other's readiness.
-//! 3. Meanwhile the node fetches the writes, evictions and refreshes that it has missed (`engine/catch_up.rs`).
+//! 3. Meanwhile the node fetches the writes, evictions and refreshes that it has missed (`changes/catch_up.rs`).
 //!
 //! Nodes that do not respond delay this by [`FETCH_BOUND`] at most.
 
@@ -30,7 +30,7 @@ impl Replication {
         let mut learned = HashSet::new();
         let learning = async {
             self.discover_nodes(alone).await;
-            tokio::join!(self.learn_from_all(&mut learned), self.engine.catch_up_changes());
+            tokio::join!(self.learn_from_all(&mut learned), self.engine.catch_up.catch_up_changes());
         };
         if timeout(alone + FETCH_BOUND, learning).await.is_err() {
             let map = self.engine.cluster().all_zones_map();

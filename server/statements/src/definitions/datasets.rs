@@ -38,7 +38,7 @@ impl Definitions {
         scratch.catch_up().await;
         // Datasets whose names are nested below this name are not part of the table.
         if scratch.schema_tag(&dataset).is_some() {
-            match self.engine.delete(DeleteRequest { url, recursive: false }, caller).await {
+            match self.table_writer.delete(DeleteRequest { url, recursive: false }, caller).await {
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 deleted => return deleted.map(|_| true),
             }

@@ -100,7 +100,7 @@ impl Definitions {
                 let is_restorable = match self.tables.find(table.url(), &everybody) {
                     Ok(Some(named)) => self.is_restored(&named.name, &script),
                     _ if table.url().contains("://") => !table.url().starts_with(SCRATCH_ROOT),
-                    _ => self.engine.planner().tables().catalogs().parse(table.url()).is_some(),
+                    _ => self.engine.tables().catalogs().parse(table.url()).is_some(),
                 };
                 script.add(is_restorable, &create_warm_rule(&rule));
             }

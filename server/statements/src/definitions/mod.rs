@@ -19,6 +19,7 @@ use flightcache_proto::cause::Cause;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, NamedDefinition, TableRegistry, is_in_own_schema};
+use flightcache_write::TableWriter;
 use tokio::runtime::Handle as IoHandle;
 use tokio::time::Instant;
 
@@ -39,6 +40,7 @@ pub(crate) fn no_schema(schema: &str) -> Error {
 /// Applies changes to a server's definitions of tables, views, grants and warm rules.
 pub(crate) struct Definitions {
     engine: Arc<Engine>,
+    table_writer: Arc<TableWriter>,
     tables: Arc<TableRegistry>,
     planner: Arc<Planner>,
     pub(crate) replication: Replication,
@@ -46,17 +48,17 @@ pub(crate) struct Definitions {
 }
 
 impl Definitions {
-    pub(crate) fn new(engine: Arc<Engine>, planner: Arc<Planner>, io: IoHandle) -> Self {
-        let tables = Arc::clone(engine.planner().tables().names());
+    pub(crate) fn new(engine: Arc<Engine>, table_writer: Arc<TableWriter>, planner: Arc<Planner>, io: IoHandle) -> Self {
+        let tables = Arc::clone(engine.tables().names());
         let replication = Replication { engine: Arc::clone(&engine), tables: Arc::clone(&tables) };
-        Self { engine, tables, planner, replication, io }
+        Self { engine, table_writer, tables, planner, replication, io }
     }
 
     /// Fails if the server is read only.
     pub(crate) fn check_writing(&self) -> Result<()> {
         let message =
             "this server is read only; --writable turns on writing to a store, and --scratch-capacity datasets and SQL tables";
-        if self.engine.writer().is_enabled() { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported, message)) }
+        if self.table_writer.targets.is_enabled() { Ok(()) } else { Err(Error::new(ErrorKind::Unsupported, message)) }
     }
 
     /// Checks that the caller may make a change. Does no I/O.
@@ -64,7 +66,7 @@ impl Definitions {
     /// All users share one namespace, so a caller who may create and drop names can learn which names exist.
     pub(crate) fn check(&self, change: &NameChange, caller: &Caller) -> Result<()> {
         if let Some(url) = self.dataset_to_drop(change, caller) {
-            return self.engine.writer().check(&url, caller);
+            return self.table_writer.targets.check(&url, caller);
         }
         // Only a caller with the `manage` right may learn which schemas were discovered automatically.
         let has_schema =
@@ -89,7 +91,7 @@ impl Definitions {
         }
         self.check_undeclared(change, caller)?;
         if let NameChange::Create { definition: Definition::Table(url, _), .. } = change {
-            self.engine.planner().tables().resolve(url, caller)?;
+            self.engine.tables().resolve(url, caller)?;
         }
         Ok(())
     }
@@ -133,9 +135,7 @@ impl Definitions {
                            schema public need the right `manage`";
             return Err(caller.denied("", message));
         }
-        caller.check_manage_all(
-            self.engine.planner().sources().iter().map(|source| source.root()).filter(|root| *root != SCRATCH_ROOT),
-        )
+        caller.check_manage_all(self.engine.sources().iter().map(|source| source.root()).filter(|root| *root != SCRATCH_ROOT))
     }
 
     /// Checks and applies a change. This method is called on the statement's own threads.
@@ -161,7 +161,7 @@ impl Definitions {
     pub(crate) async fn refresh(&self, candidates: Vec<String>, caller: &Caller) -> Result<()> {
         let engine = Arc::clone(&self.engine);
         let caller = caller.clone();
-        let refresh = self.io.spawn(async move { engine.refresh(&candidates, &caller).await });
+        let refresh = self.io.spawn(async move { engine.changes.refresh(&candidates, &caller).await });
         refresh.await.map_err(|e| Error::internal(format!("refreshing a table: {e}")))?
     }
 
@@ -206,7 +206,7 @@ impl Definitions {
     /// is either an automatically discovered table, or one that an administrator defined with the same name in another letter
     /// case.
     async fn would_hide(&self, name: &str, caller: &Caller) -> bool {
-        let sources = self.engine.planner().sources();
+        let sources = self.engine.sources();
         let everybody = caller.unrestricted();
         if caller.may_manage() && sources.iter().all(|source| source.root() == SCRATCH_ROOT || caller.may_read(source.root())) {
             return false;

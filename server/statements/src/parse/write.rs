@@ -11,11 +11,11 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use flightcache_dialect::{Text, tokenize};
-use flightcache_engine::write::OTHER_EXTENSIONS;
 use flightcache_proto::text::quote_identifier;
 use flightcache_proto::write::{PutMode, SCRATCH_ROOT};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::declared_column;
+use flightcache_write::OTHER_EXTENSIONS;
 
 use super::destination::Destination;
 use super::insert_values::ValueRows;

@@ -24,7 +24,7 @@ use flightcache_datafusion::error::{Because as _, hint};
 use flightcache_dialect::parameters::{self, Bound};
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_dialect::{Headings, Text};
-use flightcache_engine::plan::sql_schema;
+use flightcache_engine::footers::sql_schema;
 use flightcache_frontend::answer_schema;
 use flightcache_frontend::identifiers::hidden_alias_warnings;
 use flightcache_frontend::literals::WrittenNumbers;

@@ -16,7 +16,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::parser::Statement as Parsed;
 use flightcache_dialect::{HiddenColumn, Text};
-use flightcache_engine::plan::mentions_folder_time;
+use flightcache_engine::describe::mentions_folder_time;
 use flightcache_frontend::identifiers::plan_text;
 use flightcache_table::FOLDER_TIME;
 

@@ -45,7 +45,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use flightcache_base::caller::{Caller, Session};
 use flightcache_dialect::Text;
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::sql_schema;
+use flightcache_engine::footers::sql_schema;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{ViewDefinition, metadata_of_part};
 use prometheus::IntCounter;
@@ -146,7 +146,7 @@ impl Planner {
             cache: StatementCache::default(),
             shapes: StatementShapes::default(),
             generic_plans: GenericPlans::default(),
-            is_cluster: config.one_node_bytes.is_some(),
+            is_cluster: config.is_cluster,
         })
     }
 

@@ -229,7 +229,7 @@ impl SessionStates {
 }
 
 fn options(config: &SqlConfig) -> SessionConfig {
-    let is_cluster = config.one_node_bytes.is_some();
+    let is_cluster = config.is_cluster;
     SessionConfig::new()
         .with_default_catalog_and_schema(CATALOG, SCHEMA)
         .with_create_default_catalog_and_schema(false)

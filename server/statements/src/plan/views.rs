@@ -20,7 +20,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_datafusion::error::labelled;
 use flightcache_dialect::Text;
-use flightcache_engine::plan::sql_schema;
+use flightcache_engine::footers::sql_schema;
 use flightcache_frontend::{answer_schema, time_travel};
 use flightcache_macros::async_impl;
 use flightcache_proto::{Error, ErrorKind, Result};

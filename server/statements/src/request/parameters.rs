@@ -15,7 +15,8 @@ use bytes::Bytes;
 use datafusion::common::metadata::{FieldMetadata, ScalarAndMetadata};
 use datafusion::common::{ParamValues, ScalarValue};
 use flightcache_datafusion::schema;
-use flightcache_engine::plan::{announced_schema, check_widths, sql_schema};
+use flightcache_datafusion::schema::check_widths;
+use flightcache_engine::footers::{announced_schema, sql_schema};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 /// Maximum bytes of a statement's encoded parameters. This is enough for 100,000 parameters, each of which is a column.

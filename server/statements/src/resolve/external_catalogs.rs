@@ -38,7 +38,7 @@ impl ExternalCatalogs {
 
     /// Returns the names of the configured catalogs. Does no I/O.
     pub fn names(&self) -> Vec<String> {
-        self.engine.planner().tables().catalogs().names()
+        self.engine.tables().catalogs().names()
     }
 
     /// Returns a table's name in its catalog and the table's location, or `None` if the catalog has no such table.
@@ -56,9 +56,8 @@ impl ExternalCatalogs {
             let name = CatalogTableName { catalog: catalog.to_owned(), namespace, table: table.to_owned() };
             let Self { engine, caller, arrived_at, .. } = self.clone();
             let asked = name.clone();
-            let loading = self
-                .io
-                .spawn(async move { engine.planner().tables().catalogs().location(&asked, is_past, &caller, arrived_at).await });
+            let loading =
+                self.io.spawn(async move { engine.tables().catalogs().location(&asked, is_past, &caller, arrived_at).await });
             let loaded =
                 AbortOnDropHandle::new(loading).await.map_err(|_| Error::internal("loading a catalog's table panicked"))?;
             match loaded {
@@ -78,7 +77,7 @@ impl ExternalCatalogs {
             return Vec::new();
         }
         let Self { engine, caller, .. } = self.clone();
-        let listing = async move { engine.planner().tables().catalogs().list(&caller, wait.min(MAX_LISTING_WAIT)).await };
+        let listing = async move { engine.tables().catalogs().list(&caller, wait.min(MAX_LISTING_WAIT)).await };
         AbortOnDropHandle::new(self.io.spawn(listing)).await.unwrap_or_default()
     }
 

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::DataFusionError;
 use flightcache_datafusion::{TableSnapshot, schema, statistics};
-use flightcache_engine::plan::{NeededFiles, OpenTable};
+use flightcache_engine::describe::NeededFiles;
+use flightcache_engine::describe::OpenTable;
 use flightcache_proto::action::TableInfo;
 use flightcache_table::{FEW_FILES, column_position};
 

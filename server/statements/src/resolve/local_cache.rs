@@ -12,8 +12,12 @@ use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_datafusion::statistics::{ColumnArrays, StatisticsSource};
 use flightcache_datafusion::top::Top;
 use flightcache_datafusion::{Cache, SharedScanStats, TableSnapshot, schema};
+use flightcache_engine::describe::Described;
+use flightcache_engine::describe::OpenTable;
+use flightcache_engine::describe::TableDescription;
+use flightcache_engine::describe::{FileFilter, NeededFiles};
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::{Described, FileFilter, NeededFiles, OpenTable, ScanPlan, TableDescription};
+use flightcache_engine::plan::{Purpose, ScanPlan};
 use flightcache_engine::scan::{Batch, ReadAt};
 use flightcache_proto::action::{Bounds, TableInfo, TableObject, TablePart};
 use flightcache_proto::write::SCRATCH_ROOT;
@@ -84,7 +88,7 @@ impl LocalCache {
     }
 
     pub(crate) fn tables(&self) -> &flightcache_table::Tables {
-        self.engine.planner().tables()
+        self.engine.tables()
     }
 
     pub(super) fn external_catalogs(&self) -> ExternalCatalogs {
@@ -116,11 +120,11 @@ impl LocalCache {
     /// statement revalidates them with the store.
     pub(crate) fn invalidate(&self) {
         let lookups = std::mem::take(&mut *self.lookups());
-        flightcache_guard::exempt(|| self.engine.planner().invalidate_objects(lookups.object_urls().map(|url| &**url)));
+        flightcache_guard::exempt(|| self.engine.footers.invalidate_urls(&lookups.object_urls().map(|url| &**url).collect()));
     }
 
     /// Checks before a scan that its files have not been overwritten, and fails with `Changed` if they have. Without this check,
-    /// the scan might detect an overwrite only after it has sent rows. See [`Engine::confirm`].
+    /// the scan might detect an overwrite only after it has sent rows. See `ReadPath::confirm`.
     pub(crate) async fn confirm(
         &self,
         scan: ScanRequest,
@@ -139,7 +143,7 @@ impl LocalCache {
                 return Ok(());
             }
             let Some(table) = self.lookups().with_objects(&scan.url, objects) else { return Ok(()) };
-            let plan = match self.engine.planner().plan_to_confirm(&open, &table, scan, objects, since).await {
+            let plan = match self.engine.planner().to_confirm(&open, &table, scan, objects, since).await {
                 Err(error) if error.kind == ErrorKind::Changed => return Err(error),
                 // Any other error is left for the scan itself to report.
                 Err(_) => return Ok(()),
@@ -148,7 +152,7 @@ impl LocalCache {
             if plan.row_groups().nth(1).is_none() {
                 Ok(())
             } else {
-                self.engine.confirm(&plan, may_skip, since, &self.meter).await
+                self.engine.parts.confirm(&plan, may_skip, since, &self.meter).await
             }
         })
         .await
@@ -164,7 +168,7 @@ impl LocalCache {
     /// Corrects the partition column types of a large directory, which were inferred from a sample, if a file in `read` has
     /// values that do not fit. Returns whether the types changed.
     pub(crate) async fn fit_key_types(&self, open: &OpenTable, read: &NeededFiles) -> Result<bool> {
-        self.at_io(self.engine.planner().fit_key_types(open, read)).await
+        self.at_io(open.fit_key_types(read)).await
     }
 
     pub(crate) async fn open(&self, url: &str) -> Result<Arc<OpenTable>> {
@@ -174,10 +178,10 @@ impl LocalCache {
         let text = self.pinned.as_deref().unwrap_or(url);
         // Always require the latest state of a scratch dataset, because checking it needs no I/O.
         let arrived_at = if text.contains(SCRATCH_ROOT) { Instant::now() } else { self.arrived_at };
-        let planner = self.engine.planner();
+        let opener = &self.engine.opener;
         let open = match Snapshots::of(&self.caller) {
-            Some(snapshots) => self.at_io(snapshots.open(planner, text, arrived_at, &self.caller, &self.meter).boxed()).await?,
-            None => self.at_io(planner.open_table(text, arrived_at, &self.caller, &self.meter)).await?,
+            Some(snapshots) => self.at_io(snapshots.open(opener, text, arrived_at, &self.caller, &self.meter).boxed()).await?,
+            None => self.at_io(opener.open_table(text, arrived_at, &self.caller, &self.meter)).await?,
         };
         Ok(self.lookups().add_open(url, open))
     }
@@ -187,7 +191,7 @@ impl LocalCache {
             return Ok(self.snapshot_of(table));
         }
         let open = self.open(url).await?;
-        let planner = self.engine.planner();
+        let describer = &self.engine.describer;
         let unreadable = |error: DataFusionError| Error::internal(error.strip_backtrace());
         let need = self.files.need(url, &open);
         let definition = open.table().definition();
@@ -196,7 +200,8 @@ impl LocalCache {
         // load the metadata of all files now.
         let is_like_url =
             part == TablePart::Schema && definition.full_schema && !definition.is_declared() && !open.table().is_versioned();
-        let whole = if is_like_url { planner.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
+        let whole =
+            if is_like_url { describer.description(&open, Described::Objects(None), &self.meter).await.ok() } else { None };
         let (table, is_whole) = match (&need, part) {
             _ if let Some(whole) = whole => (whole, true),
             (Need::Files(NeededFiles::All), part) => match Described::of_part(Some(part), &open).await? {
@@ -207,17 +212,17 @@ impl LocalCache {
                     let partitions = open.table().listed_partitions().filter(|_| definition.is_declared());
                     return Ok(if let Some(partitions) = partitions { table.partitioned_by(partitions) } else { table });
                 }
-                what => (planner.description(&open, what.clone(), &self.meter).await?, matches!(what, Described::Objects(_))),
+                what => (describer.description(&open, what.clone(), &self.meter).await?, matches!(what, Described::Objects(_))),
             },
-            (Need::Files(needed), _) => (planner.describe_needed(&open, needed, &self.meter).await?, true),
+            (Need::Files(needed), _) => (describer.describe_needed(&open, needed, &self.meter).await?, true),
             (Need::PerScan, TablePart::Scan { predicate, .. }) => {
-                let table = planner.describe_needed(&open, &matching(predicate), &self.meter).await?;
+                let table = describer.describe_needed(&open, &matching(predicate), &self.meter).await?;
                 if self.lookups().has_other_columns(url, table.table_schema()) {
                     self.files.ask_for_all();
                 }
                 (table, false)
             }
-            (Need::PerScan, _) => (planner.describe_needed(&open, &NeededFiles::NONE, &self.meter).await?, false),
+            (Need::PerScan, _) => (describer.describe_needed(&open, &NeededFiles::NONE, &self.meter).await?, false),
         };
         if let Some(table) = self.files.with_stand_ins(url, table.table_schema()).filter(|_| need != Need::ALL) {
             return table.map_err(unreadable);
@@ -229,7 +234,7 @@ impl LocalCache {
         let open = self.open(url).await?;
         self.add_description(
             url,
-            self.engine.planner().description(&open, Described::Objects(Some(rows)), &self.meter).await?,
+            self.engine.describer.description(&open, Described::Objects(Some(rows)), &self.meter).await?,
             false,
         )
     }
@@ -249,7 +254,7 @@ impl LocalCache {
     }
 
     async fn info(&self, open: &OpenTable, what: Described) -> Result<TableInfo> {
-        let (mut table, mut more) = self.engine.planner().describe(open, what, &self.meter).await?;
+        let (mut table, mut more) = self.engine.describer.describe(open, what, &self.meter).await?;
         while let Some(more) = more.try_next().await? {
             table.extend(more);
         }
@@ -262,10 +267,10 @@ impl LocalCache {
         let planner = self.engine.planner();
         let Some(table) = self.lookups().covering(&share) else {
             let scan = TypedPredicate::encode_into(typed.as_ref(), ScanRequest { url: ticket_url(&share)?, ..share.scan });
-            return planner.plan(&Ticket::Share(Share { scan, ..share }), &self.caller, meter).await;
+            return planner.plan(Purpose::Read, &Ticket::Share(Share { scan, ..share }), &self.caller, meter).await;
         };
         let bound = self.bound(&table, &share.scan, typed)?;
-        planner.plan_described(&table, &bound, share, meter).await
+        planner.of_part(&table, &bound, share, meter).await
     }
 
     fn bound(
@@ -330,7 +335,7 @@ impl std::fmt::Debug for LocalStatistics {
 impl StatisticsSource for LocalStatistics {
     fn columns<'a>(&'a self, columns: &'a [usize]) -> BoxFuture<'a, Result<Vec<Arc<ColumnArrays>>>> {
         let Self { cache, table } = self;
-        cache.at_io(cache.engine.planner().column_statistics(table, columns, &cache.meter)).boxed()
+        cache.at_io(cache.engine.describer.column_statistics(table, columns, &cache.meter)).boxed()
     }
 }
 
@@ -364,7 +369,7 @@ impl Cache for LocalCache {
         let url = url.to_owned();
         async move {
             let open = cache.open(&url).await?;
-            cache.at_io(cache.engine.planner().rows_by_partition(&open, &columns, predicate)).await
+            cache.at_io(open.rows_by_partition(&columns, predicate)).await
         }
         .boxed()
     }
@@ -423,7 +428,11 @@ impl Cache for LocalCache {
         };
         let mut batches = batches.map(|batch: Result<RecordBatch>| batch.map_err(labelled)).boxed();
         let io = self.io.clone();
-        futures::stream::poll_fn(move |cx| poll_at(&io, || batches.poll_next_unpin(cx))).boxed()
+        let next = move |cx: &mut std::task::Context<'_>| {
+            flightcache_guard::checkpoint();
+            poll_at(&io, || batches.poll_next_unpin(cx))
+        };
+        futures::stream::poll_fn(next).boxed()
     }
 }
 

@@ -7,7 +7,9 @@ use std::sync::{Arc, Weak};
 use arrow::datatypes::Schema;
 use datafusion::common::ScalarValue;
 use flightcache_datafusion::predicate::TypedPredicate;
-use flightcache_engine::plan::{OpenTable, ScanPlan, TableDescription};
+use flightcache_engine::describe::OpenTable;
+use flightcache_engine::describe::TableDescription;
+use flightcache_engine::plan::ScanPlan;
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{ScanRequest, Share};
 

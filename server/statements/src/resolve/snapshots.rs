@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, Weak};
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
+use flightcache_engine::describe::{OpenTable, Opener};
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::{OpenTable, ScanPlanner};
 use flightcache_guard::exempt;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{KeptTable, NamedDefinition, ViewDefinition};
@@ -111,7 +111,7 @@ impl Snapshots {
     /// Opens a table at the snapshot that the transaction has retained. Must run exempt from the statement's resource limits.
     pub(crate) async fn open(
         &self,
-        planner: &Arc<ScanPlanner>,
+        opener: &Arc<Opener>,
         text: &str,
         arrived_at: Instant,
         caller: &Caller,
@@ -119,12 +119,12 @@ impl Snapshots {
     ) -> Result<OpenTable> {
         let known = lock(&self.kept).table(text, meter.number());
         if let Some(table) = known {
-            return planner.reopen_table(table, arrived_at, caller, meter).await;
+            return opener.reopen_table(table, arrived_at, caller, meter).await;
         }
-        let open = planner.open_table(text, arrived_at, caller, meter).await?;
+        let open = opener.open_table(text, arrived_at, caller, meter).await?;
         let key = open.table().definition().to_string();
         let Some(table) = self.keep(text, &key, open.keep().await?, meter.number())? else { return Ok(open) };
-        planner.reopen_table(table, arrived_at, caller, meter).await
+        opener.reopen_table(table, arrived_at, caller, meter).await
     }
 
     /// Retains a table snapshot for the transaction, and returns the snapshot to use. If the same table was already retained

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use flightcache_base::telemetry::meter::{RequestDemand, ScanMeter};
-use flightcache_engine::reuse::{Kept, Publisher, Reuse, compacted};
+use flightcache_engine::reuse::compacted;
+use flightcache_engine::reuse::{Kept, Publisher, Reuse};
 use flightcache_engine::warm::Occurrence;
 
 use super::Runner;
@@ -41,7 +42,7 @@ impl Runner {
         let Some(AnswerKey { bytes, urls, objects }) = key else { return Reuse::Compute(None) };
         match self.engine.results().answer::<CachedAnswer>(&bytes, urls, objects, meter).await {
             Reuse::Hit(answer) => {
-                self.engine.count_reused_answer(&answer.demand, meter);
+                self.engine.reports.count_reused_answer(&answer.demand, meter);
                 self.engine.prefetcher().observe(&answer.scans);
                 Reuse::Hit(answer)
             }

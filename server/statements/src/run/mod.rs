@@ -29,6 +29,7 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use flightcache_base::telemetry::log::excerpt;
 use flightcache_engine::engine::Engine;
 use flightcache_proto::Result;
+use flightcache_write::TableWriter;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
 use tokio::runtime::Handle as IoHandle;
@@ -69,17 +70,18 @@ impl Runner {
     pub(crate) fn new(
         config: &SqlConfig,
         engine: &Arc<Engine>,
+        table_writer: &Arc<TableWriter>,
         io: &IoHandle,
         activity: &Activity,
     ) -> flightcache_proto::Result<Self> {
         let runtime_env = memory::runtime_env(config)?;
         let planner = Arc::new(Planner::new(config, &runtime_env, Arc::clone(engine), io.clone(), activity.clone())?);
-        let stages = config.one_node_bytes.map(|min_bytes| {
-            Stages::new(Arc::clone(engine), planner.sessions.base(), Arc::clone(&runtime_env), io, min_bytes, config)
-        });
+        let stages = config
+            .is_cluster
+            .then(|| Stages::new(Arc::clone(engine), planner.sessions.base(), Arc::clone(&runtime_env), io, config));
         Ok(Self {
             engine: Arc::clone(engine),
-            definitions: Definitions::new(Arc::clone(engine), Arc::clone(&planner), io.clone()),
+            definitions: Definitions::new(Arc::clone(engine), Arc::clone(table_writer), Arc::clone(&planner), io.clone()),
             planner,
             stages,
             supervisor: Supervisor::new(config, engine),

@@ -82,9 +82,10 @@ impl Runner {
     /// Each partition comes with a hash slot, and should be requested from the nodes that own that slot. Returns no partitions
     /// if the query has to run as a whole, or reads little data.
     pub(crate) async fn partitions(self: &Arc<Self>, listed: StatementRequest) -> Vec<(Handle, Slot)> {
-        let Some(min_bytes) = self.supervisor.config.one_node_bytes.filter(|_| self.engine.slot_map().nodes().len() > 1) else {
+        if !self.supervisor.config.is_cluster || self.engine.slot_map().nodes().len() < 2 {
             return Vec::new();
-        };
+        }
+        let min_bytes = self.supervisor.config.one_node_bytes.unwrap_or(crate::LARGE_SCAN_BYTES);
         let runner = Arc::clone(self);
         let mut request = listed.clone();
         let planning = async move {

@@ -38,7 +38,7 @@ impl Runner {
         preparing: Preparing,
     ) -> Result<PreparedStatement> {
         let arrived_at = Instant::now();
-        let registry = self.engine.planner().tables().names();
+        let registry = self.engine.tables().names();
         registry.catch_up().await;
         let handle = &mut request.handle;
         // Drop the handle's definition of any table that has been added to the configuration since the statement was prepared,

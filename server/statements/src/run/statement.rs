@@ -75,7 +75,7 @@ impl Runner {
     pub(crate) async fn run(self: &Arc<Self>, request: StatementRequest, has_all_files: bool) -> Result<Started> {
         let StatementRequest { handle, caller, meter, .. } = &request;
         let arrival = self.arrivals.take(handle);
-        self.engine.planner().tables().names().catch_up().await;
+        self.engine.tables().names().catch_up().await;
         let (schema_sender, mut schema) = oneshot::channel();
         let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD);
         meter.charge_to(self.engine.ledger(), caller, None);
@@ -169,7 +169,7 @@ impl Run {
     async fn attempt_in_job(self: &Arc<Self>, attempt: Attempt) -> Result<(), Failure> {
         let ended = {
             let job = Arc::new(self.runner.supervisor.job(Purpose::Statement, &self.request.meter)?);
-            let _shared = self.runner.stages.as_ref().map(|stages| stages.jobs.share(&job));
+            let _shared = self.runner.stages.as_ref().map(|stages| stages.jobs.own(&job));
             self.channel.hold(Arc::clone(job.guard()));
             run_on(&job, Arc::clone(self).attempt(attempt, Arc::clone(job.guard())).boxed()).await
         };

@@ -24,9 +24,6 @@ use super::Runner;
 use crate::SqlConfig;
 use crate::request::{StatementRequest, cancelled};
 
-/// Maximum number of a user's statements that were stopped but are still computing.
-/// At this limit, the user's new statements are refused.
-const MAX_STUCK_STATEMENTS: usize = 64;
 /// Minimum capacity of the queue of statements that are paused for idle readers.
 /// The capacity is `sql_statements` if that is larger.
 const MIN_PAUSED_STATEMENTS: usize = 32;
@@ -85,14 +82,9 @@ impl Supervisor {
     /// Creates the job (dedicated threads with resource limits) in which an admitted statement runs. Other nodes identify the
     /// statement's tasks by the job's id.
     pub(super) fn job(&self, purpose: Purpose, meter: &Arc<ScanMeter>) -> Result<Job> {
-        if flightcache_guard::stuck_jobs_of(&ScanMeter::as_ref(meter).user) >= MAX_STUCK_STATEMENTS {
-            let message =
-                format!("{MAX_STUCK_STATEMENTS} of your statements were stopped and are still computing: try again later");
-            return Err(Error::new(ErrorKind::ResourceExhausted, message));
-        }
-        let is_shared = purpose == Purpose::Statement && self.config.one_node_bytes.is_some();
+        let is_shared = purpose == Purpose::Statement && self.config.is_cluster;
         let id = if is_shared { Uuid::new_v4().to_string() } else { String::new() };
-        Ok(Job::new(guard::threads(purpose)?, meter.payer(), id))
+        guard::job(purpose, meter.payer(), id)
     }
 
     pub(super) async fn plan_in_job<T: Send + 'static, E: From<Error> + Send + 'static>(

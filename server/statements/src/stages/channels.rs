@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
+use datafusion::common::runtime::SpawnedTask;
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
@@ -33,11 +34,10 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio_util::task::AbortOnDropHandle;
 use tower::util::ServiceExt as _;
 use url::Url;
 
-use super::jobs::STATEMENT_HEADER;
+use super::jobs::{SENDER_HEADER, STATEMENT_HEADER};
 use super::reports::{Reporter, TIME_TRAILER};
 use crate::request::from_task;
 
@@ -65,6 +65,7 @@ impl NodeChannels {
         let gone = || Error::new(ErrorKind::Unavailable, format!("node {node} is gone"));
         let profile = self.engine.cluster().profile(node).ok_or_else(gone)?;
         let key = HeaderValue::from_str(profile.key()).map_err(Error::internal_from)?;
+        let sender = HeaderValue::from_str(self.engine.cluster().node_id()).ok();
         let statement = Guard::current().and_then(|guard| HeaderValue::from_str(guard.id()?).ok());
         let user = self.meter.user_header().and_then(|user| HeaderValue::from_str(&user).ok());
         // A connection is driven by the runtime on which it was created.
@@ -73,6 +74,7 @@ impl NodeChannels {
         let channel = channel.map_request(move |mut request: http::Request<tonic::body::Body>| {
             request.headers_mut().insert(KEY_HEADER, key.clone());
             request.headers_mut().extend(statement.clone().map(|id| (HeaderName::from_static(STATEMENT_HEADER), id)));
+            request.headers_mut().extend(sender.clone().map(|id| (HeaderName::from_static(SENDER_HEADER), id)));
             request.headers_mut().extend(user.clone().map(|user| (HeaderName::from_static(USER_HEADER), user)));
             request
         });
@@ -169,7 +171,7 @@ impl WorkerChannel for NodeWorker {
 fn asked_by(latest: impl Future<Output = ()> + Send + 'static, rows: Rows) -> Rows {
     let (want, wanted) = oneshot::channel::<()>();
     let mut rows = rows.peekable();
-    let asked = AbortOnDropHandle::new(tokio::spawn(async move {
+    let asked = SpawnedTask::spawn(async move {
         tokio::select! {
             _ = wanted => {}
             () = latest => {
@@ -177,7 +179,7 @@ fn asked_by(latest: impl Future<Output = ()> + Send + 'static, rows: Rows) -> Ro
             }
         }
         rows
-    }));
+    });
     let rows = async move {
         // The receiver is gone if the rows have already been requested.
         let _ = want.send(());

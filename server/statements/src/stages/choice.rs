@@ -25,7 +25,7 @@ use lru::LruCache;
 
 use super::Plan;
 use super::reports::Reports;
-use crate::{DEFAULT_ONE_NODE_BYTES, lock};
+use crate::{LARGE_SCAN_BYTES, lock};
 
 const MAX_SHAPES: NonZeroUsize = NonZeroUsize::new(4 << 10).unwrap();
 /// The first run of a shape is distributed if a scan is expected to return this many bytes.
@@ -168,14 +168,13 @@ impl fmt::Display for Reason {
 type History = Arc<Mutex<LruCache<u64, Times>>>;
 
 pub(super) struct Chooser {
-    /// The value of `sql_one_node`, unless it is the default. Bytes then decide in place of time.
+    /// The value of `sql_one_node`, or `None` for `auto`, under which CPU time decides.
     fixed_bytes: Option<u64>,
     history: History,
 }
 
 impl Chooser {
-    pub(super) fn new(one_node_bytes: u64) -> Self {
-        let fixed_bytes = (one_node_bytes != DEFAULT_ONE_NODE_BYTES).then_some(one_node_bytes);
+    pub(super) fn new(fixed_bytes: Option<u64>) -> Self {
         Self { fixed_bytes, history: Arc::new(Mutex::new(LruCache::new(MAX_SHAPES))) }
     }
 
@@ -198,7 +197,7 @@ impl Chooser {
 
     /// Returns the size from which a scan of a distributed statement gets a task on each node.
     pub(super) fn large_scan_bytes(&self, shape: &Shape) -> u64 {
-        let minor = (shape.scan_bytes / MINOR_SCAN_FACTOR).clamp(SMALL_SCAN_BYTES, DEFAULT_ONE_NODE_BYTES);
+        let minor = (shape.scan_bytes / MINOR_SCAN_FACTOR).clamp(SMALL_SCAN_BYTES, LARGE_SCAN_BYTES);
         self.fixed_bytes.unwrap_or(minor.min(shape.scan_bytes / 2))
     }
 

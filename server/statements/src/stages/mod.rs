@@ -46,7 +46,7 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
 use flightcache_proto::scan::SCAN_STATS_TRAILER;
-use flightcache_proto::{Result, ScanStats};
+use flightcache_proto::{Result, ScanStats, SlotMap};
 use futures::FutureExt as _;
 use futures::future::join_all;
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -60,7 +60,7 @@ use self::channels::KEY_HEADER;
 use self::choice::Chooser;
 pub(crate) use self::choice::TimedRun;
 pub(crate) use self::cut::{Candidate, ReadyPlan};
-use self::jobs::{STATEMENT_HEADER, StatementJobs};
+use self::jobs::{SENDER_HEADER, STATEMENT_HEADER, StatementJobs};
 pub use self::plan_version::PLAN_VERSION;
 use self::reports::TIME_TRAILER;
 use self::task_plans::{TaskPlans, share_garbage, sweep};
@@ -71,7 +71,8 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// Path prefix of the gRPC service that receives other nodes' calls for tasks.
 pub const PATH: &str = "/worker.WorkerService/";
-/// Path of the call that requests a task's rows.
+/// Paths of the calls that bring a task's plan, and that request its rows.
+const PLAN_PATH: &str = "/worker.WorkerService/CoordinatorChannel";
 const READ_PATH: &str = "/worker.WorkerService/ExecuteTask";
 /// Maximum number of times that a node tries to reach itself at its advertised location, after it has started to serve.
 const LOCATION_LOOKS: usize = 6;
@@ -99,14 +100,12 @@ pub(crate) struct Stages {
 impl Stages {
     /// Creates the worker that runs tasks on this node.
     ///
-    /// `base` is the session state in which statements are planned, `io` is the runtime for reads, and `min_bytes` is the
-    /// value of `sql_one_node`.
+    /// `base` is the session state in which statements are planned, and `io` is the runtime for reads.
     pub(crate) fn new(
         engine: Arc<Engine>,
         base: &SessionState,
         runtime_env: Arc<RuntimeEnv>,
         io: &Handle,
-        min_bytes: u64,
         config: &SqlConfig,
     ) -> Self {
         let plans = Arc::new(TaskPlans::new(engine.metrics().stage_plans.clone()));
@@ -125,7 +124,7 @@ impl Stages {
             _sweep: stopped.drop_guard(),
             service,
             jobs: StatementJobs::default(),
-            chooser: Chooser::new(min_bytes),
+            chooser: Chooser::new(config.one_node_bytes),
             memory_bytes: config.memory_bytes,
             buffer_bytes,
         }
@@ -192,6 +191,14 @@ impl Stages {
         if statement.is_some() {
             share_garbage();
         }
+        let sender = request.headers().get(SENDER_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
+        let cluster = Arc::clone(self.engine.cluster());
+        let sender_lost = async move {
+            let has_sender = |map: &SlotMap| map.nodes().iter().any(|node| node.id == sender);
+            cluster.until(has_sender).await;
+            cluster.until(|map| !has_sender(map)).await;
+        };
+        let sender_lost = (request.uri().path() == PLAN_PATH).then(|| sender_lost.boxed());
         let payer = meter.payer();
         let call = async move {
             let call = TaskCall { meter: Arc::clone(&meter), ended: CancellationToken::new() };
@@ -207,7 +214,7 @@ impl Stages {
                 }))
             })
         };
-        self.jobs.answer(statement, payer, call.boxed()).await
+        self.jobs.answer(statement, sender_lost, payer, call.boxed()).await
     }
 }
 

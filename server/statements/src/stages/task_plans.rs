@@ -130,6 +130,7 @@ mod tests {
         let plans = Arc::new(TaskPlans::new(IntGauge::new("plans", "Plans").unwrap()));
         let worker = Arc::new(counting_worker(Arc::clone(&plans)));
         let stopped = CancellationToken::new();
+        #[expect(clippy::disallowed_methods, reason = "the sweep runs outside all jobs")]
         let sweeping = tokio::spawn(sweep(Arc::clone(&plans), Arc::downgrade(&worker), stopped.clone()));
         for stops in [false, true] {
             // Simulates a thread that is preempted while it pins a `crossbeam-epoch`, which delays the freeing of removed

@@ -14,8 +14,8 @@ use flightcache_base::caller::Caller;
 use flightcache_base::opaque::Opaque;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
-use flightcache_engine::plan::StepBound;
 use flightcache_macros::async_impl;
+use flightcache_pipeline::StepBound;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 

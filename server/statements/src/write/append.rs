@@ -7,10 +7,10 @@ use std::sync::Arc;
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_engine::write::{cast_exactly, may_fit};
 use flightcache_proto::Result;
 use flightcache_proto::write::PutMode;
 use flightcache_table::column_position;
+use flightcache_write::{cast_exactly, may_fit};
 
 use super::target::Target;
 use super::{Batches, Writer, converted};
@@ -29,7 +29,7 @@ impl Writer {
         if target.request.mode != PutMode::Append {
             return Ok((schema, batches));
         }
-        let columns = self.engine.writer().columns_to_append_to(&target.request.url, caller);
+        let columns = self.files.targets.columns_to_append_to(&target.request.url, caller);
         let table = match ScanMeter::charged_to(self.engine.ledger(), caller).paying(Box::pin(columns)).await {
             Ok(table) => table,
             Err(error) if error.kind.is_retryable() => return Err(error),

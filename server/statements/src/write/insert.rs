@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::logical_expr::{LogicalPlanBuilder, cast, placeholder};
 use flightcache_datafusion::schema::fixed_bytes;
 use flightcache_dialect::parameters::bind;
-use flightcache_engine::plan::announced_schema;
+use flightcache_engine::footers::announced_schema;
 use flightcache_proto::cause::Cause;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::column_position;

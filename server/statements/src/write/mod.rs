@@ -29,8 +29,9 @@ use flightcache_proto::cause::Cause;
 use flightcache_proto::write::{PutMode, PutRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::TableRegistry;
-use futures::stream::BoxStream;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use flightcache_write::TableWriter;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use lru::LruCache;
 use tokio::sync::OnceCell;
 use uuid::Uuid;
@@ -92,6 +93,7 @@ impl PlannedWrite {
 /// Runs the writes of a server.
 pub(crate) struct Writer {
     engine: Arc<Engine>,
+    files: Arc<TableWriter>,
     tables: Arc<TableRegistry>,
     runner: Arc<Runner>,
     /// The completion state of recent writes, by caller and ticket id. It keeps a write from running twice when a client or
@@ -100,9 +102,9 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(engine: Arc<Engine>, runner: Arc<Runner>) -> Self {
-        let tables = Arc::clone(engine.planner().tables().names());
-        Self { engine, tables, runner, completed: Mutex::new(LruCache::new(MAX_TICKETS)) }
+    pub(crate) fn new(engine: Arc<Engine>, files: Arc<TableWriter>, runner: Arc<Runner>) -> Self {
+        let tables = Arc::clone(engine.tables().names());
+        Self { engine, files, tables, runner, completed: Mutex::new(LruCache::new(MAX_TICKETS)) }
     }
 
     pub(crate) async fn plan(&self, mut request: StatementRequest) -> Result<PlannedWrite> {
@@ -225,7 +227,7 @@ impl Writer {
     pub(crate) async fn put(&self, target: Target, schema: SchemaRef, batches: Batches, caller: &Caller) -> Result<u64> {
         caller.transaction().check_change(&target.summary)?;
         let created = (target.request.mode == PutMode::Create).then(|| target.request.url.clone());
-        let put = self.engine.put_partitioned(target.request, target.partition_by, schema, batches, caller);
+        let put = self.files.put_partitioned(target.request, target.partition_by, schema, batches, caller);
         let error = match put.await {
             Ok(written) => {
                 caller.transaction().record_change(target.summary);
@@ -235,7 +237,7 @@ impl Writer {
         };
         let meter = ScanMeter::charged_to(self.engine.ledger(), caller);
         match created.filter(|_| error.kind == ErrorKind::InvalidRequest && error.cause.is_none()) {
-            Some(url) if meter.paying(self.engine.writer().is_taken(&url, caller)).await == Ok(true) => {
+            Some(url) if meter.paying(self.files.targets.is_taken(&url, caller)).await == Ok(true) => {
                 // Another writer may have created the table first.
                 if target.if_not_exists { Ok(0) } else { Err(error.because(Cause::AlreadyExists)) }
             }

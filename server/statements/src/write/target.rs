@@ -8,7 +8,7 @@ use arrow::datatypes::SchemaRef;
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::conflict;
-use flightcache_engine::plan::announced_schema;
+use flightcache_engine::footers::announced_schema;
 use flightcache_frontend::identifiers::table_spelling;
 use flightcache_proto::cause::Cause;
 use flightcache_proto::write::{PutMode, PutRequest, SCRATCH_ROOT};
@@ -50,7 +50,7 @@ impl Writer {
             let is_opened = destination.must_exist || is_external;
             let is_directory = is_opened && destination.request.mode == PutMode::Append;
             url = if is_directory { directory_of(table)? } else { table.clone() };
-            self.engine.writer().check(&url, caller)?;
+            self.files.targets.check(&url, caller)?;
             meter.describe("flightcache.url", &url);
             if is_opened {
                 schema = Some(self.runner.until_opened(|| self.columns_to_write(table, meter).err_into().boxed()).await?);
@@ -82,7 +82,7 @@ impl Writer {
             return Ok(Some(named.text.clone()));
         }
         let url = DatasetName::new(name)?.url();
-        self.engine.writer().check(&url, caller)?;
+        self.files.targets.check(&url, caller)?;
         if !is_table_name(name, caller) {
             let mut refused = match name.split_once('/').filter(|(schema, _)| !caller.has_schema(schema)) {
                 Some((schema, _)) => no_schema(schema),
@@ -113,7 +113,7 @@ impl Writer {
 
     /// Returns the columns of a table that the caller may write. The caller needs no right to read the table.
     async fn columns_to_write(&self, table: &str, meter: &Arc<ScanMeter>) -> Result<SchemaRef> {
-        let open = self.engine.planner().open_table(table, Instant::now(), &Caller::everybody(), meter).await?;
+        let open = self.engine.opener.open_table(table, Instant::now(), &Caller::everybody(), meter).await?;
         let url = open.table().definition().url();
         let refused = |reason: &str| Error::new(ErrorKind::Unsupported, format!("{url}: rows cannot be added to {reason}"));
         if open.table().is_versioned() {

@@ -13,15 +13,17 @@ use tokio::time::Instant;
 
 use super::latest::Latest;
 use super::walk::Contents;
-use super::{CatalogListing, CatalogTableName, LOG_SCHEME, MAX_LISTING_TTL, Scope, in_task, listing, unknown_table};
-use crate::ducklake::{Directory, FoundTable, Lake, NamedTable, When};
+use super::{CatalogListing, LOG_SCHEME, MAX_LISTING_TTL, Scope, in_task, listing, unknown_table};
+use crate::definition::CatalogTableName;
+use crate::formats::LakeDirectory;
+use crate::formats::{FoundTable, Lake, NamedTable, When};
 
 pub(crate) struct DuckLakeCatalog {
     pub(super) lake: Arc<Lake>,
     pub(super) sources: SourceRegistry,
     pub(super) changes: Arc<ChangeLog>,
     pub(super) listing_ttl: Duration,
-    pub(super) directory: Arc<Latest<Arc<Directory>>>,
+    pub(super) directory: Arc<Latest<Arc<LakeDirectory>>>,
     pub(super) last_listed: super::LastListed,
 }
 
@@ -66,7 +68,7 @@ impl DuckLakeCatalog {
         when: When,
         arrived_at: Instant,
         meter: &ScanMeter,
-    ) -> Result<(Arc<Directory>, Instant)> {
+    ) -> Result<(Arc<LakeDirectory>, Instant)> {
         let table = self.directory.cached().and_then(|(directory, _)| directory.find(name, when));
         let known = table.and_then(|table| Some((self.sources.source_of_directory(&table.location).ok()?, table)));
         // The absence of a table is never reused, so a new table is found at once.
@@ -97,13 +99,13 @@ impl DuckLakeCatalog {
     /// Returns the cached directory if it `is_fresh`, and otherwise checks the database for changes.
     fn check_unless(
         &self,
-        is_fresh: impl Fn(&Arc<Directory>, Instant) -> bool + Send + Sync + 'static,
-    ) -> BoxFuture<'static, Result<(Arc<Directory>, Instant)>> {
+        is_fresh: impl Fn(&Arc<LakeDirectory>, Instant) -> bool + Send + Sync + 'static,
+    ) -> BoxFuture<'static, Result<(Arc<LakeDirectory>, Instant)>> {
         let lake = Arc::clone(&self.lake);
         let latest = Arc::clone(&self.directory);
         let read = async move {
             let before = latest.cached().map(|(directory, _)| directory);
-            Directory::read(&lake, before).await.map_err(|error| lake.named_in(&error))
+            LakeDirectory::read(&lake, before).await.map_err(|error| lake.named_in(&error))
         };
         in_task(Arc::clone(&self.directory), is_fresh, read.boxed()).boxed()
     }
@@ -112,7 +114,7 @@ impl DuckLakeCatalog {
         let changes = Arc::clone(&self.changes);
         let own_url = format!("{LOG_SCHEME}{}", self.lake.name.to_lowercase());
         let ttl = self.listing_ttl;
-        let is_fresh = move |directory: &Arc<Directory>, asked_at: Instant| {
+        let is_fresh = move |directory: &Arc<LakeDirectory>, asked_at: Instant| {
             let changed_at = |url: &str| changes.overlapping(url, &[Demand::Check, Demand::Relist, Demand::Drop]);
             asked_at.elapsed() < ttl && changed_at(&own_url).max(changed_at(directory.data_url())) < Some(asked_at)
         };

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use super::settings::{Keys, check_name};
-use crate::ducklake::Lake;
+use crate::formats::Lake;
 
 /// The settings of one `DuckLake`, as docs/reference/catalogs.md describes them. Deserializing validates the settings, and
 /// serializing masks the password.

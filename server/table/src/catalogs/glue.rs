@@ -16,7 +16,7 @@ use super::glue_table::{GlueTable, Partition};
 use super::protocol::{CatalogTable, Entry, ListedLocation, ListedTable, Pages, Protocol};
 use super::settings::CatalogSettings;
 use super::sigv4::{Signer, region};
-use crate::directory::registered::{CatalogPartitions, PartitionValues};
+use crate::definition::{CatalogPartitions, PartitionValues};
 
 /// Number of partitions requested per page, which is the maximum that `GetPartitions` allows.
 const PARTITIONS_PER_PAGE: u32 = 1_000;

@@ -1,6 +1,9 @@
 //! Classifies a Glue table as Iceberg, Delta or a directory of Parquet files. Any other table is refused with an error that names
 //! its format.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 
 use chrono::NaiveDateTime;
@@ -11,10 +14,9 @@ use flightcache_proto::text::quote_identifier;
 use serde::Deserialize;
 
 use super::hive_types::sql_type;
-use super::name::is_same_ignoring_case;
-use super::projection::Projection;
 use super::protocol::{CatalogTable, Properties, directory_of, unsupported, url_of};
-use crate::{TableDefinition, declared_column};
+use crate::definition::{Projection, TableDefinition};
+use crate::schema::is_same_ignoring_case;
 
 /// The parameter in which Spark names the format of a table that it manages itself.
 const PROVIDER: &str = "spark.sql.sources.provider";
@@ -102,7 +104,7 @@ impl Column {
     fn declaration(&self, unsupported: &mut BTreeMap<String, String>) -> String {
         let hive = self.hive_type.as_deref().unwrap_or_default();
         let declared = |sql: &str| format!("{} {sql}", quote_identifier(&self.name));
-        sql_type(hive).map(|sql| declared(&sql)).filter(|text| declared_column(text).is_ok()).unwrap_or_else(|| {
+        sql_type(hive).map(|sql| declared(&sql)).filter(|text| crate::definition::column(text).is_ok()).unwrap_or_else(|| {
             unsupported.insert(self.name.clone(), excerpt(hive).to_owned());
             declared("VARCHAR")
         })
@@ -275,6 +277,3 @@ impl GlueTable {
         )))
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -100,7 +100,7 @@ mod tests {
     use arrow::datatypes::{DataType, TimeUnit};
 
     use super::*;
-    use crate::TableDefinition;
+    use crate::definition::TableDefinition;
 
     fn arrow_type(hive: &str) -> DataType {
         let definition = TableDefinition::new("s3://lake/t/", vec![format!("c {}", sql_type(hive).unwrap())], Vec::new());

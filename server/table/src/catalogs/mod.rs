@@ -20,8 +20,6 @@ mod glue;
 mod glue_table;
 mod hive_types;
 mod latest;
-mod name;
-mod projection;
 mod protocol;
 mod rest;
 mod rest_table;
@@ -51,15 +49,13 @@ pub(crate) use self::ducklake::DuckLakeCatalog;
 pub use self::ducklake_settings::DuckLakeSettings;
 use self::glue::GlueCatalog;
 use self::latest::Latest;
-pub use self::name::CatalogTableName;
-pub(crate) use self::name::is_same_ignoring_case;
-pub(crate) use self::projection::Projection;
 pub use self::protocol::CatalogTable;
 use self::protocol::{Entry, Protocol};
 use self::rest::RestCatalog;
 pub use self::settings::{CatalogKind, CatalogSettings};
 use self::walk::Contents;
-use crate::ducklake::{Directory, When};
+use crate::definition::CatalogTableName;
+use crate::formats::{LakeDirectory, When};
 
 /// Maximum number of cached tables for each catalog.
 const MAX_CACHED_TABLES: NonZeroUsize = NonZeroUsize::new(4_096).unwrap();
@@ -176,7 +172,7 @@ impl Catalogs {
 
     /// Like [`Catalogs::check`], for a `DuckLake`. Also fails if its data lies outside the sources.
     pub async fn check_ducklake(settings: &DuckLakeSettings, sources: &SourceRegistry, timeout: Duration) -> Result<()> {
-        let directory = Directory::read(&settings.lake(timeout)?, None).await?;
+        let directory = LakeDirectory::read(&settings.lake(timeout)?, None).await?;
         let data_url = directory.data_url();
         if sources.iter().any(|source| source.root().starts_with(data_url)) {
             return Ok(());

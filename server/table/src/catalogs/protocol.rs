@@ -10,7 +10,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::TableDefinition;
+use crate::definition::TableDefinition;
 
 /// Maximum number of namespaces in a catalog, of tables in a catalog, and of partitions in a table.
 pub(super) const MAX_ENTRIES: usize = 100_000;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::StreamExt as _;
 
-use super::name::{CatalogTableName, is_same_ignoring_case};
 use super::protocol::{ListedLocation, ListedTable, MAX_ENTRIES, Protocol};
+use crate::definition::CatalogTableName;
+use crate::schema::is_same_ignoring_case;
 
 /// Maximum number of concurrent requests while a catalog's namespaces are traversed. This is half of the limit per catalog,
 /// which leaves room for queries.

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::directory::layout::FolderKind;
-use crate::directory::{has_no_extension, has_parquet_extension, is_ducklake_file, is_hidden};
-use crate::iceberg::is_metadata_file;
+use flightcache_proto::Error;
+
+use crate::formats::{FolderKind, has_no_extension, has_parquet_extension, is_ducklake_file, is_hidden, is_metadata_file};
 
 /// The words that Spark, pyarrow and `DuckDB` combine with a number or a random id to name their files.
 const WORDS_OF_WRITERS: [&str; 2] = ["part", "data"];
@@ -24,7 +24,7 @@ const FEW_PARTITIONS: usize = 16;
 
 /// The evidence that a folder is one table, ordered from weak to strong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Evidence {
+pub(crate) enum Evidence {
     #[default]
     None,
     /// The folder has an entry with a descriptive name, such as `orders.parquet` or `2026-05-02/orders/`. The entry is probably
@@ -61,7 +61,7 @@ pub(crate) enum Subfolder {
 /// The entries of a folder that are relevant to discovery, classified by their names.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent findings")]
-pub(super) struct Folder {
+pub(crate) struct Folder {
     pub(super) folders: Vec<(String, Subfolder)>,
     /// Files that may be Parquet.
     pub(super) files: Vec<(String, FileKind)>,
@@ -107,7 +107,7 @@ impl Subfolder {
         }
     }
 
-    pub(super) fn is_partition(self) -> bool {
+    pub(crate) fn is_partition(self) -> bool {
         self == Self::Key || self.is_number()
     }
 
@@ -151,7 +151,7 @@ impl Folder {
         self.is_unsupported |= name == ".hoodie" || of_paimon.contains(&name) && of_paimon.iter().all(|name| self.has(name));
     }
 
-    pub(super) fn add_file(&mut self, url: &str, name: &str) {
+    pub(crate) fn add_file(&mut self, url: &str, name: &str) {
         self.is_of_ducklake |= is_ducklake_file(url, name);
         self.is_unsupported |= self.is_of_ducklake;
         self.has_iceberg_metadata |= is_of_iceberg(name);
@@ -166,7 +166,7 @@ impl Folder {
         self.folders.iter().filter(|(_, kind)| is_wanted(*kind)).count()
     }
 
-    pub(super) fn evidence(&self) -> Evidence {
+    pub(crate) fn evidence(&self) -> Evidence {
         let is_series = self.series().len() < self.files.iter().filter(|(_, kind)| *kind == FileKind::Numbered).count();
         let of_file = |(_, kind): &(String, FileKind)| match kind {
             FileKind::Named => Evidence::Named,
@@ -292,4 +292,12 @@ fn words(stem: &str) -> impl Iterator<Item = &str> {
 fn series(name: &str) -> impl Iterator<Item = &str> {
     let words = words(name.split('.').next().unwrap_or_default()).filter(|word| !word.chars().all(|c| c.is_ascii_hexdigit()));
     words.map(|word| word.trim_end_matches(|c: char| c.is_ascii_digit()))
+}
+
+pub(crate) fn ambiguous(url: &str, runs: &[String]) -> Error {
+    let more = if runs.len() > 2 { ", among others" } else { "" };
+    Error::invalid(format!(
+        "{url} has several runs, {}{more}: delete all but one, or read one by its URL",
+        runs[..2].join(" and ")
+    ))
 }

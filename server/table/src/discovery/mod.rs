@@ -17,7 +17,6 @@
 mod folder;
 mod lookup;
 mod naming;
-mod runs;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -35,10 +34,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::folder::{Evidence, Folder, Subfolder, ambiguous};
 use self::verdict::{Standing, Verdict};
 use self::walk::{Found, Walk};
-use crate::TableDefinition;
-use crate::refresh::{is_within, overlaps};
+use crate::definition::{TableDefinition, is_within, overlaps};
 
 /// Maximum time that requests wait for the first table discovery in a source, or for a discovery that a refresh has triggered.
 /// It is counted from the start of the discovery.
@@ -294,7 +293,7 @@ impl Discovery {
                 is_listed: verdict.is_listed(),
                 reason: verdict.reason,
                 problem: runs
-                    .map(|runs| runs::ambiguous(url, runs).message)
+                    .map(|runs| ambiguous(url, runs).message)
                     .or_else(|| named.and_then(|(name, table)| table.clash(name))),
             }
         };

@@ -8,8 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::folder::{ANY_DATE, Subfolder};
 use super::verdict::{Standing, Verdicts};
 use super::{Discovered, Names};
-use crate::directory::has_parquet_extension;
-use crate::name_format::{MAX_NAME_BYTES, name_in_schema};
+use crate::definition::{MAX_NAME_BYTES, name_in_schema};
+use crate::formats::has_parquet_extension;
 
 const DEFAULT_SCHEMA: &str = "public";
 const RESERVED_SCHEMAS: [&str; 3] = ["information_schema", "pg_catalog", "system"];

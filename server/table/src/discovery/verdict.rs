@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::folder::{ANY_DATE, Evidence, FileKind, Folder, Subfolder, has_digit};
 use super::naming::stem;
-use crate::directory::has_parquet_extension;
-use crate::directory::layout::is_usual_copy;
+use crate::formats::{has_parquet_extension, is_usual_copy};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Standing {

@@ -9,7 +9,7 @@ use flightcache_datafusion::time_travel;
 use flightcache_guard::exempt;
 use flightcache_scratch::{DatasetName, Scratch};
 
-use super::super::catalogs::CatalogTableName;
+use crate::definition::CatalogTableName;
 
 /// Maximum time to wait for the datasets of other nodes. Every statement waits, even if it reads no dataset, so a node that
 /// stalls while joining must not delay statements for long.

@@ -7,8 +7,8 @@ use flightcache_guard::{exempt, exempt_future};
 use flightcache_proto::{Error, ErrorKind, Result};
 
 use super::TableRegistry;
+use crate::definition::{MAX_NAME_BYTES, name_in_schema};
 use crate::discovery::DiscoveryReport;
-use crate::name_format::{MAX_NAME_BYTES, name_in_schema};
 
 impl TableRegistry {
     pub fn discovers(&self) -> bool {

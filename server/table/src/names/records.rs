@@ -29,9 +29,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::erasures::{Erasure, MAX_ERASURES};
 use self::grants::{Run, is_ledger, unmarked};
-use super::super::definition::MAX_DEFINITION_BYTES;
-use super::super::name_format::MAX_NAME_BYTES;
-use super::super::view::ViewDefinition;
+use crate::definition::{MAX_DEFINITION_BYTES, MAX_NAME_BYTES, ViewDefinition};
 
 /// Maximum number of tables, views and warm rules that users may create, counted together.
 pub(super) const MAX_CREATED: usize = 1_000;
@@ -58,7 +56,7 @@ pub struct History {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Records {
+pub(crate) struct Records {
     by_name: BTreeMap<String, Record>,
     /// Number of live records, which excludes tombstones.
     count: usize,
@@ -110,7 +108,7 @@ impl Records {
 
     /// Returns the names and definitions of tables and views. Tombstones and all other kinds of records (cache warming rules,
     /// erase requests and grants) are skipped.
-    pub(super) fn tables(&self) -> impl Iterator<Item = (&String, &String)> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (&String, &String)> {
         self.live().filter(|(name, _)| is_table(name))
     }
 

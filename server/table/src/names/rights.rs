@@ -7,9 +7,8 @@ use flightcache_base::caller::Caller;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
 
-use super::super::definition::TableDefinition;
-use super::super::view::{Grants, ViewDefinition};
 use super::{NameKind, Origin, TableRegistry};
+use crate::definition::{Grants, TableDefinition, ViewDefinition};
 
 /// Returns whether a name is in a schema that the caller may write.
 pub fn is_in_own_schema(name: &str, caller: &Caller) -> bool {

@@ -85,7 +85,7 @@ impl Lake {
                 ..if size == 1 { settings() } else { node("changes", &lake.servers()) }
             };
             let server = start(&settings, &lake.store).await;
-            server.engine().planner().tables().discover(std::slice::from_ref(&discovered), &[], &Arc::default());
+            server.engine().tables().discover(std::slice::from_ref(&discovered), &[], &Arc::default());
             let client = client(&server).await;
             lake.nodes.push((server, client));
         }
@@ -196,16 +196,16 @@ impl Lake {
 }
 
 async fn read_at(server: &Server, client: &Client, case: &Case) -> i64 {
-    let catalog = server.engine().planner();
+    let engine = server.engine();
     let caller = Caller::everybody();
     match case.cached {
         Cached::LargeSize => {
-            let open = catalog.open_table(&case.table, Instant::now(), &caller, &Arc::default()).await.unwrap();
+            let open = engine.opener.open_table(&case.table, Instant::now(), &caller, &Arc::default()).await.unwrap();
             if open.table().partial_directory().unwrap().is_large() { 1 } else { 2 }
         }
-        Cached::CatalogList => catalog.tables().catalogs().list(&caller, HOUR).await[0].tables.len() as i64,
+        Cached::CatalogList => engine.tables().catalogs().list(&caller, HOUR).await[0].tables.len() as i64,
         Cached::Discovered => {
-            let names = catalog.tables().names();
+            let names = engine.tables().names();
             names.discover(&caller).await;
             names.finish_discovery().await;
             let schema = format!("{}/", case.folder.rsplit('/').next().unwrap().to_lowercase());

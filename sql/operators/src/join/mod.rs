@@ -192,7 +192,7 @@ impl Algorithm for HashJoin {
                 let mut probe = task.timed(|| Probe::new(&join, &table, batch))?;
                 while !probe.has_ended() {
                     yield task.timed(|| probe.step(batch_rows))?;
-                    tokio::task::coop::consume_budget().await;
+                    crate::task::checkpoint().await;
                 }
             }
             drop(input);
@@ -202,7 +202,7 @@ impl Algorithm for HashJoin {
                     let rows = (first..).zip(matched).filter(|(_, matched)| matched.load(Ordering::Relaxed) == wants_match);
                     let pairs = Pairs { build: rows.map(|(row, _)| row).collect(), probe: Vec::new() };
                     yield gather(&join.schema, &join.columns, &table, None, pairs)?;
-                    tokio::task::coop::consume_budget().await;
+                    crate::task::checkpoint().await;
                 }
             }
         };

@@ -172,7 +172,7 @@ impl BuildSide {
             for key in part.iter().filter(|_| !join.nulls_match) {
                 fill_nulls(&mut numbers[first..], key.nulls(), NONE);
             }
-            tokio::task::coop::consume_budget().await;
+            crate::task::checkpoint().await;
         }
         let (distinct, is_identity) = match &index {
             Index::Direct(range) | Index::Ranked(range) => (range.width(), false),

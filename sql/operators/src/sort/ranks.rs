@@ -19,7 +19,7 @@ pub(super) async fn of_texts(arrays: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
     let mut numbers = Vec::new();
     for array in arrays {
         numbers.push(table.add(std::slice::from_ref(array))?);
-        tokio::task::coop::consume_budget().await;
+        crate::task::checkpoint().await;
     }
     let distinct = table.columns(0..table.len())?;
     drop(table);
@@ -41,7 +41,7 @@ pub(super) async fn of_rows(keys: &[(Vec<ArrayRef>, SortOptions)]) -> Result<Vec
     for batch in 0..keys[0].0.len() {
         let columns: Vec<ArrayRef> = keys.iter().map(|(arrays, _)| Arc::clone(&arrays[batch])).collect();
         encoded.push(Arc::new(converter.convert_columns(&columns)?.try_into_binary()?));
-        tokio::task::coop::consume_budget().await;
+        crate::task::checkpoint().await;
     }
     of_texts(&encoded).await
 }
@@ -66,7 +66,7 @@ async fn of_distinct(texts: &LargeBinaryArray) -> Vec<u32> {
             start += ties.len();
         }
         if records.len() > 1_000 {
-            tokio::task::coop::consume_budget().await;
+            crate::task::checkpoint().await;
         }
     }
     let mut ranks = vec![0; records.len()];

@@ -100,7 +100,7 @@ pub(super) async fn narrow(
         let mut outside = Vec::new();
         for (columns, inside) in keys.iter().zip(&inside) {
             outside.push(if inside.count_set_bits() == 0 { inside.clone() } else { pivot.rows_on(side, columns, order)? });
-            tokio::task::coop::consume_budget().await;
+            crate::task::checkpoint().await;
         }
         let count: usize = outside.iter().map(BooleanBuffer::count_set_bits).sum();
         if count <= unwanted {
@@ -118,7 +118,7 @@ pub(super) async fn narrow(
     let mut left = compacted(stream::iter(left).boxed(), schema, task.batch_rows());
     while let Some(batch) = left.try_next().await? {
         kept.push(batch);
-        tokio::task::coop::consume_budget().await;
+        crate::task::checkpoint().await;
     }
     Ok(last)
 }

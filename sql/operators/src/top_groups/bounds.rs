@@ -163,7 +163,7 @@ impl Ranking {
             let Some((scores, nulls)) = self.scores(&batch, -1.0)? else { return Ok(None) };
             let scores = array_of(scores.into_iter(), nulls, &DataType::Decimal128(38, 0))?;
             totals.update(&evaluate(&self.keys, &batch)?, |_| Ok((vec![Arc::clone(&scores)], None)))?;
-            tokio::task::coop::consume_budget().await;
+            crate::task::checkpoint().await;
         }
         totals.into_states().map(Some)
     }

@@ -103,7 +103,7 @@ fn top_rows(mut leaders: Leaders, mut input: Batches, task: Task) -> impl Stream
                 if batch.num_rows() > 0 {
                     yield batch;
                 }
-                tokio::task::coop::consume_budget().await;
+                crate::task::checkpoint().await;
             }
         }
         drop((leaders, budget));

@@ -44,7 +44,8 @@ async fn assert_needed(tables: &[&str], cases: &[(&str, &'static str, &str)]) {
     let mut findings = Vec::new();
     for &(correction, sql, right) in cases {
         let plain = plain.clone();
-        if matches!(tokio::spawn(async move { rows(&plain, sql).await }).await, Ok(Ok(found)) if found == right) {
+        if matches!(datafusion::common::runtime::SpawnedTask::spawn(async move { rows(&plain, sql).await }).await, Ok(Ok(found)) if found == right)
+        {
             findings.push(format!("DataFusion gets `{sql}` right. Delete {correction}."));
         }
         let found = rows(&corrected, sql).await.unwrap_or_else(|error| error.strip_backtrace());

@@ -82,6 +82,7 @@ impl fmt::Display for UntilEnded {
 
 impl PhysicalExpr for UntilEnded {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
+        flightcache_guard::checkpoint();
         if self.ended.is_cancelled() {
             return Err(to_datafusion(Error::new(ErrorKind::Cancelled, "the statement was cancelled")));
         }

@@ -90,6 +90,7 @@ impl ScalarUDFImpl for Sliced {
         let mut slices: Vec<ArrayRef> = Vec::new();
         let mut start = 0;
         while start < steps.len() {
+            flightcache_guard::checkpoint();
             let mut sum = 0;
             let fits = |row_steps: &&i64| {
                 sum += **row_steps;

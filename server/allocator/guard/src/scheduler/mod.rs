@@ -3,7 +3,7 @@
 //!
 //! | work | holds a core |
 //! |---|---|
-//! | a job's thread | from a poll until the thread parks or its slice ends. A slice also ends within a poll, when the thread allocates |
+//! | a job's thread | from a poll until the thread parks or its slice ends. A slice ends between polls, or at a [`checkpoint`] |
 //! | a [`scheduled`] future | for one poll |
 //! | a closure | during [`Core::run`] |
 //! | a large read of the store | only to start, in [`Share::admit_read`] |
@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 
 use self::queue::{Queue, Ticket};
 use crate::account::Account;
+use crate::armed::with_armed;
 use crate::kernel::ThreadClock;
 use crate::{exempt, lock, watchdog};
 
@@ -167,6 +168,11 @@ pub(crate) fn interrupt(share: &Share) {
     });
 }
 
+/// Frees the cores of a request whose polls are stuck, and now run at the lowest priority.
+pub(crate) fn take_back_cores(share: &Share) {
+    change(|queue| queue.take_back(share));
+}
+
 /// A request for a core. It waits in the queue until it is granted, and then holds the core until it is dropped.
 pub struct Core {
     ticket: Arc<Ticket>,
@@ -278,11 +284,11 @@ pub(crate) fn hold(payer: &Payer, account: &Account) {
     });
 }
 
-/// Yields the core to other work if this thread's time slice is over. The allocator calls this, so even one long poll can be
-/// preempted.
-pub(crate) fn preempt(payer: &Payer, account: &Account) {
-    if HAS_CORE.get() && HELD.with_borrow(Option::is_some) {
-        hold(payer, account);
+/// Lets other work have this thread's core if its time slice is over, and waits for the next slice. Operators call this between
+/// batches, where they hold no lock. It does nothing outside a job, and in exempt work.
+pub fn checkpoint() {
+    if HELD.with_borrow(|held| held.as_ref().is_some_and(Core::is_due)) {
+        with_armed(|guard| guard.payer().map(|payer| hold(payer, &guard.account)));
     }
 }
 

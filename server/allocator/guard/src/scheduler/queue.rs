@@ -7,7 +7,9 @@
 //!    weights. Within a lane, work runs in order of arrival, so nothing starves.
 //! 3. Waiting work *outranks* the running work of a user, or of a lane of longer requests, whose virtual time is much higher.
 //!    It then starts immediately, and the outranked work yields its cores as soon as it can.
-//! 4. If only one user is active, two work items may run per core, so that no core is idle while one thread wakes the next.
+//! 4. Work that overruns its slice cannot be interrupted. Its core is lent to a user who has no such work, and the kernel shares
+//!    the processor meanwhile. So a user's long polls delay only that user's other work.
+//! 5. If only one user is active, two work items may run per core, so that no core is idle while one thread wakes the next.
 //!
 //! For example, user `etl` keeps both cores of a machine busy, and user `bi` has been idle. The virtual time of `bi` starts
 //! [`CREDIT`] below that of `etl`, so a statement of `bi` gets both cores for its first 100 ms of CPU time. After that, each
@@ -20,11 +22,11 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use super::Share;
+use super::{SLICE, Share};
 
 /// Maximum scheduling credit that an idle user or priority class can accumulate, in seconds of CPU time divided by its weight.
 const CREDIT: f64 = 0.1;
-/// Running work is preempted once its weighted CPU time exceeds that of waiting work by this many seconds. This is longer than
+/// Running work has to yield once its weighted CPU time exceeds that of waiting work by this many seconds. This is longer than
 /// a time slice, so equal users take turns.
 const SLACK: f64 = 0.01;
 /// The priority classes (lanes) of requests. Each has the maximum CPU time that its requests have used or are expected to
@@ -35,9 +37,10 @@ const LANES: [(Duration, f64); 4] = [
     (Duration::from_secs(1), 0.125),
     (Duration::MAX, 0.0625),
 ];
-/// Time after which running work no longer counts as holding a core. Such work is blocked, or is in a call that never allocates,
-/// so the kernel shares the cores between it and other work.
-const MAX_HOLD: Duration = Duration::from_secs(1);
+/// Time after which running work has overrun its slice.
+const OVERRUN: Duration = SLICE.saturating_mul(4);
+/// Time after which running work no longer delays even its own user, because it may be blocked.
+const MAX_HOLD: Duration = Duration::from_secs(10);
 /// Time after which the scheduler reclaims a core that was granted but never used. The future that requested the core may never
 /// be polled again.
 const MAX_UNUSED: Duration = Duration::from_millis(10);
@@ -165,6 +168,10 @@ impl Queue {
         own.filter_map(|(_, waker)| waker.clone()).collect()
     }
 
+    pub(super) fn take_back(&mut self, share: &Share) {
+        self.holders.retain(|(ticket, _)| ticket.request != std::ptr::from_ref(share).addr());
+    }
+
     /// Removes a work item from the scheduler, and charges the CPU time `spent` to its user and its priority class.
     pub(super) fn remove(&mut self, ticket: &Arc<Ticket>, spent: Duration) {
         let Some(user) = self.users.iter_mut().find(|user| user.key == ticket.user) else { return };
@@ -214,22 +221,31 @@ impl Queue {
     }
 
     /// Returns whether the next work item in `user`'s priority class `lane` may start. Also flags any running work that has to
-    /// be preempted for that item.
+    /// yield to that item.
     fn make_room(&self, user: &User, lane: usize, now: Instant) -> bool {
         if self.holders.len() < self.cores {
             return true;
         }
-        let mut is_alone = self.shared_at.is_none_or(|at| now.duration_since(at) >= ALONE_AFTER);
+        let is_alone = self.shared_at.is_none_or(|at| now.duration_since(at) >= ALONE_AFTER);
+        let mut may_double = is_alone;
         let mut counted = 0;
+        let has_overrun =
+            |holder: &Ticket, since| holder.has_begun.load(Relaxed) && (OVERRUN..MAX_HOLD).contains(&now.duration_since(since));
+        let may_borrow = !self.holders.iter().any(|(holder, since)| holder.user == user.key && has_overrun(holder, *since));
         for (holder, since) in &self.holders {
             let held = now.duration_since(*since);
-            if held >= if holder.has_begun.load(Relaxed) { MAX_HOLD } else { MAX_UNUSED } {
+            if held >= if holder.has_begun.load(Relaxed) { MAX_HOLD } else { MAX_UNUSED }
+                || may_borrow && has_overrun(holder, *since)
+            {
                 continue;
             }
             let is_own = holder.user == user.key;
+            // A long poll shows that its request is long, whatever lane it began in.
+            let held_lane = holder.lane.max(lane_of(held));
             let lead = if is_own {
-                let time = user.lanes[holder.lane].time + held.as_secs_f64() / LANES[holder.lane].1;
-                if holder.lane > lane { time - user.lanes[lane].time } else { 0.0 }
+                let time = user.lanes[holder.lane].time + held.as_secs_f64() / LANES[held_lane].1;
+                // While other users are active, a user's long polls must not pile up.
+                if held_lane > lane && (is_alone || held < OVERRUN) { time - user.lanes[lane].time } else { 0.0 }
             } else {
                 let other = self.users.iter().find(|other| other.key == holder.user);
                 other.map_or(0.0, |other| other.time + held.as_secs_f64() / other.weight - user.time)
@@ -238,9 +254,9 @@ impl Queue {
                 holder.is_outranked.store(true, Relaxed);
             } else {
                 counted += 1;
-                is_alone &= is_own && holder.lane >= lane;
+                may_double &= is_own && held_lane >= lane;
             }
         }
-        counted < if is_alone { 2 * self.cores } else { self.cores }
+        counted < if may_double { 2 * self.cores } else { self.cores }
     }
 }

@@ -106,16 +106,25 @@ fn a_stream_of_short_requests_starves_no_long_one() {
 }
 
 #[test]
-fn holders_that_never_return_delay_others_for_a_bounded_time() {
+fn the_cores_of_long_polls_are_lent_only_to_users_without_any() {
     let mut machine = Machine::new();
-    machine.start("etl", 1.0, 3);
-    assert_eq!(machine.holders(), 2);
-    machine.now += Duration::from_millis(25);
-    machine.start("bi", 1.0, 1);
-    assert!(machine.has_last_begun());
-    machine.now += Duration::from_secs(1);
-    machine.dispatch();
+    let etl = machine.start("etl", 1_000.0, 20);
+    let holders_after = |machine: &mut Machine, ms| {
+        machine.now += Duration::from_millis(ms);
+        machine.dispatch();
+        machine.holders()
+    };
+    assert_eq!(holders_after(&mut machine, 25), 2);
+    // With such a weight, `etl` is not outranked.
+    machine.start("bi", 1.0, 3);
     assert_eq!(machine.holders(), 4);
+    assert_eq!(holders_after(&mut machine, 50), 4, "both users have long polls now");
+    machine.start("web", 1.0, 1);
+    assert!(machine.has_last_begun());
+    let (_, ticket) = machine.threads.pop().unwrap();
+    machine.queue.remove(&ticket, Duration::ZERO);
+    etl[..2].iter().for_each(|stuck| machine.queue.take_back(stuck));
+    assert_eq!(holders_after(&mut machine, 0), 6, "two of these are stuck, at the lowest priority");
 }
 
 fn expecting(bytes: u64) -> Share {

@@ -24,14 +24,16 @@ use flightcache_tiers::memory::Lease;
 use super::cores::{CORES, CoreShare};
 use super::failed;
 use super::memory::{ResponseMemory, Share};
-use crate::plan::{Aggregate, Unit, on_deep_stack, panicked};
+use crate::chunks::{PinnedChunk, RowGroupRef};
+use crate::filter::on_deep_stack;
+use crate::footers::panicked;
+use crate::plan::{Aggregate, Unit};
 use crate::reuse::Reuse;
-use crate::scan::PlannedUnit;
+use crate::scan::reuse_keys::PlannedUnit;
 use crate::scan::reused_states::StatesPublisher;
 use crate::scan::selection::Selected;
 use crate::scan::unit_reader::{BegunUnit, UnitReader};
 use crate::scan::values::Loaded;
-use crate::store::{PinnedChunk, RowGroupRef};
 
 /// Time after which a task that aggregates encoded chunks yields its async thread to other tasks.
 const ASYNC_SLICE: Duration = Duration::from_millis(1);
@@ -51,7 +53,7 @@ pub(in crate::scan) const MAX_EXCESS_BYPASSES: isize = 3;
 const HOPELESS_STATES: usize = 2;
 
 /// The state that the tasks of one response share.
-pub(super) struct Run {
+pub(in crate::scan) struct Run {
     pub(super) reader: UnitReader,
     pub(super) aggregate: Arc<Aggregate>,
     pub(super) memory: ResponseMemory,
@@ -104,7 +106,7 @@ struct Work {
 }
 
 impl Run {
-    pub(super) fn new(reader: UnitReader, aggregate: Arc<Aggregate>) -> Self {
+    pub(in crate::scan) fn new(reader: UnitReader, aggregate: Arc<Aggregate>) -> Self {
         let memory = ResponseMemory::new(Arc::clone(&reader.scanner.aggregates));
         let statement = Arc::as_ptr(&reader.meter.payer()).addr();
         let key = BuildHasherDefault::<DefaultHasher>::new().hash_one((statement, &reader.plan.request.aggregation));
@@ -145,7 +147,7 @@ impl Run {
             return Ok(Progress::Mergeable(states));
         }
         if reuses_states && self.states_may_fit() {
-            let publisher = match scanner.reused_states(plan, unit.object, &group).await {
+            let publisher = match scanner.states.reused_states(plan, unit.object, &group).await {
                 Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
                 Reuse::Compute(publisher) => publisher,
             };
@@ -172,8 +174,8 @@ impl Run {
     ) -> Result<Progress> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let selection = match &mut publisher {
-            Some(publisher) => scanner.rows_to_aggregate(plan, unit.object, &group, publisher).await?,
-            None => scanner.selected_rows(plan, unit.object, &group).await?,
+            Some(publisher) => scanner.states.rows_to_aggregate(plan, unit.object, &group, publisher).await?,
+            None => scanner.selector.selected_rows(plan, unit.object, &group).await?,
         };
         let publisher = publisher.filter(StatesPublisher::is_wanted);
         if selection.rows.is_empty() {
@@ -203,7 +205,7 @@ impl Run {
     async fn open_next(&self, object: usize, group: &RowGroupRef, selection: &mut Selected) -> Result<Option<OpenChunks>> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         if selection.rows.is_empty() {
-            scanner.select_more(selection, PlannedUnit::find(plan, object, group)?, group).await?;
+            scanner.selector.select_more(selection, PlannedUnit::find(plan, object, group)?, group).await?;
             if let Some(record) = &group.record {
                 record.rows(selection.rows.len() as u64);
             }
@@ -215,7 +217,8 @@ impl Run {
     async fn open(&self, object: usize, group: &RowGroupRef, selection: &Selection) -> Result<OpenChunks> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let unit = PlannedUnit::find(plan, object, group)?;
-        let Loaded { chunks: pinned, stored_as, columns, rows } = scanner.load(unit, group, &plan.output, &[], selection).await?;
+        let Loaded { chunks: pinned, stored_as, columns, rows } =
+            scanner.selector.load(unit, group, &plan.output, &[], selection).await?;
         group.keep_only(&[]);
         let selection = selection.clone().split_front(rows);
         let of_file = |at: Option<usize>, conversion: Option<Conversion>| {
@@ -321,7 +324,7 @@ impl Run {
             } else if work.chunks.has_parquet {
                 let run = Arc::clone(self);
                 let slice = move || run.slice(&mut work, BLOCKING_SLICE).map(|has_ended| (work, has_ended));
-                let slice = self.reader.scanner.store.compute(self.reader.meter.payer(), slice);
+                let slice = self.reader.scanner.store.cores.compute(self.reader.meter.payer(), slice);
                 let named = |panic| Err(panicked(group.footer.object.url(), &format!("row group {}", group.row_group), panic));
                 (work, has_ended) = slice.await.unwrap_or_else(named)?;
             } else {

@@ -14,11 +14,11 @@ use arrow::array::RecordBatch;
 use flightcache_proto::{ErrorKind, Populate, Result};
 
 use super::unit::{Progress, Run};
+use crate::chunks::RowGroupRef;
 use crate::plan::{ScanPlan, Unit};
 use crate::reuse::Reuse;
 use crate::scan::families::{Family, Rollup};
 use crate::scan::unit_reader::UnitReader;
-use crate::store::RowGroupRef;
 
 /// Number of rows per statement for which wider aggregates are computed immediately. A wider aggregate also groups by the
 /// filter's columns, so that other filters can reuse it. Beyond this number, the work is postponed until the server is idle.
@@ -79,7 +79,7 @@ impl Run {
     fn defer(&self, group: &RowGroupRef, family: &Arc<Family>) -> Option<()> {
         let UnitReader { scanner, plan, .. } = &self.reader;
         let unit = plan.units().next()?;
-        scanner.states_key(self.reader.planned(unit)).filter(|key| !scanner.results.sightings().note(key))?;
+        scanner.states.states_key(self.reader.planned(unit)).filter(|key| !scanner.results.sightings().note(key))?;
         let run = Arc::new(self.over(self.reader.detached(), Arc::clone(&self.aggregate), Arc::clone(&family.excess_bypasses)));
         let group = RowGroupRef::new(Arc::clone(&group.footer), group.row_group, group.request, Arc::clone(&run.reader.meter));
         let family = Arc::clone(family);
@@ -87,8 +87,9 @@ impl Run {
             let (scanner, planned) = (&run.reader.scanner, run.reader.planned(unit));
             let read = planned.conjuncts().flat_map(|conjunct| conjunct.columns()).chain(&planned.plan.output);
             let columns = planned.object.file_columns(&read.copied().collect::<Vec<_>>());
-            let is_cached = columns.iter().all(|&column| scanner.store.has_whole(&planned.object.footer, unit.row_group, column));
-            if is_cached && family.is_hopeful(&scanner.results) && !scanner.has_states(planned) {
+            let is_cached =
+                columns.iter().all(|&column| scanner.store.tiers.has_whole(&planned.object.footer, unit.row_group, column));
+            if is_cached && family.is_hopeful(&scanner.results) && !scanner.states.has_states(planned) {
                 if !matches!(Arc::clone(&run).all_states(&group, &family).await, Ok(Some(_))) {
                     family.excess_bypasses.fetch_add(1, Ordering::Relaxed);
                 }
@@ -105,7 +106,7 @@ impl Run {
     async fn all_states(self: Arc<Self>, group: &RowGroupRef, family: &Family) -> Result<Option<Vec<RecordBatch>>> {
         let plan: &ScanPlan = &self.reader.plan;
         let Some(unit) = plan.units().next() else { return Ok(None) };
-        let publisher = match self.reader.scanner.reused_states(plan, unit.object, group).await {
+        let publisher = match self.reader.scanner.states.reused_states(plan, unit.object, group).await {
             Reuse::Hit(states) => return Ok(Some(states)),
             Reuse::Compute(publisher) if publisher.is_wanted() => publisher.for_wider_states(group.rows()),
             Reuse::Compute(_) => return Ok(None),
@@ -119,7 +120,7 @@ impl Run {
         if let Some(mut table) = self.take_idle().filter(|table| table.has_rows) {
             states.push(self.emit(&mut table)?);
         }
-        let bytes = self.reader.scanner.states_bytes(self.reader.planned(unit));
+        let bytes = self.reader.scanner.states.states_bytes(self.reader.planned(unit));
         family.bytes.fetch_add(bytes, Ordering::Relaxed);
         group.meter.count_event("states_widened");
         Ok(Some(states))

@@ -8,12 +8,14 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::Populate;
 use futures::FutureExt as _;
 
-use super::{Family, Published, Rollup};
+use super::Published;
+use super::rollup::Rollup;
+use super::widen::Family;
 use crate::reuse::{Reuse, compacted};
-use crate::scan::reused_states::{FEW_STATES, KeptStates, count_rows, suits_hints};
-use crate::scan::{PlannedUnit, Scanner};
+use crate::scan::reuse_keys::PlannedUnit;
+use crate::scan::reused_states::{FEW_STATES, KeptStates, StateCache, count_rows, suits_hints};
 
-impl Scanner {
+impl StateCache {
     /// Derives the partial aggregates of a row group from those cached for a `finer` grouping, if possible. On success, counts
     /// the row group as read.
     pub(in crate::scan) fn derived_states(

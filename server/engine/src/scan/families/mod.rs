@@ -23,10 +23,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use self::rollup::Rollup;
-pub(crate) use self::widen::Family;
-use super::PlannedUnit;
-use crate::plan::{ScanPlan, StateLayout};
-use crate::reuse::{Digest, KeyWriter, ResultKey};
+pub(super) use self::widen::Family;
+use super::reuse_keys::PlannedUnit;
+use crate::plan::ScanPlan;
+use crate::reuse::{Digest, KeyWriter, ResultKey, StateLayout};
 
 /// Number of hash buckets in which recently cached aggregates are remembered. Each table maps to one bucket.
 const TABLES: usize = 64;

@@ -11,8 +11,11 @@ use arrow::compute::{CastOptions, FilterBuilder, cast_with_options};
 use arrow::datatypes::{DataType, Int64Type, UInt64Type};
 use flightcache_aggregate::{Merger, packing, unpacked};
 
-use crate::plan::{Aggregate, Conjunct, KeyFormula, ScanPlan, StateLayout};
-use crate::scan::{PlannedUnit, record_batch};
+use crate::filter::Conjunct;
+use crate::plan::{Aggregate, ScanPlan};
+use crate::reuse::{KeyFormula, StateLayout};
+use crate::scan::record_batch;
+use crate::scan::reuse_keys::PlannedUnit;
 
 /// Describes how to roll up the partial states of a more finely grouped aggregate into those that a plan needs. All indices
 /// refer to columns of the finer states.

@@ -15,11 +15,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::table_hash;
-use crate::plan::{Aggregate, Conjunct, Footer, ScanPlan, distinct_values};
+use crate::describe::distinct_values;
+use crate::filter::Conjunct;
+use crate::footers::Footer;
+use crate::plan::{Aggregate, ScanPlan};
 use crate::reuse::ResultCache;
+use crate::scan::Scanner;
 use crate::scan::aggregate::MAX_EXCESS_BYPASSES;
+use crate::scan::reuse_keys::PlannedUnit;
 use crate::scan::reused_states::ROWS_PER_STATE;
-use crate::scan::{PlannedUnit, Scanner};
 
 /// Limits when a row group is also grouped by the filter's columns: the estimated number of groups must be at most this many
 /// times the number of rows.
@@ -69,7 +73,7 @@ impl Family {
         let predicate = plan.predicate.as_ref()?;
         let conjuncts = predicate.conjuncts();
         let digest = unit.aggregate_digest()?;
-        Some(predicate.family.get_or_init(|| {
+        let family = predicate.family.get_or_init(|| {
             let statement = with_names(plan, xxh3_64_with_seed(digest, table_hash(plan)), &plan.output);
             let sightings = results.sightings();
             let filtered = conjuncts.iter().map(|conjunct| with_names(plan, statement, conjunct.columns()));
@@ -87,8 +91,9 @@ impl Family {
                 History { is_new, varies: sightings.contains(varied) }
             };
             let conjuncts = conjuncts.iter().zip(filtered).map(history).collect();
-            Arc::new(Self { statement, conjuncts, ..Self::default() })
-        }))
+            Box::new(Arc::new(Self { statement, conjuncts, ..Self::default() }))
+        });
+        family.downcast_ref()
     }
 
     /// Returns whether the statement's filter has a condition that no earlier statement used.

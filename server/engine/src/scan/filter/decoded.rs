@@ -12,8 +12,8 @@ use flightcache_proto::{Error, Result};
 use flightcache_table::ColumnSource;
 
 use super::FilterColumn;
-use crate::plan::Conjunct;
-use crate::store::RowGroupRef;
+use crate::chunks::RowGroupRef;
+use crate::filter::Conjunct;
 
 /// Number of rows that are decoded and evaluated at a time, unless they are estimated to take more than [`TARGET_BYTES`].
 const STEP_ROWS: usize = 64 << 10;

@@ -11,7 +11,7 @@ use flightcache_proto::Result;
 use flightcache_table::ColumnSource;
 
 use super::FilterColumn;
-use crate::plan::{Conjunct, ConjunctShape};
+use crate::filter::{Conjunct, ConjunctShape};
 
 /// A column chunk that is cached in the in-memory encoding, rather than as Parquet pages.
 struct EncodedColumn<'a> {

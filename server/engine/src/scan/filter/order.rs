@@ -8,7 +8,7 @@ use std::sync::Arc;
 use flightcache_piece::Comparison;
 use flightcache_table::ColumnSource;
 
-use crate::plan::{Conjunct, ConjunctShape};
+use crate::filter::{Conjunct, ConjunctShape};
 
 /// Maximum fraction of the rows that an optional dynamic filter may keep. A filter that keeps more rows costs more than it
 /// saves.

@@ -11,9 +11,11 @@ use flightcache_piece::{Comparison, Integers};
 use flightcache_proto::Result;
 use flightcache_table::ColumnSource;
 
-use crate::plan::{Conjunct, ConjunctShape, Predicate, clustering};
-use crate::scan::{PlannedUnit, Scanner};
-use crate::store::RowGroupRef;
+use crate::chunks::RowGroupRef;
+use crate::filter::{Conjunct, ConjunctShape, Predicate, prune_pages};
+use crate::footers::clustering;
+use crate::scan::reuse_keys::PlannedUnit;
+use crate::scan::selection::RowSelector;
 
 /// If the row groups are clustered by the filtered column, the page index is read only if the filter is estimated to keep at
 /// most this fraction of the values.
@@ -24,7 +26,7 @@ const MAX_SCATTERED_SHARE: f64 = 0.001;
 /// Minimum size of the dictionary, in bytes, for a chunk to be assumed to have many distinct values.
 const MIN_DICTIONARY_BYTES: i64 = 64 << 10;
 
-impl Scanner {
+impl RowSelector {
     /// Returns the rows of the pages that may match all conjuncts. Returns `None` if the page index is not worth reading, or has
     /// no bounds for the conjuncts' columns.
     pub(super) async fn rows_by_page_index(
@@ -42,7 +44,7 @@ impl Scanner {
         if columns.is_empty() {
             return Ok(None);
         }
-        let pageable = self.store.pageable(group, &unit.object.file_columns(&unit.plan.read_columns()));
+        let pageable = self.store.pages.pageable(group, &unit.object.file_columns(&unit.plan.read_columns()));
         columns.sort_unstable();
         columns.dedup();
         // Also prune by the page statistics of columns that are already cached. Otherwise a repeated scan would prune less than
@@ -53,8 +55,8 @@ impl Scanner {
             |column: usize| conjuncts.iter().filter(|conjunct| conjunct.columns() == [column]).cloned().collect::<Vec<_>>();
         let is_worth_a_request = |&column: &usize| keeps_few(&of_column(column), &sources[column], group).unwrap_or(false);
         let is_asked = of_filter.iter().any(|own| pageable.contains(own))
-            && (self.planner.has_page_index(footer)
-                || self.store.has_pages(group, &of_filter)
+            && (self.footers.indexes.has_page_index(footer)
+                || self.store.pages.has_pages(group, &of_filter)
                 || columns.iter().any(is_worth_a_request));
         if !is_asked {
             return Ok(None);
@@ -63,9 +65,14 @@ impl Scanner {
         // same request.
         let bounded: Vec<usize> = columns.iter().copied().filter_map(leaf_of).collect();
         let leaves: Vec<usize> = bounded.iter().copied().chain(pageable.iter().flat_map(|&own| footer.leaves_of(own))).collect();
-        let indexes = self.planner.page_indexes(footer, group.row_group, &leaves, &bounded, &group.meter).await?;
+        let indexes = self.footers.indexes.page_indexes(footer, group.row_group, &leaves, &bounded, &group.meter).await?;
         let rows = columns.iter().zip(indexes).filter_map(|(&column, index)| {
-            index?.may_match(footer, &sources[column], &Predicate::new(of_column(column), Arc::clone(&unit.plan.table), false))
+            prune_pages(
+                &index?,
+                footer,
+                &sources[column],
+                &Predicate::new(of_column(column), Arc::clone(&unit.plan.table), false),
+            )
         });
         Ok(rows.reduce(|a, b| &a & &b))
     }

@@ -8,7 +8,8 @@ use flightcache_proto::Result;
 use flightcache_table::ColumnSource;
 
 use super::TopScan;
-use crate::plan::{Footer, Unit};
+use crate::footers::Footer;
+use crate::plan::Unit;
 
 impl TopScan {
     /// Returns, for each row group, a lower bound on the encoded sort keys of its rows. The bound covers only the leading sort
@@ -18,13 +19,13 @@ impl TopScan {
         let mut files = Vec::new();
         for units in units.chunk_by(|a, b| a.object == b.object) {
             let object = &plan.objects[units[0].object];
-            let footer = self.reader.scanner.planner.open(&object.footer, &self.reader.meter).await?;
+            let footer = self.reader.scanner.footers.open(&object.footer, &self.reader.meter).await?;
             files.push((footer, &object.columns[..], units.iter().map(|unit| unit.row_group).collect::<Vec<u32>>()));
         }
         let mut bounds = vec![Vec::new(); units.len()];
         let mut bounded: Vec<usize> = (0..units.len()).collect();
         for key in &*self.keys {
-            let values = (!bounded.is_empty()).then(|| crate::plan::first_values(&files, key.column, key.options)).flatten();
+            let values = (!bounded.is_empty()).then(|| crate::filter::first_values(&files, key.column, key.options)).flatten();
             let Some((Ok(encoded), values)) = values.map(|values| (key.encode(Arc::clone(&values)), values)) else { break };
             bounded.retain(|&at| values.is_valid(at));
             for &at in &bounded {
@@ -49,7 +50,7 @@ impl TopScan {
         if planned.conjuncts().any(|conjunct| !conjunct.is_hint() && conjunct.shape().can_fail()) {
             return None;
         }
-        let bounds = self.reader.scanner.store.float_bounds(footer, unit.row_group, column, &self.reader.meter).await?;
+        let bounds = self.reader.scanner.store.encoder.float_bounds(footer, unit.row_group, column, &self.reader.meter).await?;
         let first = if key.options.descending { bounds.greatest } else { bounds.least };
         let first = Float64Array::from(vec![Some(first).filter(|_| !(bounds.has_nulls && key.options.nulls_first))]);
         Some(key.encode(cast(&first, footer.field(column).data_type()).ok()?).ok()?.row(0).data().to_vec())

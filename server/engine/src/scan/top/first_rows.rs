@@ -13,7 +13,7 @@ use flightcache_proto::{Error, Result};
 use flightcache_table::ColumnSource;
 
 use super::leaders::{Leaders, SortKey, canonical};
-use crate::store::{PinnedChunk, RowGroupRef};
+use crate::chunks::{PinnedChunk, RowGroupRef};
 
 /// Approximate number of bytes of keys that are decoded at a time.
 const STEP_BYTES: u64 = 4 << 20;

@@ -23,7 +23,6 @@ use std::sync::Arc;
 
 use arrow::compute::concat_batches;
 use flightcache_base::eager_task::{self, EagerTask};
-use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::top::{MAX_TOP_ROWS, Top};
 use flightcache_guard::scheduled;
 use flightcache_piece::{Selection, held_bytes};
@@ -34,15 +33,18 @@ use tokio::task::JoinError;
 
 use self::leaders::{Leader, Leaders, SortKey};
 use self::owners::OwnerRows;
+pub(super) use self::owners::relayed_top_rows;
 use self::unit::{FirstRows, LastKeys};
 use super::owners::{Owner, by_owner};
 use super::row_group::{OpenRowGroup, RowGroupRows};
 use super::selection::Selected;
 use super::unit_reader::{CurrentRun, UnitReader};
 use super::{Batch, Delivery, ReadAt, Scanner};
-use crate::plan::{ScanPlan, Unit, task_panicked};
+use crate::chunks::{Demand, RowGroupRef};
+use crate::filter::count_pruned;
+use crate::footers::task_panicked;
+use crate::plan::Unit;
 use crate::reuse::{Digest, KeyWriter};
-use crate::store::{Demand, RowGroupRef};
 
 /// The values of k for which top-k results are cached. A cached result serves any `LIMIT` up to its k.
 const SIZES: [usize; 3] = [32, 128, MAX_TOP_ROWS];
@@ -66,21 +68,13 @@ struct TopScan {
     sizes: Vec<(usize, Digest)>,
 }
 
-impl Scanner {
-    /// Runs `plan` as a top-k scan, with the sort order and the limit given by `top`.
-    pub fn top_rows(
-        self: &Arc<Self>,
-        plan: Arc<ScanPlan>,
-        top: Arc<Top>,
-        meter: Arc<ScanMeter>,
-    ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
-        let reader = UnitReader::new(Arc::clone(self), plan, meter);
-        async_stream::try_stream! {
-            let scan = Arc::new(TopScan::new(reader, top, ReadAt::Owners)?);
-            let winners = scheduled(scan.reader.meter.payer(), scan.winners(None)).await?;
-            for await batch in scan.batches(winners) {
-                yield batch?;
-            }
+/// Runs the reader's plan as a top-k scan, with the sort order and the limit given by `top`.
+pub(super) fn top_rows(reader: UnitReader, top: Arc<Top>) -> impl Stream<Item = Result<Batch>> + Send + use<> {
+    async_stream::try_stream! {
+        let scan = Arc::new(TopScan::new(reader, top, ReadAt::Owners)?);
+        let winners = scheduled(scan.reader.meter.payer(), scan.winners(None)).await?;
+        for await batch in scan.batches(winners) {
+            yield batch?;
         }
     }
 }
@@ -241,7 +235,7 @@ impl TopScan {
             // that the outcome does not depend on how far prefetching got.
             if !contest.admits(&candidates[0]) {
                 let unvisited = visits[visited + running.len()..].iter().flat_map(|visit| &visit.0);
-                scanner.planner.count_pruned(unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
+                count_pruned(&scanner.metrics, unvisited.filter(|it| !copies.has(it.bound.1)).count() as u64, meter);
                 break;
             }
             // Start only a few row groups at first, because they may already contain all top rows. A row group without a known
@@ -358,13 +352,13 @@ impl TopScan {
             |column: &usize| self.columns.contains(column) || planned.conjuncts().any(|own| own.columns().contains(column));
         let others: Vec<usize> = planned.plan.output.iter().copied().filter(|column| !is_searched(column)).collect();
         let mut files = planned.object.file_columns(&others);
-        files.retain(|&column| store.has_pages(group, &[column]));
+        files.retain(|&column| store.pages.has_pages(group, &[column]));
         let has_room = || {
             store.memory().usage().resident.saturating_add(planned.row_group.compressed_bytes) <= store.memory().capacity_bytes()
         };
-        if !files.is_empty() && has_room() && !store.needs_windows(group, &files, 0) {
-            let _loaded = store.chunks(group, &files).await?;
-            store.settle_resident(&planned.object.footer, unit.row_group, &files);
+        if !files.is_empty() && has_room() && !store.pages.needs_windows(group, &files, 0) {
+            let _loaded = store.loader.chunks(group, &files).await?;
+            store.encoder.settle_resident(&planned.object.footer, unit.row_group, &files);
         }
         Ok(())
     }

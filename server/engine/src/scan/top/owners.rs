@@ -18,7 +18,6 @@ use std::sync::atomic::Ordering;
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;
-use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::top::Top;
 use flightcache_guard::scheduled;
 use flightcache_proto::relay::{FirstRows, Note, RelayOptions, ShareOptions, SortedRow, TopRows};
@@ -29,12 +28,15 @@ use super::first_rows::failed;
 use super::leaders::Leader;
 use super::unit::LastKeys;
 use super::{Contest, TopScan, Values, Visit, Winners};
-use crate::plan::{ScanPlan, Unit};
+use crate::chunks::Demand;
+use crate::filter::count_pruned;
+use crate::plan::Unit;
 use crate::reuse::{CopyPermit, Digest, ResultKey, ResultKind, compacted};
 use crate::scan::owners::{Owner, OwnerRead};
+use crate::scan::relay::ResponsePart;
+use crate::scan::reuse_keys::PlannedUnit;
 use crate::scan::unit_reader::UnitReader;
-use crate::scan::{AnswerPart, Batch, PlannedUnit, ReadAt, ResponsePart, Scanner, record_batch};
-use crate::store::Demand;
+use crate::scan::{AnswerPart, Batch, ReadAt, Scanner, record_batch};
 
 /// The greatest `LIMIT` for which top rows from other nodes are cached locally. The owning node sends that many rows for each
 /// row group that contributes to the result.
@@ -150,7 +152,7 @@ impl Copies<'_> {
         if count > 0 {
             meter.row_groups.fetch_add(count, Ordering::Relaxed);
             scanner.results.count_reuses(ResultKind::TopRows, count, meter);
-            scanner.store.count_unopened(meter, self.used.values().map(|(_, copy)| (None, &copy.demand)));
+            scanner.store.usage.count_unopened(meter, self.used.values().map(|(_, copy)| (None, &copy.demand)));
         }
     }
 
@@ -164,16 +166,16 @@ impl Copies<'_> {
     ) -> impl Future<Output = Result<Vec<(usize, Unit, Arc<OwnerRows>)>>> + Send + use<> {
         let UnitReader { scanner, plan, meter, .. } = &self.scan.reader;
         let (admitted, others): (Vec<_>, Vec<_>) = visit.0.iter().partition(|candidate| contest.admits(candidate));
-        scanner.planner.count_pruned(others.iter().filter(|other| !self.has(other.bound.1)).count() as u64, meter);
+        count_pruned(&scanner.metrics, others.iter().filter(|other| !self.has(other.bound.1)).count() as u64, meter);
         let mut units: Vec<(usize, Unit)> = admitted.iter().map(|candidate| (candidate.bound.1, candidate.unit)).collect();
         units.sort_unstable_by_key(|(at, _)| *at);
         let mut wanted = HashMap::new();
         for (position, &(at, unit)) in (0..).zip(&units) {
             self.used.remove(&at);
-            let key = self.key(unit).filter(|key| scanner.wants_copy(key, &plan.objects[unit.object]));
+            let key = self.key(unit).filter(|key| scanner.copies.wants_copy(key, &plan.objects[unit.object]));
             wanted.extend(key.map(|key| (position, key)));
         }
-        let permit = (!wanted.is_empty() && scanner.keeps_copies(plan)).then(|| scanner.results.copy_permit()).flatten();
+        let permit = (!wanted.is_empty() && scanner.copies.keeps_copies(plan)).then(|| scanner.results.copy_permit()).flatten();
         let relay = RelayOptions {
             bound: contest.leaders.bound().map(<[u8]>::to_vec),
             cached_positions: wanted.keys().copied().filter(|_| permit.is_some()).collect(),
@@ -243,29 +245,6 @@ fn sorted_row((keys, _, row): &Leader) -> SortedRow {
     SortedRow { keys: keys.to_vec(), row: *row as u64 }
 }
 
-impl Scanner {
-    /// Computes the top-k rows of a plan on behalf of another node. `positions` pairs each row group with its index in that
-    /// node's ticket.
-    pub(in crate::scan) fn relayed_top_rows(
-        self: &Arc<Self>,
-        plan: Arc<ScanPlan>,
-        top: Top,
-        options: RelayOptions,
-        positions: Vec<(u32, Unit)>,
-        meter: Arc<ScanMeter>,
-    ) -> impl Stream<Item = Result<ResponsePart>> + Send + use<> {
-        let reader = UnitReader::new(Arc::clone(self), plan, meter);
-        async_stream::try_stream! {
-            let scan = Arc::new(TopScan::new(reader, Arc::new(top), ReadAt::Here)?);
-            let (row_groups, winners) = scheduled(scan.reader.meter.payer(), scan.described_winners(options, positions)).await?;
-            yield ResponsePart::Note(Note::TopRows(TopRows { row_groups }));
-            for await batch in scan.batches(winners) {
-                yield ResponsePart::Answer(AnswerPart::Batch(batch?));
-            }
-        }
-    }
-}
-
 impl TopScan {
     /// Finds the top-k rows to send to another node, and builds their metadata for each row group.
     ///
@@ -308,5 +287,23 @@ impl TopScan {
             sent.extend(own);
         }
         Ok((described, sent))
+    }
+}
+
+/// Computes the top-k rows of a plan on behalf of another node. `positions` pairs each row group with its index in that
+/// node's ticket.
+pub(in crate::scan) fn relayed_top_rows(
+    reader: UnitReader,
+    top: Top,
+    options: RelayOptions,
+    positions: Vec<(u32, Unit)>,
+) -> impl Stream<Item = Result<ResponsePart>> + Send + use<> {
+    async_stream::try_stream! {
+        let scan = Arc::new(TopScan::new(reader, Arc::new(top), ReadAt::Here)?);
+        let (row_groups, winners) = scheduled(scan.reader.meter.payer(), scan.described_winners(options, positions)).await?;
+        yield ResponsePart::Note(Note::TopRows(TopRows { row_groups }));
+        for await batch in scan.batches(winners) {
+            yield ResponsePart::Answer(AnswerPart::Batch(batch?));
+        }
     }
 }

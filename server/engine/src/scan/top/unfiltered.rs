@@ -20,7 +20,7 @@ use super::leaders::Leaders;
 use super::unit::FirstRows;
 use crate::plan::Unit;
 use crate::reuse::{ResultKey, ResultKind, Reuse};
-use crate::scan::PlannedUnit;
+use crate::scan::reuse_keys::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
 
 /// Minimum number of rows in a row group for a top-k scan to filter its cached top rows instead of searching it. A smaller row
@@ -70,11 +70,11 @@ impl TopScan {
         let planned = self.reader.planned(unit);
         let group = self.reader.open(unit, begun).await?;
         let tested = Selection::of_rows(rows.iter().map(|(.., row)| *row), group.rows());
-        let found = scanner.matching(&planned.exact_conjuncts(), planned, tested.mask(), &group).await?;
+        let found = scanner.selector.matching(&planned.exact_conjuncts(), planned, tested.mask(), &group).await?;
         rows.retain(|(.., row)| found.value(*row));
         group.meter.row_groups.fetch_add(1, Ordering::Relaxed);
         scanner.results.count_reuse(ResultKind::TopRows, &group.meter);
-        scanner.store.count_reuse(&group.tally, group.record.as_deref(), &demand);
+        scanner.store.usage.count_reuse(&group.tally, group.record.as_deref(), &demand);
         Ok(((rows, group.tally.demand()), held))
     }
 
@@ -85,7 +85,7 @@ impl TopScan {
         self.reader.scanner.idle.spawn(async move {
             let scanner = &scan.reader.scanner;
             let object = scan.reader.planned(unit).object;
-            let is_cached = |column| scanner.store.has_whole(&object.footer, unit.row_group, column);
+            let is_cached = |column| scanner.store.tiers.has_whole(&object.footer, unit.row_group, column);
             if let Reuse::Compute(publisher) = scanner.results.look_up::<FirstRows>(&key, scan.reader.request).await
                 && publisher.is_wanted()
                 && object.file_columns(&scan.columns).into_iter().all(is_cached)

@@ -15,11 +15,13 @@ use flightcache_tiers::memory::Charge;
 use super::TopScan;
 use super::first_rows::KeyChunks;
 use super::leaders::{Leader, Leaders};
-use crate::plan::{Conjunct, Unit, panicked};
+use crate::chunks::{Demand, RowGroupRef};
+use crate::filter::Conjunct;
+use crate::footers::panicked;
+use crate::plan::Unit;
 use crate::reuse::{Kept, Publisher, ResultKey, ResultKind, Reuse};
-use crate::scan::PlannedUnit;
+use crate::scan::reuse_keys::PlannedUnit;
 use crate::scan::unit_reader::BegunUnit;
-use crate::store::{Demand, RowGroupRef};
 
 /// Maximum number of rows for which a top-k search of encoded columns runs directly on the async thread. Such a search takes
 /// under a millisecond.
@@ -69,7 +71,7 @@ impl TopScan {
         self.reader.meter.row_groups.fetch_add(1, Ordering::Relaxed);
         self.reader.scanner.results.count_reuse(ResultKind::TopRows, &self.reader.meter);
         if kept.mark_reused() {
-            self.reader.scanner.settle_inputs(self.reader.planned(unit), &self.columns);
+            self.reader.scanner.selector.settle_inputs(self.reader.planned(unit), &self.columns);
         }
     }
 
@@ -85,7 +87,7 @@ impl TopScan {
         let publisher = match found {
             Reuse::Hit(kept) => {
                 self.count_reuse(unit, &kept);
-                scanner.store.count_reuse(&group.tally, group.record.as_deref(), &kept.1);
+                scanner.store.usage.count_reuse(&group.tally, group.record.as_deref(), &kept.1);
                 return Ok((FirstRows::clone(&kept), scanner.store.memory().charge(kept.weight_bytes())));
             }
             Reuse::Compute(publisher) => publisher,
@@ -111,10 +113,10 @@ impl TopScan {
         let planned = self.reader.planned(unit);
         let files = planned.object.file_columns(&self.columns);
         let is_narrow = files.iter().all(|&column| group.footer.field(column).data_type().is_primitive());
-        let mut selected = scanner.rows_matching(planned, exact, group).await?;
+        let mut selected = scanner.selector.rows_matching(planned, exact, group).await?;
         let mut leaders = Leaders::new(places);
         while !selected.rows.is_empty() {
-            let (chunks, rows) = scanner.store.chunks_of_rows(group, &files, &[], &selected.rows).await?;
+            let (chunks, rows) = scanner.store.pages.chunks_of_rows(group, &files, &[], &selected.rows).await?;
             let window = selected.rows.split_front(rows);
             let is_quick = is_narrow && rows <= MAX_INLINE_ROWS && chunks.iter().all(|chunk| matches!(**chunk, Chunk::Pieces(_)));
             let chunks = files.iter().copied().zip(chunks).collect();
@@ -130,10 +132,10 @@ impl TopScan {
             leaders = if is_quick {
                 offer()
             } else {
-                let offered = scanner.store.compute(group.meter.payer(), offer).await;
+                let offered = scanner.store.cores.compute(group.meter.payer(), offer).await;
                 offered.unwrap_or_else(|panic| Err(panicked(group.footer.object.url(), "finding the top rows", panic)))
             }?;
-            scanner.select_more(&mut selected, planned, group).await?;
+            scanner.selector.select_more(&mut selected, planned, group).await?;
         }
         let demand = group.tally.demand();
         let weight_bytes = leaders.weight_bytes() + demand.weight_bytes();

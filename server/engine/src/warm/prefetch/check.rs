@@ -14,7 +14,7 @@ use super::{Prefetcher, caller};
 impl Prefetcher {
     pub(super) async fn check(&self, table: &TableRecord, meter: &Arc<ScanMeter>) -> Result<()> {
         let Some(credit) = self.credit_if_leader(table).await.filter(|credit| *credit >= LISTING_READS) else { return Ok(()) };
-        let (_, target) = self.planner.tables().locate(&table.definition, &caller()).await?;
+        let (_, target) = self.parts.tables.locate(&table.definition, &caller()).await?;
         let freshness = match &target {
             UrlTarget::Object(object) if object.source().freshness() == Freshness::Immutable => return Ok(()),
             UrlTarget::Object(object) => object.source().freshness(),
@@ -25,7 +25,7 @@ impl Prefetcher {
         let Some(mut checks) = self.update(table, |table| table.progress.checks).filter(is_due) else { return Ok(()) };
         let began_at = Instant::now();
         let has_changed = self.ask_store(table, target, &mut checks, credit, meter).await;
-        self.store.metrics().prefetch_checks.inc();
+        self.parts.store.metrics().prefetch_checks.inc();
         checks.cost = meter.snapshot().store_requests.max(1).cast_signed() * LISTING_READS;
         self.update(table, |table| {
             table.progress.checks = Checks { checked_ms: now_ms, credit: checks.credit - checks.cost, ..checks };
@@ -45,19 +45,20 @@ impl Prefetcher {
         credit: i64,
         meter: &Arc<ScanMeter>,
     ) -> Result<bool> {
-        let tables = self.planner.tables();
+        let tables = &self.parts.tables;
         let now = Instant::now();
         match target {
             // A commit and the write of one object are atomic, so one check is enough.
             _ if table.is_versioned => {
                 tables.expire(&table.definition, &caller()).await?;
-                self.planner.open_table(&table.definition, Instant::now(), &caller(), meter).await.map(|_| true)
+                self.parts.opener.open_table(&table.definition, Instant::now(), &caller(), meter).await.map(|_| true)
             }
-            UrlTarget::Object(object) => self.planner.footers().confirmed_since(&object, None, now, meter).await.map(|_| true),
+            UrlTarget::Object(object) => self.parts.footers.confirmed_since(&object, None, now, meter).await.map(|_| true),
             UrlTarget::Many(pattern) => {
                 let last = checks.last.take();
                 let unconfirmed = last.map(|(hash, _)| hash).filter(|hash| Some(*hash) != checks.agreed);
-                let hash = tables.check_listing(pattern, unconfirmed, (credit / LISTING_READS) as usize, meter).await?;
+                let hash =
+                    tables.directories().check_listing(pattern, unconfirmed, (credit / LISTING_READS) as usize, meter).await?;
                 let (_, first_at) = *checks.last.insert(last.filter(|(last, _)| *last == hash).unwrap_or((hash, now)));
                 if unconfirmed == Some(hash) {
                     checks.agreed = unconfirmed;

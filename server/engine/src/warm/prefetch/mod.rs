@@ -46,10 +46,10 @@ pub use self::occurrence::Occurrence;
 use self::peers::Informed;
 pub(super) use self::peers::Message;
 use self::schedule::{Job, SAVINGS_DIVISOR};
-use crate::plan::{ScanPlan, ScanPlanner};
-use crate::scan::{Gate, Scanner};
-use crate::store::Store;
-use crate::store::peers::Rate;
+use crate::plan::ScanPlan;
+use crate::rate::Rate;
+use crate::read_path::ReadPath;
+use crate::scan::Gate;
 
 /// Intervals between looks for changes, between messages to other nodes, and between writes of the file.
 const LOOK: Duration = Duration::from_millis(250);
@@ -64,9 +64,7 @@ const MAX_TASKS: usize = 4;
 
 /// Remembers the scans that recur, and repeats them on new files.
 pub struct Prefetcher {
-    planner: Arc<ScanPlanner>,
-    store: Arc<Store>,
-    scanner: Arc<Scanner>,
+    parts: Arc<ReadPath>,
     ledger: Arc<Ledger>,
     is_on: AtomicBool,
     history: Mutex<History>,
@@ -86,11 +84,9 @@ fn wall_clock_ms() -> u64 {
 }
 
 impl Prefetcher {
-    pub(crate) fn new(planner: &Arc<ScanPlanner>, store: &Arc<Store>, scanner: &Arc<Scanner>, ledger: &Arc<Ledger>) -> Arc<Self> {
+    pub(super) fn new(parts: &Arc<ReadPath>, ledger: &Arc<Ledger>) -> Arc<Self> {
         Arc::new(Self {
-            planner: Arc::clone(planner),
-            store: Arc::clone(store),
-            scanner: Arc::clone(scanner),
+            parts: Arc::clone(parts),
             ledger: Arc::clone(ledger),
             is_on: AtomicBool::new(false),
             history: Mutex::new(History::new()),
@@ -141,7 +137,7 @@ impl Prefetcher {
         if occurrences.is_empty() {
             return;
         }
-        self.scanner.note_activity();
+        self.parts.scanner.note_activity();
         let mut history = self.history();
         history.observe(occurrences, self.now_ms());
         for occurrence in occurrences {
@@ -192,7 +188,7 @@ impl Prefetcher {
 
     /// Returns this node's statistics, unless prefetching is off, and updates the metrics that mirror them.
     pub fn stats(&self) -> Option<PrefetchStats> {
-        let metrics = self.store.metrics();
+        let metrics = self.parts.store.metrics();
         let mut history = self.history();
         metrics.prefetch_used_row_groups.inc_by(std::mem::take(&mut history.used_row_groups));
         history.tables.values_mut().for_each(|table| self.look(table));
@@ -261,12 +257,12 @@ impl Prefetcher {
     fn look(&self, Table { record, progress }: &mut Table) {
         progress.task.take_if(|task| task.is_finished());
         // A file that a read finds overwritten is no reason to list its directory, as the job may still be writing.
-        let changes = self.planner.tables().changes();
+        let changes = self.parts.tables.changes();
         let demands = &[Demand::Poll, Demand::Check];
         let folder = flightcache_object::fixed_folder(&record.location);
         let announced = changes.overlapping(folder, demands);
         let replaced = changes.covering(&record.location, &[Demand::Drop]);
-        let seen = self.planner.seen_states.of(&record.location).filter(|(state, _)| Some(*state) != progress.seen_state);
+        let seen = self.parts.opener.seen_states.of(&record.location).filter(|(state, _)| Some(*state) != progress.seen_state);
         if let Some(at) = announced.max(replaced).max(seen.map(|(_, at)| at)).filter(|at| Some(*at) > progress.noticed_at) {
             let before = progress.noticed_at.replace(at);
             // The log knows a glob only by its folder, which other tables may share.
@@ -284,20 +280,20 @@ impl Prefetcher {
     fn expire_listing(&self, table: &mut Table) {
         self.look(table);
         let now = *table.progress.noticed_at.insert(Instant::now());
-        self.planner.tables().changes().record_at(&table.record.location, Demand::Poll, now);
+        self.parts.tables.changes().record_at(&table.record.location, Demand::Poll, now);
     }
 
     /// Updates a table's progress after a possible use on any node. Users have already scanned the state that is first remembered.
     fn note_use(&self, Table { record, progress }: &mut Table) {
         if progress.noticed_at.is_none() {
-            let seen = self.planner.seen_states.of(&record.location);
+            let seen = self.parts.opener.seen_states.of(&record.location);
             progress.noticed_at = Some(seen.map_or_else(Instant::now, |(_, at)| at));
             progress.seen_state = seen.map(|(state, _)| state);
             progress.done_state = progress.seen_state;
         }
         if record.used_ms > progress.used_ms {
             progress.used_ms = record.used_ms;
-            progress.used_tick = self.store.memory().now();
+            progress.used_tick = self.parts.store.memory().now();
             progress.unused = 0;
             self.nodes.store(self.cluster().all_zones_map().nodes().len(), Ordering::Relaxed);
         }
@@ -311,7 +307,7 @@ impl Prefetcher {
             Job::Prefetch(since) => self.prefetch(&table, since, &gate, &meter).await,
             Job::Check => self.check(&table, &meter).await,
         };
-        self.store.metrics().prefetch_bytes.inc_by(meter.store_bytes.load(Ordering::Relaxed));
+        self.parts.store.metrics().prefetch_bytes.inc_by(meter.store_bytes.load(Ordering::Relaxed));
         let Err(error) = outcome else { return };
         let was_failing = self.update(&table, |table| {
             table.progress.checks.agreed = None;
@@ -362,6 +358,6 @@ impl Prefetcher {
     }
 
     fn cluster(&self) -> &Arc<Cluster> {
-        self.store.peers().cluster()
+        self.parts.peers.cluster()
     }
 }

@@ -11,11 +11,11 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::super::PeerMessage;
 use super::history::{Removals, TableRecord, overlap};
 use super::occurrence::Sighting;
 use super::{Prefetcher, caller};
-use crate::store::peers::STALL;
+use crate::peers::STALL;
+use crate::warm::PeerMessage;
 
 const VERSION: u32 = 1;
 /// Minimum time between two messages about a table that has no new scan.
@@ -28,7 +28,7 @@ const TRANSIT: Duration = Duration::from_millis(250);
 /// A request or a response.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in super::super) struct Message {
+pub(in crate::warm) struct Message {
     version: u32,
     sightings: Vec<Sighting>,
     tables: Vec<TableRecord>,
@@ -53,7 +53,7 @@ impl Prefetcher {
 
     async fn send(&self, node: &Node, map: &SlotMap, message: &Message) -> Option<Message> {
         let body = PeerMessage::Prefetch(Box::new(Message { version: VERSION, ..message.clone() })).body();
-        serde_json::from_slice(self.store.peers().act_on(node, map, action::WARMING, body, STALL).await.ok()?.first()?).ok()
+        serde_json::from_slice(self.parts.peers.act_on(node, map, action::WARMING, body, STALL).await.ok()?.first()?).ok()
     }
 
     pub(super) async fn exchange(&self, informed: &mut Informed) {
@@ -130,7 +130,7 @@ impl Prefetcher {
         total
     }
 
-    pub(in super::super) async fn answer_peer(&self, message: Message) -> Result<Message> {
+    pub(in crate::warm) async fn answer_peer(&self, message: Message) -> Result<Message> {
         let Message { version, sightings, tables, removals, changed, withdrawn, credit_of, .. } = message;
         if version != VERSION {
             return Err(Error::invalid(format!("a message about prefetching has version {version}, not {VERSION}")));
@@ -163,9 +163,9 @@ impl Prefetcher {
         };
         if let Some((table, asked_at)) = changed {
             // The sender's listing stays valid, so this node gets it from its owner, and not from the store.
-            self.planner.tables().changes().record_at(&table.location, Demand::Poll, asked_at);
+            self.parts.tables.changes().record_at(&table.location, Demand::Poll, asked_at);
             if table.is_versioned {
-                self.planner.tables().expire(&table.definition, &caller()).await?;
+                self.parts.tables.expire(&table.definition, &caller()).await?;
             }
             self.update(&table, |table| table.progress.note_change(asked_at));
         }

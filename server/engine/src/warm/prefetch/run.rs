@@ -16,9 +16,12 @@ use super::occurrence::{Order, hash_of};
 use super::schedule::{is_abandoned, is_superseded};
 use super::window::{Span, Window, ticks};
 use super::{Prefetcher, caller};
-use crate::plan::{Described, NeededFiles, ObjectPlan, OpenTable, Purpose, ScanPlan, Unit};
+use crate::chunks::ChunkKey;
+use crate::describe::{Described, NeededFiles, OpenTable};
+use crate::plan::{ObjectPlan, Purpose, ScanPlan, Unit};
+use crate::read_path::ReadPath;
 use crate::scan::{Gate, ReadAt};
-use crate::store::ChunkKey;
+use crate::warm::recency::{maxima, newest_first};
 
 /// One prefetch of a table.
 struct Run<'a> {
@@ -42,7 +45,7 @@ fn file_hash(object: &ObjectPlan) -> u64 {
 impl Prefetcher {
     /// Prefetches a table as of `since` or later.
     pub(super) async fn prefetch(&self, table: &TableRecord, since: Instant, gate: &Gate, meter: &Arc<ScanMeter>) -> Result<()> {
-        let open = self.planner.open_table(&table.definition, since, &caller(), meter).await?;
+        let open = self.parts.opener.open_table(&table.definition, since, &caller(), meter).await?;
         let opened_at = Instant::now();
         if meter.snapshot().stale {
             return Err(Error::new(ErrorKind::Unavailable, "the store does not respond"));
@@ -80,7 +83,7 @@ impl Prefetcher {
         let state = open.table().state_id();
         let known = self.update(table, |Table { progress, .. }| (progress.done_state, Arc::clone(&progress.done_files)));
         let Some((done_state, done)) = known else { return Ok(()) };
-        if state.is_some() && state == done_state && !is_large || !gate.make_room(&self.scanner, 0) {
+        if state.is_some() && state == done_state && !is_large || !gate.make_room(&self.parts.scanner, 0) {
             return Ok(());
         }
         let mut run =
@@ -93,7 +96,7 @@ impl Prefetcher {
             }
             let ended = Box::pin(run.scan(remembered)).await;
             let row_groups = gate.row_groups.swap(0, Ordering::Relaxed);
-            self.store.metrics().prefetch_row_groups.inc_by(row_groups);
+            self.parts.store.metrics().prefetch_row_groups.inc_by(row_groups);
             self.update(table, |table| {
                 table.record.scans.iter_mut().filter(|it| it.scan == remembered.scan).for_each(|it| it.prefetched += row_groups);
             });
@@ -148,8 +151,8 @@ impl Run<'_> {
             for edge in window.edges(newest[at]).into_iter().filter(|_| !is_sort_key) {
                 let request = ScanRequest { columns: Some(vec![name.clone()]), aggregation: None, ..scan.request.clone() };
                 let plan = self.plan(&request, windows, &[&next[..at], &[edge], &next[at + 1..]].concat()).await?;
-                let store = &self.prefetcher.store;
-                let is_missing = |key: ChunkKey| store.residency(&key.to_record()).is_none();
+                let store = &self.prefetcher.parts.store;
+                let is_missing = |key: ChunkKey| store.tiers.residency(&key.to_record()).is_none();
                 self.read(&plan, |unit| chunks(&plan, *unit, &plan.output).into_iter().any(is_missing), None).await?;
             }
         }
@@ -161,7 +164,7 @@ impl Run<'_> {
         let mut newest = Vec::new();
         let plan = self.plan(request, windows, &windows.iter().map(Window::search).collect::<Vec<_>>()).await?;
         for window in windows {
-            let maxima = self.prefetcher.planner.maxima(&plan, &window.column.name, self.meter).await?;
+            let maxima = maxima(&self.prefetcher.parts.footers, &plan, &window.column.name, self.meter).await?;
             let maxima: Vec<_> = maxima.iter().filter_map(|maxima| ticks(maxima)).collect();
             newest.push(window.newest(maxima.iter().flatten().flatten().collect()));
         }
@@ -172,23 +175,23 @@ impl Run<'_> {
         let conditions: Vec<_> = windows.iter().zip(spans).flat_map(|(window, span)| window.column.conditions(*span)).collect();
         let filter = (!conditions.is_empty()).then(|| conditions.join(" AND "));
         let ticket = Ticket::Scan(ScanRequest { filter, ..request.clone() });
-        self.gate.yield_to_users(&self.prefetcher.scanner).await;
+        self.gate.yield_to_users(&self.prefetcher.parts.scanner).await;
         if self.is_superseded() {
             return Err(Error::new(ErrorKind::Changed, "the table has a newer snapshot"));
         }
-        Box::pin(self.prefetcher.planner.plan_table(&self.open, &ticket, Purpose::Read)).await
+        Box::pin(self.prefetcher.parts.planner.of_table(&self.open, &ticket, Purpose::Read)).await
     }
 
     /// Returns whether users have moved on to a newer snapshot. The cache evicts the metadata of older ones, so planning this one
     /// could read a whole log from the store again.
     fn is_superseded(&self) -> bool {
-        let seen = self.prefetcher.planner.seen_states.of(&self.table.location);
+        let seen = self.prefetcher.parts.opener.seen_states.of(&self.table.location);
         self.table.is_versioned && is_superseded(self.open.table().state_id(), self.opened_at, seen)
     }
 
     /// Runs a plan over the wanted row groups that this node owns, newest first, and then encodes their chunks.
     async fn read(&self, plan: &ScanPlan, is_wanted: impl Fn(&Unit) -> bool, top: Option<&Order>) -> Result<()> {
-        let Prefetcher { planner, store, scanner, .. } = self.prefetcher;
+        let ReadPath { footers, store, scanner, .. } = &*self.prefetcher.parts;
         let units: Vec<_> = plan.units().filter(|unit| scanner.caches(plan, *unit) && is_wanted(unit)).collect();
         if units.is_empty() {
             return Ok(());
@@ -196,7 +199,7 @@ impl Run<'_> {
         let mut plan = plan.of_units(&units);
         if top.is_none() {
             let ranks: HashMap<_, _> =
-                planner.newest_first(&self.open, &plan, self.meter).await?.into_iter().map(file_hash).zip(0..).collect();
+                newest_first(footers, &self.open, &plan, self.meter).await?.into_iter().map(file_hash).zip(0..).collect();
             plan.objects.sort_by_cached_key(|object| ranks.get(&file_hash(object)).copied());
         }
         let plan = Arc::new(plan);
@@ -217,24 +220,24 @@ impl Run<'_> {
         for units in plan.units().collect::<Vec<_>>().chunks(flightcache_base::cores::count()) {
             self.gate.yield_to_users(scanner).await;
             let keys = units.iter().flat_map(|unit| chunks(&plan, *unit, &columns)).map(|key| key.to_record()).collect();
-            store.encode_resident(keys).await;
+            store.encoder.encode_resident(keys).await;
         }
         Ok(())
     }
 
     /// Loads what a statement needs to be planned. For a partitioned table, that depends on the statement's filter.
     async fn describe(&self) -> Result<()> {
-        let planner = &self.prefetcher.planner;
+        let describer = &self.prefetcher.parts.describer;
         let table = self.open.table();
         if table.is_versioned() || table.definition().is_declared() {
             return Ok(());
         }
         if table.partial_directory().is_some_and(|directory| !directory.partitions().is_empty()) {
-            return planner.describe_needed(&self.open, &NeededFiles::NONE, self.meter).await.map(drop);
+            return describer.describe_needed(&self.open, &NeededFiles::NONE, self.meter).await.map(drop);
         }
-        let description = planner.description(&self.open, Described::Objects(None), self.meter).await?;
+        let description = describer.description(&self.open, Described::Objects(None), self.meter).await?;
         let columns: Vec<_> = self.columns.iter().filter_map(|name| description.table_schema().index_of(name).ok()).collect();
-        planner.column_statistics(&description, &columns, self.meter).await.map(drop)
+        describer.column_statistics(&description, &columns, self.meter).await.map(drop)
     }
 }
 

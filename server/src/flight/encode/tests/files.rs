@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use arrow::array::{BooleanArray, UInt32Array};
 use arrow::compute::{cast, filter_record_batch, take_record_batch};
 use arrow::datatypes::{Field, FieldRef, Fields, Schema};
-use flightcache_engine::plan::announced_schema;
+use flightcache_engine::footers::announced_schema;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use proptest::prelude::*;
 

@@ -16,7 +16,7 @@ const OWN_KEYWORDS: [&str; 10] =
     ["DESCRIBE", "EXTERNAL", "ILIKE", "LOCATION", "REPLACE", "SHOW", "STORED", "SUMMARIZE", "TRY_CAST", "USE"];
 
 pub(super) fn sql_info(sql: &Sql) -> Result<SqlInfoData> {
-    let is_writable = sql.engine().writer().is_enabled();
+    let is_writable = sql.table_writer.targets.is_enabled();
     let mut info = SqlInfoDataBuilder::new();
     info.append(SqlInfo::FlightSqlServerName, "Flightcache");
     info.append(SqlInfo::FlightSqlServerVersion, env!("CARGO_PKG_VERSION"));

@@ -27,7 +27,7 @@ const TABLES_AT_A_TIME: usize = 8;
 pub(super) async fn table_names(sql: &Sql, catalog: Option<&str>, caller: &Caller) -> Result<TableNames> {
     let wanted = |name: &str| catalog.is_none_or(|catalog| catalog == name);
     sql.catch_up().await;
-    let registry = sql.engine().planner().tables().names();
+    let registry = sql.engine().tables().names();
     registry.discover(caller).await;
     if wanted(CATALOG) {
         registry.check_searched(caller)?;

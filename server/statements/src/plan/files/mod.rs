@@ -39,7 +39,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use flightcache_datafusion::schema::PADDED_KEY;
 use flightcache_datafusion::to_datafusion;
 use flightcache_dialect::Text;
-use flightcache_engine::plan::{FileFilter, NeededFiles};
+use flightcache_engine::describe::{FileFilter, NeededFiles};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::FOLDER_TIME;
 

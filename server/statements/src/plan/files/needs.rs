@@ -14,7 +14,7 @@ use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
 use flightcache_datafusion::predicate;
-use flightcache_engine::plan::{FileFilter, NeededFiles};
+use flightcache_engine::describe::{FileFilter, NeededFiles};
 
 use super::types::{TypeUses, has_leaf};
 use crate::plan::walk::{for_each_expr, for_each_node, has_part};

@@ -16,7 +16,7 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Filter, LogicalPlan, TableScan, Volatility, binary_expr, lit};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
-use flightcache_engine::plan::only_compares;
+use flightcache_engine::filter::only_compares;
 use flightcache_pipeline::barrier::is_barrier;
 
 use crate::plan::comparison::{Comparison, unnamed};

@@ -1,5 +1,5 @@
 //! Stores erasures (requests to wipe a table's cached data) as records next to the tables, so that both are persisted and
-//! replicated together. `engine/src/engine/erase.rs` applies the erasures.
+//! replicated together. `engine/src/changes/erase.rs` applies the erasures.
 //!
 //! A record is named `erase://ID`, and its text begins with its format version:
 //! `{"erase":1,"id":7,"urls":["s3://lake/customers/"]}`. A release without erasures stores and replicates the text, but hides it
@@ -11,8 +11,9 @@ use flightcache_proto::action::NamedTable;
 use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use super::super::{Origin, TableRegistry};
-use super::{MAX_DEFINITION_BYTES, Record, Records, check_lengths};
+use super::{Record, Records, check_lengths};
+use crate::definition::MAX_DEFINITION_BYTES;
+use crate::names::{Origin, TableRegistry};
 
 pub(super) const PREFIX: &str = "erase://";
 const VERSION: u64 = 1;

@@ -17,10 +17,9 @@ use flightcache_proto::action::NamedTable;
 use flightcache_proto::{Error, ErrorKind, Result};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::super::super::definition::MAX_DEFINITION_BYTES;
-use super::super::super::view::{Grants, ViewDefinition};
 use super::ledger::{Kind, Ledger, Tag};
-use super::{MAX_AT, MAX_NAME_BYTES, Records};
+use super::{MAX_AT, Records};
+use crate::definition::{Grants, MAX_DEFINITION_BYTES, MAX_NAME_BYTES, ViewDefinition};
 
 const PREFIX: &str = "grants://";
 const MARK: char = '\n';
@@ -69,7 +68,7 @@ fn marked(view: &ViewDefinition) -> Result<String> {
 impl Records {
     /// Creates or replaces a table or a view. A replaced view keeps its grants. A new view inherits no grants from a dropped
     /// view.
-    pub(in super::super) fn define(&mut self, name: &str, text: &str) -> Result<()> {
+    pub(in crate::names) fn define(&mut self, name: &str, text: &str) -> Result<()> {
         if !ViewDefinition::is_view(text) {
             self.write(name, Some(text));
             return Ok(());
@@ -87,7 +86,7 @@ impl Records {
     }
 
     /// Drops a table, or a view with all its grants, including the grants that have not reached this node yet.
-    pub(in super::super) fn undefine(&mut self, name: &str) {
+    pub(in crate::names) fn undefine(&mut self, name: &str) {
         let is_view = self.text(name).is_some_and(ViewDefinition::is_view);
         self.write(name, None);
         if is_view {
@@ -99,7 +98,7 @@ impl Records {
 
     /// Updates a view's replicated set of grants to match `wanted`. Also records an explicit revocation for each role in
     /// `revoked`.
-    pub(in super::super) fn set_grants(&mut self, name: &str, wanted: Option<&Grants>, revoked: &[String]) -> Result<()> {
+    pub(in crate::names) fn set_grants(&mut self, name: &str, wanted: Option<&Grants>, revoked: &[String]) -> Result<()> {
         let (mut ledger, tag) = self.ledger_to_change(name);
         let known = ledger.grants();
         let none = BTreeSet::new();

@@ -16,8 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::super::super::definition::MAX_DEFINITION_BYTES;
-use super::super::super::view::Grants;
+use crate::definition::{Grants, MAX_DEFINITION_BYTES};
 
 const VERSION: u64 = 1;
 /// The writer id that is assigned to all changes by nodes of older releases, which do not identify their changes.

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::super::view::Grants;
 use super::grants::MAX_DROPPED;
 use super::ledger::{MAX_REVOCATIONS, MAX_RUNS};
 use super::*;
+use crate::definition::Grants;
 
 const ROLES: [&str; 3] = ["red", "etl", "blue"];
 const NOW_MS: u64 = 1_800_000_000_000;

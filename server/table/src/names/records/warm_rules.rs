@@ -11,8 +11,8 @@ use flightcache_proto::action::{MAX_WARM_RULES, WarmRule};
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
-use super::super::{Origin, TableRegistry};
 use super::{MAX_CREATED, Records, check_lengths};
+use crate::names::{Origin, TableRegistry};
 
 const PREFIX: &str = "warm://";
 const VERSION: u64 = 1;
