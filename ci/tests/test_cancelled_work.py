@@ -44,10 +44,16 @@ def test_peers_stop_when_the_statement_is_cancelled(cluster):
 
 def test_peers_stop_when_the_receiving_node_counts_as_dead(cluster):
     receiver, *peers = cluster.nodes
+
+    def held_bytes():
+        return [metric(peer, "flightcache_statement_memory_bytes") for peer in peers]
+
     with concurrent.futures.ThreadPoolExecutor() as pool:
         start(pool, cluster, JOIN)
         try:
+            until(lambda: all(held_bytes()), "the peers hold the join's rows")
             receiver.process.send_signal(signal.SIGSTOP)
-            until(lambda: not any(jobs(peers)), "no peer computes")
+            # The stopped jobs are still counted until the receiver's connections time out.
+            until(lambda: not any(held_bytes()), "the peers have dropped the join")
         finally:
             receiver.process.kill()

@@ -1,6 +1,6 @@
 """Statistics are kept by column, and follow a table as it changes. Expected rows follow from how the files are made.
 
-`plan/scan_plan/column_statistics.rs` counts the footers that are parsed.
+`describe/column_statistics.rs` counts the footers that are parsed.
 """
 
 import re

@@ -53,7 +53,7 @@ def resident_chunks(server, url):
     return sum(column["resident_chunks"] for column in server.act("info", {"url": url})[0]["columns"])
 
 
-# So many chunks of a file stay Parquet, because they would grow too much (`MAX_GROWTH` in server/engine/src/store/encode.rs).
+# So many chunks of a file stay Parquet, because they would grow too much (`MAX_GROWTH` in server/engine/src/chunks/encode.rs).
 NOT_ENCODED = {"only-nulls.parquet": 1, "only-nulls-v2.parquet": 1}
 
 

@@ -4,6 +4,7 @@ import json
 from datetime import UTC, datetime
 from decimal import Decimal
 
+import psycopg
 import pyarrow as pa
 import pytest
 from doors import write
@@ -61,6 +62,12 @@ def test_integers_beside_floats_compute_as_integers_or_fail(lake):
         assert "Cast it to DOUBLE" in user.refusal(f"SELECT m * 0.07 FROM (SELECT {value} AS m FROM t)"), value
     assert user.rows("SELECT max(m * 0.07) FROM (SELECT n::DOUBLE AS m FROM t WHERE day IN (2, 4))") == [(2 * 0.07,)]
 
+    with user.postgres() as connection:
+        assert connection.execute("SELECT max(n::float8 * 0.07) FROM t WHERE day IN (2, 4)").fetchall() == [(2 * 0.07,)]
+        with pytest.raises(psycopg.Error, match="Cast it to DOUBLE"):
+            connection.execute("SELECT n * %s FROM t WHERE day IN (2, 4)", [Decimal("0.07")])
+    assert "lose digits" in user.refusal("SELECT n * 4503599627370495 - 0.25 FROM t WHERE day IN (2, 4)")
+
     def scan(days, condition):
         return {"url": f"{lake.lake}t/", "columns": ["id"], "filter": f"day IN ({days}) AND {condition}"}
 
@@ -86,9 +93,10 @@ def test_data_files_of_iceberg_are_refused_without_their_metadata(lake):
     assert f"{url}**/*.parquet" in admin.refusal(f"SELECT count(*) FROM '{url}'")
     assert [admin.rows(f"SELECT sum(n) FROM '{url}{files}'") for files in ("**/*.parquet", "a.parquet")] == [[(2,)], [(1,)]]
     assert b"iceberg.schema" not in (admin.table(f"FROM '{url}a.parquet'").schema.metadata or {})
+    assert b"iceberg.schema" not in (admin.table({"url": f"{url}a.parquet"}).schema.metadata or {})
     etl = lake.user("etl")
-    etl.rows(f"COPY (FROM '{url}*.parquet') TO 'scratch://etl/copy/'")
-    assert etl.rows("SELECT sum(n) FROM 'scratch://etl/copy/'") == [(2,)]
+    assert etl.command("put", lake.directory / "lake/elsewhere/a.parquet", "scratch://etl/copy/")[0] == 0
+    assert etl.rows("SELECT sum(n) FROM 'scratch://etl/copy/'") == [(1,)]
 
 
 def test_a_padded_key_keeps_its_spelling_in_text(lake):

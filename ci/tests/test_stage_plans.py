@@ -85,7 +85,7 @@ def test_a_heavy_statement_moves_to_all_nodes_and_a_light_one_stays(lake: Lake) 
     # The heavy statement takes over ten times the CPU time from which stages are tried.
     heavy = cases.checksum("rank() OVER (PARTITION BY customer ORDER BY md5(concat(ord, price)))")
     light = "SELECT region, count(*) FROM shops GROUP BY 1"
-    with served(lake, "128MiB") as both:
+    with served(lake, "auto") as both:
         assert ON_ONE + "no scan reads as much as 32.0 MiB" in shown(both, f"EXPLAIN {heavy}")
         both.table(heavy)
         assert re.search(ON_ALL + r"its operators took \d+ ms of CPU time on one node", shown(both, f"EXPLAIN {heavy}"))

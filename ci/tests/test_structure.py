@@ -112,7 +112,7 @@ def test_exceptions_are_few_and_needed_and_have_reasons(tmp_path):
 )
 def test_the_files_of_directory_are_in_order(tmp_path: pathlib.Path, file: str, text: str, message: str) -> None:
     files = {"mod.rs": "//! | `keys.rs`, `scan.rs` | jobs |\npub use self::scan::Ends;", "keys.rs": "", "scan.rs": "", file: text}
-    found = findings(tmp_path, {f"server/table/src/directory/{name}": code for name, code in files.items()})
+    found = findings(tmp_path, {f"server/table/src/formats/directory/{name}": code for name, code in files.items()})
     assert message in found and bool(found) == bool(message)
 
 

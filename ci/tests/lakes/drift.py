@@ -78,10 +78,10 @@ def integers_beside_doubles():
         files,
         values(3.0, 2.0**53, 3.5, None, 4.0, kind=pa.float64()),
         ids(1, where="v < 3.5"),
-        ids(1, where="v / 2 = 1.5"),
+        ids(1, where="v::DOUBLE / 2 = 1.5"),
         ids(2, 3, 5, where="v > 3.25"),
         ids(2, where="v = 9007199254740992.0"),
-        ids(5, where="CAST(v AS VARCHAR) = '4.0'"),
+        ids(5, where="CAST(v::DOUBLE AS VARCHAR) = '4.0'"),
         extremes(3.0, 2.0**53),
     )
 

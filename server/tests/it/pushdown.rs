@@ -259,8 +259,12 @@ async fn a_ticket_and_the_same_scan_in_sql_read_the_same_bytes() {
     };
     let mut runner = crate::support::runner();
     let (mut distinct, mut different) = (BTreeSet::new(), Vec::new());
+    // A statement evaluates conditions on lists above its scan, and its optimizer rewrites `NOT IN` and conditions with NULL.
+    let is_scanned_as_written =
+        |filter: &String| !["list", "NOT IN", "NULL"].iter().any(|part| filter.replace("IS NULL", "").contains(part));
+    let filters = filters().prop_filter("the same scan", is_scanned_as_written);
     for _ in 0..200 {
-        let filter = filters().new_tree(&mut runner).unwrap().current();
+        let filter = filters.new_tree(&mut runner).unwrap().current();
         let of_ticket =
             reads(async { cache.client.scan(URL).filter(&filter).columns(["id"]).send().await?.collect().await }.boxed()).await;
         let statement = format!("SELECT id FROM '{URL}' WHERE {filter}");

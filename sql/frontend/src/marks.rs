@@ -25,6 +25,8 @@ pub struct Mark {
     pub fits: fn(&DataType) -> bool,
     /// Further functions that pass on the mark of their first argument, separated by spaces.
     pub also_through: &'static str,
+    /// A function whose result always has the mark.
+    pub made_by: Option<&'static str>,
     /// Whether a choice between values has the mark only if all of them have it, apart from literals.
     pub needs_all: bool,
 }
@@ -131,6 +133,8 @@ impl Marked<'_> {
         };
         let is_among = |names: &str| names.split(' ').any(|known| known == name);
         match name {
+            _ if mark.made_by == Some(name) => true,
+            "if" => self.has_choice(arguments.iter().skip(1)),
             "get_field" => expr.to_field(&*self.schema).is_ok_and(|it| mark.is_on(&it.1)) && self.has(&arguments[0]),
             _ if is_among(OF_ANY) => self.has_choice(arguments.iter()),
             _ => (is_among(OF_FIRST) || is_among(mark.also_through)) && arguments.first().is_some_and(|first| self.has(first)),

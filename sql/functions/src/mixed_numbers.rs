@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
-use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast};
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, lit};
 use datafusion::optimizer::AnalyzerRule;
 use flightcache_frontend::marks::{Mark, Marked, literal};
 use flightcache_frontend::schema::MIXED_NUMBERS;
@@ -29,7 +29,8 @@ pub(crate) const EXACT: Function =
 const MIXED: Mark = Mark {
     key: MIXED_NUMBERS,
     fits: DataType::is_floating,
-    also_through: "- _exact abs round floor ceil trunc sum",
+    also_through: "- abs round floor ceil trunc sum",
+    made_by: Some("_exact"),
     needs_all: false,
 };
 
@@ -60,8 +61,11 @@ fn guarded(expr: Expr, columns: &Marked<'_>) -> Result<Transformed<Expr>> {
     };
     let Some((mixed, other)) = operands(binary, columns) else { return Ok(Transformed::no(expr)) };
     let is_rounded = match (literal(other).map(|it| it.cast_to(&DataType::Float64)), other.get_type(&*columns.schema)) {
-        // A double holds `0.5` and `0.125`, but not `0.07`.
-        (Some(Ok(ScalarValue::Float64(Some(value)))), _) => (value * 1024.0).fract() != 0.0,
+        // A double holds `0.5` and `0.125`, but not `0.07`. The result must leave room for the ten bits of such a fraction.
+        (Some(Ok(ScalarValue::Float64(Some(value)))), _) if value.fract() != 0.0 && (value * 1024.0).fract() == 0.0 => {
+            return Ok(Transformed::yes(EXACT.call(vec![EXACT.call(vec![expr * lit(1024.0)]) / lit(1024.0)])));
+        }
+        (Some(Ok(ScalarValue::Float64(Some(value)))), _) => value.fract() != 0.0,
         _ if columns.has(other) => false,
         (_, Ok(of)) if of.is_integer() || of.is_decimal() => of.is_decimal(),
         _ => return Ok(Transformed::no(expr)),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_proto::action::TableObject;
-use flightcache_proto::{Result, ScanRequest, Share, Ticket};
+use flightcache_proto::{Error, Result, ScanRequest, Share, Ticket};
 use tokio::time::Instant;
 
 use super::planner::ScanPlanner;
@@ -30,8 +30,11 @@ impl ScanPlanner {
         meter: &Arc<ScanMeter>,
     ) -> Result<Arc<ScanPlan>> {
         let started = std::time::Instant::now();
-        let wanted: Vec<_> =
-            share.objects.into_iter().filter_map(|part| Some((table.position(&part.url)?, part.row_groups))).collect();
+        let mut wanted = Vec::with_capacity(share.objects.len());
+        for part in share.objects {
+            let at = table.position(&part.url).ok_or_else(|| Error::internal(format!("{}: it was not described", part.url)))?;
+            wanted.push((at, part.row_groups));
+        }
         let bound = ScanPlan { request: share.scan, ..bound.of_objects(Vec::new()) };
         self.complete(bound, &table.described, &wanted, Purpose::Read, meter)
             .await

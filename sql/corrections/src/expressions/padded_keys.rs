@@ -12,7 +12,7 @@ use datafusion::optimizer::AnalyzerRule;
 use flightcache_datafusion::schema::PADDED_KEY;
 use flightcache_frontend::marks::{Mark, Marked};
 
-const PADDED: Mark = Mark { key: PADDED_KEY, fits: DataType::is_integer, also_through: "", needs_all: true };
+const PADDED: Mark = Mark { key: PADDED_KEY, fits: DataType::is_integer, also_through: "", made_by: None, needs_all: true };
 
 /// This rule follows type coercion, after which every conversion to text is a cast.
 #[derive(Debug)]

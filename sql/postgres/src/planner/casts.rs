@@ -54,7 +54,8 @@ impl Place<'_> {
                 self.keep_mark(Expr::ScalarFunction(list))?
             }
             (expr, Scalar::Json) if self.mark(&expr) == Some(Mark::Jsonb) => json::call("_json", vec![expr])?,
-            (expr, _) if from_type == Some(to) && !from.is_integer() => expr,
+            // A cast to a double stays, because it settles the type of a column that is an integer in some files.
+            (expr, _) if from_type == Some(to) && !from.is_integer() && from != DataType::Float64 => expr,
             (expr, _) if to.is_array && !from.is_string() && !has_own_text => native(expr),
             (expr, _) if to.is_text() && (from.is_string() || from.is_integer() || from == DataType::Boolean) => native(expr),
             (_, Scalar::Int2 | Scalar::Int4 | Scalar::Int8 | Scalar::Oid) if from.is_temporal() => {

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use flightcache_datafusion::schema::{conflict, conflicting_field};
+use flightcache_datafusion::schema::{ICEBERG_SCHEMA, conflict, conflicting_field};
 
 use crate::definition::Declaration;
 use crate::schema::{TimeLevels, by_name, common_field, common_type, position};
@@ -30,6 +30,7 @@ struct MergedColumn<'a> {
 pub(super) fn merged(files: &[OpenedFile], partitions: &[Field], declared: &Declaration) -> SchemaRef {
     if let ([(_, head)], []) = (files, partitions)
         && declared.fields.is_empty()
+        && !head.schema.metadata().contains_key(ICEBERG_SCHEMA)
     {
         return Arc::clone(&head.schema);
     }
