@@ -203,16 +203,6 @@ impl Trace {
     pub fn requests(&self) -> impl Iterator<Item = Request<'_>> {
         self.accesses.chunk_by(|a, b| a.request == b.request).map(Request::new)
     }
-
-    /// Multiplies the time of every access by `factor`. With 0.5 the trace runs twice as fast, and with 0 all requests start
-    /// at once.
-    #[must_use]
-    pub fn scaled_time(mut self, factor: f64) -> Self {
-        for access in &mut self.accesses {
-            access.at_us = (access.at_us as f64 * factor).round() as u64;
-        }
-        self
-    }
 }
 
 #[cfg(test)]

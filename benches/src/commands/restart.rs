@@ -4,13 +4,11 @@
 //! ```text
 //!                                       ┌─ server, with and without a disk (a process, ended by SIGKILL) ─┐
 //! pass (the same requests each time) ───┤                                                                ├─ distant store
-//!                                       └─ whole files on local disk, or in `foyer` ─────────────────────┘
+//!                                       └─ whole files on local disk ────────────────────────────────────┘
 //! ```
 //!
 //! Reads from the local disk may be served from the page cache, which survives when a process is killed.
 
-#[cfg(feature = "foyer")]
-mod foyer;
 mod pass;
 mod server;
 mod side;

@@ -34,9 +34,6 @@ const WIDE_ROW_BYTES: usize = 128;
 const WIDE_PIECE_BYTES: usize = 256 << 10;
 /// Maximum size of a decoded dictionary that a reader keeps between batches. A larger dictionary is decoded again for each batch.
 const MAX_KEPT_DICTIONARY_BYTES: usize = 64 << 10;
-/// Approximate number of decoding steps in which `Chunk::of_first_rows` reaches its byte limit.
-const FIRST_ROWS_STEPS: u64 = 4;
-
 /// One column, or one field of a column, of one row group.
 #[derive(Clone, Debug)]
 pub enum Chunk {
@@ -175,18 +172,6 @@ impl PieceList {
 }
 
 impl Chunk {
-    /// Decodes the first `rows` rows of a Parquet chunk, which may hold only its first pages. Stops early once the rows take
-    /// `max_bytes` as Arrow, but always decodes at least one row. This function is CPU-bound.
-    ///
-    /// A page of a few bytes may refer to a long dictionary value in each row. So the rows are decoded in steps, each of which
-    /// takes a small part of `max_bytes`, until either limit is reached.
-    pub fn of_first_rows(chunk: &ParquetChunk, rows: usize, max_bytes: usize, data_type: &DataType) -> Result<Self> {
-        let first = Selection::all(chunk.rows()).split_front(rows);
-        let mut reader = chunk.read_in_steps(&first, first.len(), max_bytes as u64 / FIRST_ROWS_STEPS, data_type)?;
-        let array = reader.next_within(first.len(), max_bytes)?;
-        Ok(Self::Pieces([Piece::Arrow(compact(array))].into_iter().collect()))
-    }
-
     /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         match self {

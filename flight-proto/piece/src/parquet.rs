@@ -172,24 +172,14 @@ impl ParquetChunk {
 
     /// Opens a reader that returns the selected rows as `data_type`.
     pub(crate) fn read(&self, selection: &Selection, batch_rows: usize, data_type: &DataType) -> Result<ParquetReader> {
-        self.read_in_steps(selection, batch_rows, MAX_STEP_BYTES, data_type)
-    }
-
-    /// Opens a reader like `read` does, but limits each decoding step to about `step_bytes`, unless a single row is larger.
-    pub(crate) fn read_in_steps(
-        &self,
-        selection: &Selection,
-        batch_rows: usize,
-        step_bytes: u64,
-        data_type: &DataType,
-    ) -> Result<ParquetReader> {
         let mut metadata = self.read_metadata()?;
         if let Extent::Indexed(offsets) = &self.extent {
             metadata = metadata.into_builder().set_offset_index(Some(vec![offsets.to_vec()])).build();
         }
         let metadata = Arc::new(metadata);
         let pages = Pages(self.pages.clone());
-        let step_rows = step_rows(&pages, metadata.row_group(0), batch_rows.max(1), step_bytes).map_err(|e| parquet_error(&e))?;
+        let step_rows =
+            step_rows(&pages, metadata.row_group(0), batch_rows.max(1), MAX_STEP_BYTES).map_err(|e| parquet_error(&e))?;
         let own = parquet_to_arrow_schema(metadata.file_metadata().schema_descr(), None).map_err(|e| parquet_error(&e))?;
         let Some(field) = own.fields().first().filter(|_| own.fields().len() == 1) else {
             return Err(Error::new(ErrorKind::Unsupported, "no Arrow type"));

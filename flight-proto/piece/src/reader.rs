@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use arrow::array::{Array as _, ArrayRef, BooleanArray, UInt32Array};
-use arrow::buffer::{BooleanBuffer, OffsetBuffer};
+use arrow::buffer::BooleanBuffer;
 use arrow::compute::{cast, filter, take};
 use arrow::datatypes::DataType;
 use flightcache_proto::Result;
@@ -14,7 +14,6 @@ use crate::decoder::{DecodedValues, ParsedEncoding};
 use crate::error::failed;
 use crate::form::{Form, Integers};
 use crate::keys::is_integer_like;
-use crate::nested::Nested;
 use crate::piece::Piece;
 use crate::rows::Rows;
 
@@ -32,14 +31,12 @@ pub struct PieceReader {
     piece: Piece,
     data_type: DataType,
     decoded: DecodedValues,
-    /// The reader of the items of encoded lists, which is created on first use.
-    items: Option<Box<Self>>,
 }
 
 impl PieceReader {
     /// Creates a reader of a piece whose type is `data_type`.
     pub fn new(piece: &Piece, data_type: &DataType) -> Self {
-        Self { piece: piece.clone(), data_type: data_type.clone(), decoded: DecodedValues::default(), items: None }
+        Self { piece: piece.clone(), data_type: data_type.clone(), decoded: DecodedValues::default() }
     }
 
     /// Returns the selected rows as an array.
@@ -65,20 +62,6 @@ impl PieceReader {
     /// dictionary. Arrays in the result may share the piece's memory.
     pub fn form(&mut self, rows: Range<usize>, mask: Option<&BooleanBuffer>) -> Result<Form> {
         self.form_of(&self.checked(rows, mask)?)
-    }
-
-    /// Returns the offsets of the selected lists, and their items as [`PieceReader::form`] would. Returns `None` unless the piece
-    /// holds encoded lists. A NULL list that was read from Parquet has no items.
-    pub fn read_items(
-        &mut self,
-        rows: Range<usize>,
-        mask: Option<&BooleanBuffer>,
-        item_type: &DataType,
-    ) -> Result<Option<(OffsetBuffer<i32>, Form)>> {
-        let Some((lengths, items)) = self.piece.nested().and_then(Nested::items) else { return Ok(None) };
-        let (offsets, rows) = lengths.select(&self.checked(rows, mask)?)?;
-        let items = self.items.get_or_insert_with(|| Box::new(Self::new(items, item_type)));
-        Ok(Some((OffsetBuffer::new(offsets.into()), items.form_of(&rows)?)))
     }
 
     fn form_of(&mut self, rows: &Rows) -> Result<Form> {

@@ -146,17 +146,6 @@ fn equal_names_are_held_once() {
 }
 
 #[test]
-fn time_scales() {
-    let times = |factor: f64| {
-        let trace = Trace { accesses: [0, 3, 10].map(|at_us| Access::whole_object(at_us, at_us, "t", 1, 1)).to_vec() };
-        trace.scaled_time(factor).accesses.iter().map(|access| access.at_us).collect::<Vec<_>>()
-    };
-    assert_eq!(times(0.5), [0, 2, 5]);
-    assert_eq!(times(10.0), [0, 30, 100]);
-    assert_eq!(times(0.0), [0, 0, 0]);
-}
-
-#[test]
 fn the_recorded_version_is_read_and_a_newer_one_is_refused() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/released/trace-2/trace.jsonl");
     let recorded = std::fs::read_to_string(path).unwrap();

@@ -1,5 +1,4 @@
-//! Benchmarks Reed-Solomon crates on one core, with the block sizes that the server's erasure coding uses. The cargo feature
-//! `reed-solomon-erasure` adds the crate of that name to the comparison.
+//! Benchmarks the server's Reed-Solomon crate on one core, with the block sizes that its erasure coding uses.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -15,17 +14,11 @@ const BLOCK_BYTES: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
 /// How long an operation is repeated to measure its mean time.
 const SAMPLE_TIME: Duration = Duration::from_millis(30);
 
-/// A Reed-Solomon codec for fixed numbers and sizes of blocks. It reuses its tables and buffers between stripes.
-trait Code {
+/// A codec for fixed numbers and sizes of blocks. It reuses its tables and buffers between stripes.
+struct Code(ReedSolomonEncoder, ReedSolomonDecoder);
+
+impl Code {
     /// Fills the parity blocks.
-    fn encode(&mut self, data: &[Vec<u8>], parity: &mut [Vec<u8>]) -> Result<()>;
-    /// Fills the first data block from the other data blocks and the first parity block.
-    fn restore(&mut self, data: &mut [Vec<u8>], parity: &mut [Vec<u8>]) -> Result<()>;
-}
-
-struct Simd(ReedSolomonEncoder, ReedSolomonDecoder);
-
-impl Code for Simd {
     fn encode(&mut self, data: &[Vec<u8>], parity: &mut [Vec<u8>]) -> Result<()> {
         for block in data {
             self.0.add_original_shard(block)?;
@@ -36,7 +29,8 @@ impl Code for Simd {
         Ok(())
     }
 
-    fn restore(&mut self, data: &mut [Vec<u8>], parity: &mut [Vec<u8>]) -> Result<()> {
+    /// Fills the first data block from the other data blocks and the first parity block.
+    fn restore(&mut self, data: &mut [Vec<u8>], parity: &[Vec<u8>]) -> Result<()> {
         for (index, block) in data.iter().enumerate().skip(1) {
             self.1.add_original_shard(index, block)?;
         }
@@ -44,29 +38,6 @@ impl Code for Simd {
         data[0].copy_from_slice(self.1.decode()?.restored_original(0).ok_or("no block was restored")?);
         Ok(())
     }
-}
-
-#[cfg(feature = "reed-solomon-erasure")]
-impl Code for reed_solomon_erasure::galois_8::ReedSolomon {
-    fn encode(&mut self, data: &[Vec<u8>], parity: &mut [Vec<u8>]) -> Result<()> {
-        Ok(self.encode_sep(data, parity).map_err(|error| error.to_string())?)
-    }
-
-    fn restore(&mut self, data: &mut [Vec<u8>], parity: &mut [Vec<u8>]) -> Result<()> {
-        let mut blocks: Vec<_> = data.iter_mut().chain(parity).enumerate().map(|(index, block)| (block, index > 0)).collect();
-        Ok(self.reconstruct_data(&mut blocks).map_err(|error| error.to_string())?)
-    }
-}
-
-fn codes(data: usize, parity: usize, block_bytes: usize) -> Result<Vec<(&'static str, Box<dyn Code>)>> {
-    let simd = Simd(ReedSolomonEncoder::new(data, parity, block_bytes)?, ReedSolomonDecoder::new(data, parity, block_bytes)?);
-    #[cfg(feature = "reed-solomon-erasure")]
-    let erasure = reed_solomon_erasure::galois_8::ReedSolomon::new(data, parity).map_err(|error| error.to_string())?;
-    Ok(vec![
-        ("reed-solomon-simd", Box::new(simd) as Box<dyn Code>),
-        #[cfg(feature = "reed-solomon-erasure")]
-        ("reed-solomon-erasure", Box::new(erasure)),
-    ])
 }
 
 pub(super) fn measure(options: &Options) -> Result<Section> {
@@ -81,18 +52,18 @@ pub(super) fn measure(options: &Options) -> Result<Section> {
             }
             let stripe_bytes = (block_bytes * shape.data()) as f64;
             for _ in 0..options.rounds {
-                for (name, mut code) in codes(shape.data(), shape.parity(), block_bytes)? {
-                    let mut data = original.clone();
-                    let mut parity = vec![vec![0; block_bytes]; shape.parity()];
-                    let encode = mean_us(|| code.encode(black_box(data.as_slice()), &mut parity))?;
-                    data[0].fill(0);
-                    let restore = mean_us(|| code.restore(black_box(data.as_mut_slice()), &mut parity))?;
-                    if data != original {
-                        return Err(format!("{name} restored other bytes").into());
-                    }
-                    let side = format!("{name}, {shape}, {} KiB", block_bytes >> 10);
-                    section.record(&side, &[encode, restore, stripe_bytes / encode, stripe_bytes / restore]);
+                let encoder = ReedSolomonEncoder::new(shape.data(), shape.parity(), block_bytes)?;
+                let mut code = Code(encoder, ReedSolomonDecoder::new(shape.data(), shape.parity(), block_bytes)?);
+                let mut data = original.clone();
+                let mut parity = vec![vec![0; block_bytes]; shape.parity()];
+                let encode = mean_us(|| code.encode(black_box(data.as_slice()), &mut parity))?;
+                data[0].fill(0);
+                let restore = mean_us(|| code.restore(black_box(data.as_mut_slice()), &parity))?;
+                if data != original {
+                    return Err("the codec restored other bytes".into());
                 }
+                let side = format!("reed-solomon-simd, {shape}, {} KiB", block_bytes >> 10);
+                section.record(&side, &[encode, restore, stripe_bytes / encode, stripe_bytes / restore]);
             }
         }
     }

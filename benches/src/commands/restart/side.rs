@@ -23,9 +23,6 @@ pub enum RestartSide {
     NoDisk,
     /// A cache of whole Parquet files on local disk. The client decodes the files.
     WholeFiles,
-    /// Whole files in a cache of the crate `foyer`.
-    #[cfg(feature = "foyer")]
-    Foyer,
 }
 
 impl RestartSide {
@@ -35,8 +32,6 @@ impl RestartSide {
             Self::Disk => "flightcache, disk",
             Self::NoDisk => "flightcache, no disk",
             Self::WholeFiles => "whole files on disk",
-            #[cfg(feature = "foyer")]
-            Self::Foyer => "whole files in foyer",
         }
     }
 
@@ -102,14 +97,9 @@ async fn open(
     data: &str,
     directory: &Path,
 ) -> Result<(Arc<dyn Side>, Option<ServerProcess>)> {
-    let store = || Ok::<_, Box<dyn std::error::Error>>(options.distance.apply(place::open(data)?));
-    match kind {
-        RestartSide::WholeFiles => return Ok((Arc::new(WholeFilesOnDisk::new(store()?, directory.to_owned())), None)),
-        #[cfg(feature = "foyer")]
-        RestartSide::Foyer => {
-            return Ok((Arc::new(super::foyer::FoyerSide::new(store()?, options, directory).await?), None));
-        }
-        RestartSide::Disk | RestartSide::NoDisk => {}
+    if kind == RestartSide::WholeFiles {
+        let store = options.distance.apply(place::open(data)?);
+        return Ok((Arc::new(WholeFilesOnDisk::new(store, directory.to_owned())), None));
     }
     let server = ServerProcess::start(data, options.distance, &kind.flags(options, directory))?;
     let side = FlightcacheSide::connect(vec![server.location()], SOURCE.to_owned(), Clients::SHARED).await?;

@@ -26,10 +26,6 @@ impl Encoder {
         self.long(value as i64);
     }
 
-    pub(super) fn boolean(&mut self, value: bool) {
-        self.0.push(value.into());
-    }
-
     /// Writes a value of type `bytes` or `string`.
     pub(super) fn bytes(&mut self, value: impl AsRef<[u8]>) {
         self.count(value.as_ref().len() as u64);

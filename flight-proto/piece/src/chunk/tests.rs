@@ -24,27 +24,6 @@ fn dictionary_chunk(values: &ArrayRef) -> ParquetChunk {
 }
 
 #[test]
-fn first_rows_take_bounded_bytes_however_long_values_are() {
-    const MAX_BYTES: usize = 16 << 20;
-    let long = ["a", "b"].map(|letter| letter.repeat(1 << 20));
-    let texts = |short: usize| -> ArrayRef {
-        let text = |row: usize| if row < short { row.to_string() } else { long[row % 2].clone() };
-        Arc::new(StringArray::from_iter_values((0..60).map(text)))
-    };
-    // In each case, the column starts with `short` small values, followed by values of 1 MiB. The test requests 50 rows, but
-    // decoding must stop at about `max_bytes`. `expected` is the allowed row count.
-    for (short, max_bytes, expected) in
-        [(60, MAX_BYTES, 50..=50), (0, MAX_BYTES, 8..=20), (25, MAX_BYTES, 33..=45), (0, 1_000, 1..=1)]
-    {
-        let texts = texts(short);
-        let first = Chunk::of_first_rows(&dictionary_chunk(&texts), 50, max_bytes, &DataType::Utf8).unwrap();
-        assert!(expected.contains(&first.rows()), "{short} short rows: {} rows", first.rows());
-        let read = first.pick(&(0..first.rows() as u32).collect::<Vec<_>>().into(), &DataType::Utf8).unwrap();
-        assert!(read == texts.slice(0, first.rows()), "{short} short rows");
-    }
-}
-
-#[test]
 fn long_values_are_encoded_some_at_a_time() {
     let long = "a".repeat(256 << 10);
     let texts = (0..500).map(|row| if row % 2 == 0 { long.as_str() } else { "short" });

@@ -38,18 +38,6 @@ impl KeySetBuilder {
         true
     }
 
-    /// Adds the keys of a set. Returns false if the builder has given up.
-    pub fn add_set(&mut self, set: &KeySet) -> bool {
-        let Some((min, max)) = set.bounds.filter(|_| !self.has_given_up) else { return !self.has_given_up };
-        if !self.extend_to(min, max) {
-            return self.give_up();
-        }
-        for (word, added) in self.words[(set.first_word - self.first_word) as usize..].iter_mut().zip(&set.words) {
-            *word |= added;
-        }
-        true
-    }
-
     /// Returns the set, or `None` if the builder has given up.
     pub fn finish(self) -> Option<KeySet> {
         if self.has_given_up {

@@ -7,7 +7,7 @@ use arrow::datatypes::{Field, Fields};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::*;
-use crate::{EncodedArray, Form, PieceReader, read_chunks};
+use crate::{EncodedArray, PieceReader, read_chunks};
 
 const ROWS: usize = 2_048;
 
@@ -144,16 +144,6 @@ fn bytes_of_other_rows_or_another_type_are_refused() {
     assert!(!opens(&bytes, ROWS + 1, array.data_type()) && !opens(&bytes, ROWS - 1, array.data_type()));
     assert!(!opens(&bytes.slice_with_length(0, bytes.len() - 1), ROWS, array.data_type()));
     assert!(!opens(&bytes, ROWS, maps(numbers).data_type()));
-}
-
-#[test]
-fn items_are_read_as_a_dictionary() {
-    let array = lists(ROWS, |rows| texts(rows, 20));
-    let mut reader = PieceReader::new(&encoded(&array), array.data_type());
-    let (offsets, items) = reader.read_items(0..ROWS, None, &DataType::Utf8).unwrap().unwrap();
-    let Form::Dictionary { codes, values } = items else { panic!("{items:?}") };
-    assert_eq!(&offsets, array.as_list::<i32>().offsets());
-    assert_eq!(&take(&values, &codes.to_array(&DataType::Int32).unwrap(), None).unwrap(), array.as_list::<i32>().values());
 }
 
 /// Checks a call against `choose`, which returns the index of a list's item in the result. Returns whether the result has a

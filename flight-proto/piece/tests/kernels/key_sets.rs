@@ -29,10 +29,7 @@ fn a_set_is_its_keys() {
         assert_eq!(KeySet::from_bytes(&set.to_bytes()).unwrap(), set);
 
         let mut builder = KeySetBuilder::new(8_000);
-        for (at, batch) in batches.iter().enumerate() {
-            let part = KeySet::from_arrays(&[Arc::new(batch.clone())], usize::MAX).unwrap();
-            assert!(if at % 2 == 0 { builder.add(batch) } else { builder.add_set(&part) });
-        }
+        assert!(batches.iter().all(|batch| builder.add(batch)));
         assert_eq!(builder.finish().unwrap(), set);
 
         let near = |random: &mut Random| key(random).wrapping_add(random.below(200) as i64 - 100);
