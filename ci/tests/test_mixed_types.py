@@ -66,6 +66,10 @@ def test_integers_beside_floats_compute_as_integers_or_fail(lake):
         assert connection.execute("SELECT max(n::float8 * 0.07) FROM t WHERE day IN (2, 4)").fetchall() == [(2 * 0.07,)]
         with pytest.raises(psycopg.Error, match="Cast it to DOUBLE"):
             connection.execute("SELECT n * %s FROM t WHERE day IN (2, 4)", [Decimal("0.07")])
+    for total in ("sum(n * 4503599627370495)", "sum(n * 4503599627370495) OVER ()"):
+        assert "lose digits" in user.refusal(f"SELECT {total} AS total FROM t WHERE day IN (2, 4)")
+    grouped = "SELECT day, sum(n), sum(n) OVER () FROM t WHERE day IN (2, 4) GROUP BY day, n HAVING sum(n) > 0 ORDER BY sum(n), day"
+    assert user.rows(grouped) == [(2, 2, 4), (4, 2, 4)]
     assert "lose digits" in user.refusal("SELECT n * 4503599627370495 - 0.25 FROM t WHERE day IN (2, 4)")
 
     def scan(days, condition):
@@ -74,7 +78,8 @@ def test_integers_beside_floats_compute_as_integers_or_fail(lake):
     for condition in ("n / 4 = 0", "n::VARCHAR = '2'", "concat(n, 'x') = '2x'"):
         assert user.rows(scan("2", condition)) == [(2,)]
         assert "Cast it to DOUBLE" in user.refusal(scan("2, 4", condition))
-    assert sorted(user.rows(scan("2, 4", "n * 2 = 4"))) == [(2,), (4,)]
+    shares = user.plan(scan("2, 4", "n * 2 = 4")).endpoints
+    assert sorted(key for share in shares for key in user.redeem(share.ticket)["id"].to_pylist()) == [2, 4]
     etl = lake.user("etl")
     both = write(lake.directory / "lake/both", {"a.parquet": by_pyarrow({"n": [2]}), "b.parquet": by_pyarrow({"n": [1.5]})})
     with etl.calling() as client:

@@ -56,6 +56,10 @@ fn operands<'a>(BinaryExpr { left, right, .. }: &'a BinaryExpr, columns: &Marked
 /// Checks a sum, difference, product or remainder that would be exact for integers. Its operands must be guarded already.
 fn guarded(expr: Expr, columns: &Marked<'_>) -> Result<Transformed<Expr>> {
     use Operator::{Minus, Modulo, Multiply, Plus};
+    // An aggregate cannot be wrapped in a call, so its result is checked where it is first used, under the name of its call.
+    if matches!(&expr, Expr::Column(column) if column.name.starts_with("sum(")) && columns.has(&expr) {
+        return Ok(Transformed::yes(EXACT.call(vec![expr])));
+    }
     let Expr::BinaryExpr(binary @ BinaryExpr { op: Plus | Minus | Multiply | Modulo, .. }) = &expr else {
         return Ok(Transformed::no(expr));
     };
