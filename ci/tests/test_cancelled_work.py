@@ -1,12 +1,15 @@
 """Work stops on all nodes when its statement ends, and when the node that received it counts as dead."""
 
 import concurrent.futures
+import contextlib
+import pathlib
 import signal
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from doors import until
+from pyarrow import flight
 from tenants import team
 from test_sharing import metric
 
@@ -28,18 +31,32 @@ def jobs(nodes):
     return [metric(node, "flightcache_statement_jobs") for node in nodes]
 
 
+def is_computing(node):
+    """Returns whether a thread of the node is runnable, which does not depend on how busy the machine is."""
+    for thread in pathlib.Path(f"/proc/{node.process.pid}/task").iterdir():
+        # A thread may end meanwhile.
+        with contextlib.suppress(OSError):
+            if (thread / "stat").read_text().rpartition(") ")[2].startswith("R"):
+                return True
+    return False
+
+
 def start(pool, cluster, statement):
-    error = pool.submit(cluster.user("steward").refusal, statement.format(f"'{cluster.lake}large.parquet'"))
+    user = cluster.user("steward")
+    ticket = user.plan(statement.format(f"'{cluster.lake}large.parquet'")).endpoints[0].ticket
+    # The reader is iterated, because `read_all` takes a cancellation for Ctrl-C, and interrupts the whole process.
+    rows = pool.submit(lambda: list(user.client.do_get(ticket, user.options)))
     until(lambda: all(jobs(cluster.nodes)), "all nodes compute")
-    return error
+    return rows
 
 
 def test_peers_stop_when_the_statement_is_cancelled(cluster):
     with concurrent.futures.ThreadPoolExecutor() as pool:
         for statement in (JOIN, GROUPS):
-            start(pool, cluster, statement)
+            rows = start(pool, cluster, statement)
             assert cluster.user("admin").command("statements", "--cancel-user", "token:steward")[0] == 0
             until(lambda: not any(jobs(cluster.nodes)), "no node computes")
+            assert isinstance(rows.exception(), flight.FlightCancelledError)
 
 
 def test_peers_stop_when_the_receiving_node_counts_as_dead(cluster):
@@ -49,11 +66,11 @@ def test_peers_stop_when_the_receiving_node_counts_as_dead(cluster):
         return [metric(peer, "flightcache_statement_memory_bytes") for peer in peers]
 
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        start(pool, cluster, JOIN)
         try:
+            start(pool, cluster, JOIN)
             until(lambda: all(held_bytes()), "the peers hold the join's rows")
             receiver.process.send_signal(signal.SIGSTOP)
-            # The stopped jobs are still counted until the receiver's connections time out.
-            until(lambda: not any(held_bytes()), "the peers have dropped the join")
+            # The stopped jobs, and their unsent rows, are still counted until the receiver's connections time out.
+            until(lambda: not any(is_computing(peer) for _ in range(50) for peer in peers), "no peer computes")
         finally:
             receiver.process.kill()
