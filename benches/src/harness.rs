@@ -1,5 +1,4 @@
-//! What all benchmarks stand on: the object store with its simulated latency, and the servers and other engines that run in
-//! their own processes.
+//! Provides what all benchmarks share: an object store with simulated latency, and the processes of servers and other engines.
 
 pub(crate) mod cpu;
 pub(crate) mod paced;

@@ -41,8 +41,8 @@ pub(crate) fn arm<T>(guard: &Arc<Guard>, work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Runs `work` without charging or refusing its allocations, and without waiting at a checkpoint. Use this for state that jobs share,
-/// such as a cache or the contents of a lock.
+/// Runs `work` without charging or refusing its allocations, and without waiting at a checkpoint. Use this for state that jobs
+/// share, such as a cache or the contents of a lock.
 #[inline]
 pub fn exempt<T>(work: impl FnOnce() -> T) -> T {
     let _armed = Restore::replacing(&ARMED, ptr::null());

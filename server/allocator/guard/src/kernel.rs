@@ -1,5 +1,5 @@
-//! Linux calls that measure a thread's CPU time, and lower the priority of a thread that does not stop. On other systems the clock measures
-//! wall time, and the other functions do nothing.
+//! Measures a thread's CPU time, and lowers the priority of a thread that does not stop. Both need Linux. On other systems the
+//! clock measures wall time, and the other functions do nothing.
 
 pub(crate) use imp::{ThreadClock, lower_priority, thread_id};
 

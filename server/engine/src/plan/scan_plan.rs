@@ -18,7 +18,7 @@ use super::calls::BoundCalls;
 use crate::describe::{DescribedFile, DescribedSnapshot, ROWS, wants_all_rows};
 use crate::filter::Predicate;
 
-/// What a plan is for.
+/// The use that a caller makes of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
     /// The plan's rows are read.

@@ -1,4 +1,4 @@
-//! What a server reports about its caches: statistics, metrics, resident tables, and the traffic at other capacities.
+//! Reports on the caches: statistics, metrics, resident tables, and the traffic at other capacities.
 
 mod datasets;
 mod info;

@@ -1,4 +1,4 @@
-//! What a server reports about itself: counts and gauges.
+//! Collects a server's counters and gauges for its statistics and metrics.
 
 use std::sync::Arc;
 

@@ -11,9 +11,9 @@
 //! - **Memory** (`cache.rs`). Results are entries of the one budget, and never take more than an eighth of the capacity.
 //! - **Copies** of other nodes' results count against the same limit. They may use the space that this node's results leave
 //!   free, and always at least half of the limit.
-//! - **Single flight.** The first request for a key computes in its own task, and later ones wait. If it drops its `Publisher`, because of an
-//!   error, a cancellation or a panic, one of the waiters takes over. Waits cannot cycle: answers wait for states, states for
-//!   masks, masks for values, and values for chunks.
+//! - **Single flight.** The first request for a key computes in its own task, and later ones wait. If it drops its `Publisher`,
+//!   because of an error, a cancellation or a panic, one of the waiters takes over. Waits cannot cycle: answers wait for states,
+//!   states for masks, masks for values, and values for chunks.
 //! - **Locks.** A mutex serializes insertions, so that the memory limit is never exceeded. Partition locks are taken while it
 //!   is held. It is never held across an await.
 //!
