@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import contextlib
+import os
 import pathlib
 import signal
 
@@ -29,6 +30,11 @@ def cluster(tmp_path):
 
 def jobs(nodes):
     return [metric(node, "flightcache_statement_jobs") for node in nodes]
+
+
+def cpu_seconds(node):
+    fields = pathlib.Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(") ")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def is_computing(node):
@@ -62,13 +68,11 @@ def test_peers_stop_when_the_statement_is_cancelled(cluster):
 def test_peers_stop_when_the_receiving_node_counts_as_dead(cluster):
     receiver, *peers = cluster.nodes
 
-    def held_bytes():
-        return [metric(peer, "flightcache_statement_memory_bytes") for peer in peers]
-
     with concurrent.futures.ThreadPoolExecutor() as pool:
         try:
-            start(pool, cluster, JOIN)
-            until(lambda: all(held_bytes()), "the peers hold the join's rows")
+            start(pool, cluster, GROUPS)
+            before = [cpu_seconds(peer) for peer in peers]
+            until(lambda: all(cpu_seconds(peer) > used + 1 for peer, used in zip(peers, before, strict=True)), "the peers aggregate")
             receiver.process.send_signal(signal.SIGSTOP)
             # The stopped jobs, and their unsent rows, are still counted until the receiver's connections time out.
             until(lambda: not any(is_computing(peer) for _ in range(50) for peer in peers), "no peer computes")
