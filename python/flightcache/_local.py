@@ -109,8 +109,8 @@ def _ensure_running(root: pathlib.Path, url: str, idle_s: float, search_path: st
         with _directory.starting(directory), _directory.file(directory / "running") as running:
             os.utime(directory / "starting")
             _hold(directory)
-            # A server that holds its lock without being ready is starting or stopping.
-            _directory.wait_until(lambda: _directory.try_lock(running) or _directory.is_ready(directory), directory)
+            # A server that holds its lock without being ready is starting or stopping. One that is ready without its lock has just been killed.
+            _directory.wait_until(lambda: _directory.try_lock(running) != _directory.is_ready(directory), directory)
             if _directory.try_lock(running):
                 # The packages 0.1.4 and 0.1.5 put all variables of all clouds into the key of a bucket.
                 released_key = key if url.startswith("file://") else _key(url, sum(IDENTITY_VARIABLES.values(), ()), ())

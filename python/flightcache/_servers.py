@@ -38,7 +38,8 @@ class LocalServer:
                 _terminate(pid, running)
             # Removing this file tells the supervisor to stop a server that this process cannot see.
             (self.directory / "pid").unlink(missing_ok=True)
-            _directory.wait_until(lambda: _directory.try_lock(running), self.directory)
+            # A killed process releases its lock and closes its socket in either order.
+            _directory.wait_until(lambda: _directory.try_lock(running) and not _directory.is_ready(self.directory), self.directory)
             if remove_disk:
                 shutil.rmtree(self.directory / "disk")
 

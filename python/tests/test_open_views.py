@@ -192,3 +192,13 @@ def test_a_server_that_hangs_is_killed(store, monkeypatch):
     os.kill(server.pid, signal.SIGSTOP)
     server.stop()
     assert flightcache.servers() == []
+
+
+def test_stop_waits_for_a_socket_that_outlives_the_lock(store, monkeypatch):
+    flightcache.open(SOURCE)
+    [server] = flightcache.servers()
+    server.stop()
+    probes = iter([True, True])
+    monkeypatch.setattr(flightcache._directory, "is_ready", lambda directory: next(probes, False))
+    server.stop()
+    assert flightcache.servers() == [] and next(probes, None) is None
