@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use datafusion::common::utils::quote_identifier as quote_if_needed;
 use datafusion::sql::sqlparser::keywords::{ALL_KEYWORDS, ALL_KEYWORDS_INDEX, RESERVED_FOR_COLUMN_ALIAS};
 use flightcache::text::{is_unprintable, quote_identifier};
 use flightcache::{Client, Result};
+use parking_lot::Mutex;
 use reedline::{Completer, Hinter, History, Span, Suggestion};
 
 use crate::progress::Progress;
@@ -59,26 +60,22 @@ impl Completion {
         Self { client, known: Arc::default(), has_warnings: Arc::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Drops the last line's list of candidates, and returns the warnings that were not shown yet.
     pub(crate) fn begin_prompt(&self) -> BTreeSet<String> {
-        self.known().listed.1.clear();
-        std::mem::take(&mut self.known().warnings)
+        self.known.lock().listed.1.clear();
+        std::mem::take(&mut self.known.lock().warnings)
     }
 
     /// Fetches the table names for completion, without opening any table. The server's own tables are fetched first, because
     /// external catalogs may be slow.
     pub(crate) async fn learn_tables(self, warns: bool) -> Result<()> {
-        self.known().columns.clear();
+        self.known.lock().columns.clear();
         let mut warnings = BTreeSet::new();
         for filter in [" AND table_catalog = 'flightcache'", ""] {
             let (names, warned) = self.names(&format!("{TABLES}{filter}"), 3).await?;
             let short = names.iter().map(|name| name.strip_prefix("flightcache.").unwrap_or(name));
             let tables = short.map(|name| name.strip_prefix("public.").unwrap_or(name).to_owned());
-            let mut known = self.known();
+            let mut known = self.known.lock();
             if filter.is_empty() {
                 known.tables.clear();
             }
@@ -110,19 +107,19 @@ impl Completion {
         let is_named = |table: &str| {
             ["", "public.", "flightcache.", "flightcache.public."].iter().any(|start| named.contains(&format!("{start}{table}")))
         };
-        let tables: Vec<String> = self.known().tables.iter().filter(|table| is_named(&plain(table))).cloned().collect();
+        let tables: Vec<String> = self.known.lock().tables.iter().filter(|table| is_named(&plain(table))).cloned().collect();
         let mut tasks = Vec::new();
-        for table in tables.iter().filter(|table| !self.known().columns.contains_key(*table)).cloned() {
-            self.known().columns.insert(table.clone(), Vec::new());
+        for table in tables.iter().filter(|table| !self.known.lock().columns.contains_key(*table)).cloned() {
+            self.known.lock().columns.insert(table.clone(), Vec::new());
             let this = self.clone();
             tasks.push(tokio::spawn(async move {
                 let (columns, _) = this.names(&format!("DESCRIBE {table}"), 1).await.unwrap_or_default();
-                this.known().columns.insert(table, columns);
+                this.known.lock().columns.insert(table, columns);
             }));
         }
         // The editor runs inside `block_in_place`, so blocking is allowed here.
         drop(tokio::runtime::Handle::current().block_on(tokio::time::timeout(COLUMNS_WAIT, futures::future::join_all(tasks))));
-        tables.iter().filter_map(|table| self.known().columns.get(table).cloned()).flatten().collect()
+        tables.iter().filter_map(|table| self.known.lock().columns.get(table).cloned()).flatten().collect()
     }
 
     /// Returns the completions for the byte range `word` of `line`: columns first, then tables, then keywords.
@@ -139,7 +136,7 @@ impl Completion {
             let columns: BTreeSet<String> = self.columns(line).iter().map(|column| format!("{alias}{column}")).collect();
             found.extend(columns.into_iter().filter(|column| fits(column)));
         }
-        let known = self.known();
+        let known = self.known.lock();
         found.extend(known.tables.iter().filter(|table| fits(table)).cloned());
         if found.is_empty() && wants_table {
             // `ord` finds `shop.orders`, and `public.tr` finds `trips`.
@@ -166,7 +163,7 @@ impl Completer for Completion {
         let typed = &line[word.clone()];
         let is_longer = |common: &String| found.len() == 1 || plain(common).contains(&plain(typed));
         let value = common.filter(is_longer).unwrap_or_else(|| typed.to_owned());
-        self.known().listed = (format!("{}{value}{}", &line[..word.start], &line[end..]), list(&found));
+        self.known.lock().listed = (format!("{}{value}{}", &line[..word.start], &line[end..]), list(&found));
         vec![Suggestion { value, span: Span::new(word.start, end), ..Suggestion::default() }]
     }
 }
@@ -174,7 +171,7 @@ impl Completer for Completion {
 /// Shows the list of candidates as a hint that cannot be accepted. The editor erases it when the line changes.
 impl Hinter for Completion {
     fn handle(&mut self, line: &str, _: usize, _: &dyn History, _: bool, _: &str) -> String {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         if known.listed.0 != line {
             known.listed.1.clear();
         }

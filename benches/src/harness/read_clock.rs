@@ -1,7 +1,9 @@
 //! Measures the wall-clock time during which at least one read was in flight. Overlapping reads count only once.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// A clock that runs while at least one of its [`ReadingGuard`]s is alive. Clones share the same clock.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +24,7 @@ pub struct ReadingGuard(ReadClock);
 impl ReadClock {
     /// Records the start of a read. The read ends when the returned guard is dropped.
     pub fn start(&self) -> ReadingGuard {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.under_way += 1;
         state.since.get_or_insert_with(Instant::now);
         ReadingGuard(self.clone())
@@ -30,18 +32,14 @@ impl ReadClock {
 
     /// Returns the total time for which the clock has run.
     pub fn elapsed(&self) -> Duration {
-        let state = self.lock();
+        let state = self.0.lock();
         state.before + state.since.map_or(Duration::ZERO, |since| since.elapsed())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ReadClockState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for ReadingGuard {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.0.lock();
         state.under_way -= 1;
         if state.under_way == 0
             && let Some(since) = state.since.take()

@@ -8,9 +8,10 @@
 //! requests a bounded number of times.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use flightcache_guard::{Share, exempt};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 const SPARE_SHARE: usize = 8;
@@ -63,12 +64,12 @@ impl FairQueue {
 
     /// Returns the number of permits that all users currently hold.
     pub fn held(&self) -> usize {
-        self.lock().held
+        self.queue.lock().held
     }
 
     /// Returns the number of permits that `user` currently holds.
     pub fn held_by(&self, user: &str) -> usize {
-        self.lock().users.get(user).map_or(0, |user| user.held)
+        self.queue.lock().users.get(user).map_or(0, |user| user.held)
     }
 
     /// Waits for a permit for the user of `share`, who may hold at most `limit` permits. Dropping the future gives up its place
@@ -105,7 +106,7 @@ impl FairQueue {
     /// Applies `change` to the queue, and then grants all the permits that are available.
     fn change(self: &Arc<Self>, change: impl FnOnce(&mut Queue)) {
         exempt(|| {
-            let mut queue = self.lock();
+            let mut queue = self.queue.lock();
             queue.sequence += 1;
             change(&mut queue);
             let granted: Vec<_> = std::iter::from_fn(|| self.grant(&mut queue)).collect();
@@ -133,10 +134,6 @@ impl FairQueue {
         user.held += 1;
         *held += 1;
         Some((Arc::clone(name), sender))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -180,7 +177,7 @@ mod tests {
         let of_bi = bi.now_or_never().unwrap();
         drop((second, spare));
         drop((etl.now_or_never().unwrap(), of_bi));
-        assert!(queue.held() == 0 && queue.lock().users.is_empty());
+        assert!(queue.held() == 0 && queue.queue.lock().users.is_empty());
     }
 
     #[test]

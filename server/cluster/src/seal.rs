@@ -27,11 +27,12 @@ mod tests;
 
 use std::fmt;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::{Error, Result};
 use lru::LruCache;
+use parking_lot::Mutex;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -90,7 +91,7 @@ impl GossipKeys {
     /// Replaces the secrets, starting with the next datagram. On an error, the old secrets stay in use.
     pub fn replace(&self, secrets: &[String]) -> Result<()> {
         let secrets = read_secrets(secrets);
-        let mut ring = self.ring();
+        let mut ring = self.0.lock();
         if secrets.iter().map(|secret| &secret.text).eq(ring.secrets.iter().map(|secret| &secret.text)) {
             return Ok(());
         }
@@ -103,7 +104,7 @@ impl GossipKeys {
 
     /// Seals a message into one datagram, or into two if the message is too long for one.
     pub(super) fn seal(&self, message: &[u8], now_ms: u64) -> Result<Vec<Vec<u8>>> {
-        let mut ring = self.ring();
+        let mut ring = self.0.lock();
         let Some((first, last)) = message.split_at_checked(MAX_TEXT_BYTES).filter(|(_, last)| !last.is_empty()) else {
             return Ok(vec![ring.sealing.seal(WHOLE, message, now_ms)?]);
         };
@@ -113,11 +114,7 @@ impl GossipKeys {
     /// Authenticates and decrypts a datagram. Returns the message, or `None` if the datagram does not complete a
     /// message.
     pub(super) fn open(&self, datagram: &[u8], now_ms: u64) -> Result<Option<Vec<u8>>, Refusal> {
-        self.ring().open(datagram, now_ms)
-    }
-
-    fn ring(&self) -> MutexGuard<'_, KeyRing> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().open(datagram, now_ms)
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
 use chitchat::{ChitchatEnvelope, ChitchatMessage, ProtocolVersion};
 use lru::LruCache;
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
@@ -172,7 +173,7 @@ impl OpenTransport {
 #[async_trait]
 impl Transport for OpenTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let socket = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let socket = self.0.lock().take();
         socket.ok_or_else(|| anyhow::anyhow!("the gossip socket is already in use"))
     }
 }

@@ -178,7 +178,7 @@ impl Engine {
             prefetcher: warmer.prefetcher.clone(),
             ledger: ledger.clone(),
             started_at: std::time::Instant::now(),
-            sizing_history: std::sync::Mutex::default(),
+            sizing_history: parking_lot::Mutex::default(),
         });
         Ok(Arc::new(Self {
             peer_server: PeerServer { tables, footers: footers.clone(), store: store.clone(), planner, scanner, peers },

@@ -1,9 +1,9 @@
 //! A rate limit in bytes per second, used for the total traffic from other servers and for the loads of warm rules.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use flightcache_proto::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 /// Size of the burst that is allowed after an idle period, as a time at the full rate.
@@ -40,7 +40,7 @@ impl Rate {
     pub(super) async fn withdraw(&self, bytes: u64, patience: Duration) -> Result<(Withdrawal<'_>, Duration)> {
         let now = Instant::now();
         let wait = {
-            let mut empty_at = self.empty_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut empty_at = self.empty_at.lock();
             let wait = empty_at.saturating_duration_since(now + BURST);
             if wait > patience {
                 let message = format!("{bytes} bytes of other servers would have to wait {wait:?} for --peer-bandwidth");
@@ -81,7 +81,7 @@ impl Withdrawal<'_> {
 impl Drop for Withdrawal<'_> {
     fn drop(&mut self) {
         let (missing, beyond) = (self.bytes.saturating_sub(self.received), self.received.saturating_sub(self.bytes));
-        let mut empty_at = self.rate.empty_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut empty_at = self.rate.empty_at.lock();
         *empty_at += self.rate.duration_of(beyond);
         *empty_at = empty_at.checked_sub(self.rate.duration_of(missing)).unwrap_or(*empty_at);
     }

@@ -18,12 +18,13 @@ mod origin;
 mod tests;
 mod validity;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::time::Instant;
 
@@ -62,7 +63,7 @@ impl Revalidation {
 
     /// Returns whether a stale value was served in the last minute, and no revalidation has succeeded since.
     pub fn is_serving_stale(&self) -> bool {
-        self.served_at().is_some_and(|at| at.elapsed() < SHOWN_FOR)
+        self.served_at.lock().is_some_and(|at| at.elapsed() < SHOWN_FOR)
     }
 
     /// Returns the outage tracker of the source's object store.
@@ -106,7 +107,7 @@ impl Revalidation {
         let source = Arc::clone(self);
         let revalidate = revalidate.inspect(move |result| {
             if result.is_ok() {
-                *source.served_at() = None;
+                *source.served_at.lock() = None;
             }
         });
         let pending = match origin.ask(subject, revalidate.boxed(), meter).await {
@@ -114,16 +115,12 @@ impl Revalidation {
             Outcome::Unavailable(pending) => pending,
         };
         let Some(stale) = cached() else { return pending.await };
-        *self.served_at() = Some(Instant::now());
+        *self.served_at.lock() = Some(Instant::now());
         if meter.mark_stale()
             && let Some(stale_responses) = self.stale_responses.get()
         {
             stale_responses.inc();
         }
         Ok(stale)
-    }
-
-    fn served_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.served_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,8 +1,9 @@
 //! Whether a source can be read, as far as this server knows.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use flightcache_proto::Error;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::transport::Admission;
 
@@ -33,11 +34,11 @@ impl Health {
     }
 
     pub(super) fn status(&self) -> MutexGuard<'_, SourceStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock()
     }
 
     pub(super) fn crawling(&self) -> MutexGuard<'_, Option<Arc<str>>> {
-        self.crawling.lock().unwrap_or_else(PoisonError::into_inner)
+        self.crawling.lock()
     }
 
     pub(super) fn note_read(&self) {

@@ -5,10 +5,11 @@
 //! endpoint, region and limits are those of the source.
 
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use lru::LruCache;
 use object_store::path::Path;
+use parking_lot::Mutex;
 
 use crate::aws::{ExpiringKeys, RenewedKeys, Renewer};
 use crate::transport::Failure;
@@ -34,7 +35,7 @@ impl<C: Clone> VendedClients<C> {
     }
 
     pub(crate) fn put(&self, prefix: &str, keys: RenewedKeys, client: C) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).put(prefix.to_owned(), (keys, client));
+        self.0.lock().put(prefix.to_owned(), (keys, client));
     }
 
     /// Returns the client for `key`, renewing its credentials if needed. Returns `None` if the source's own credentials apply.
@@ -49,7 +50,7 @@ impl<C: Clone> VendedClients<C> {
     }
 
     fn longest_prefix(&self, key: &str) -> Option<(RenewedKeys, C)> {
-        let mut vended = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut vended = self.0.lock();
         if vended.is_empty() {
             return None;
         }

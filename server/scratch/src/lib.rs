@@ -26,13 +26,5 @@ mod peers;
 mod shards;
 mod stripe;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use name::DatasetName;
 pub use node::{Config, Host, Put, PutOptions, Scratch, Usage};
-
-/// Locks a mutex, ignoring poisoning. Each critical section makes a single update to a collection, so the state stays usable
-/// after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -7,14 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use flightcache_proto::Result;
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::files;
 use crate::manifest::Manifest;
 use crate::name::DatasetName;
-use crate::{files, lock};
 
 /// Number of hash buckets into which manifests are grouped. Nodes find differing manifests by comparing a digest of each
 /// bucket.
@@ -84,7 +85,7 @@ impl Names {
                 }
                 _ => {
                     tracing::warn!(path = %path.display(), "a scratch manifest is damaged; another node's copy will replace it");
-                    lock(&names.index).damaged.insert(path);
+                    names.index.lock().damaged.insert(path);
                 }
             }
         }
@@ -96,21 +97,21 @@ impl Names {
     }
 
     pub(crate) fn lock_for_change(&self, name: &DatasetName) -> MutexGuard<'_, ()> {
-        lock(&self.changing[bucket_of(name)])
+        self.changing[bucket_of(name)].lock()
     }
 
     /// Writes a manifest's serialized record to its file durably. Does nothing if the node has no directory.
     pub(crate) fn store(&self, name: &DatasetName, record: &[u8]) -> Result<()> {
         let Some(path) = self.path(name) else { return Ok(()) };
         files::write(&path, record)?;
-        lock(&self.index).damaged.remove(&path);
+        self.index.lock().damaged.remove(&path);
         Ok(())
     }
 
     pub(crate) fn publish(&self, manifest: Arc<Manifest>, record: &[u8]) {
         let digest = xxh3_64(record);
         let name = manifest.name.clone();
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         index.remove(&name);
         index.deadlines.insert(deadline(&manifest));
         if let Some(expires_ms) = manifest.expires_ms() {
@@ -122,7 +123,7 @@ impl Names {
     }
 
     pub(crate) fn remove(&self, name: &DatasetName) {
-        lock(&self.index).remove(name);
+        self.index.lock().remove(name);
         if let Some(path) = self.path(name) {
             files::remove(&path);
         }
@@ -130,7 +131,7 @@ impl Names {
 
     /// Returns the manifest of `name` and its digest. The manifest may be a tombstone or may have expired.
     pub(crate) fn get(&self, name: &DatasetName) -> Option<(Arc<Manifest>, u64)> {
-        lock(&self.index).buckets[bucket_of(name)].manifests.get(name).cloned()
+        self.index.lock().buckets[bucket_of(name)].manifests.get(name).cloned()
     }
 
     pub(crate) fn digest(&self, name: &DatasetName) -> Option<u64> {
@@ -138,43 +139,43 @@ impl Names {
     }
 
     pub(crate) fn live(&self, name: &DatasetName, now_ms: u64) -> Option<Arc<Manifest>> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         index.datasets.get(name).filter(|(_, expires_ms)| now_ms < *expires_ms).map(|(manifest, _)| Arc::clone(manifest))
     }
 
     /// Returns the manifests of the unexpired datasets whose names start with `prefix`, sorted by name.
     pub(crate) fn all_live(&self, prefix: &str, now_ms: u64) -> Vec<Arc<Manifest>> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let from = index.datasets.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         let within = from.take_while(|(name, _)| name.as_str().starts_with(prefix)).map(|(_, dataset)| dataset);
         within.filter(|(_, expires_ms)| now_ms < *expires_ms).map(|(manifest, _)| Arc::clone(manifest)).collect()
     }
 
     pub(crate) fn has_live(&self, now_ms: u64) -> bool {
-        lock(&self.index).datasets.values().any(|(_, expires_ms)| now_ms < *expires_ms)
+        self.index.lock().datasets.values().any(|(_, expires_ms)| now_ms < *expires_ms)
     }
 
     pub(crate) fn is_damaged(&self, name: &DatasetName) -> bool {
-        self.path(name).is_some_and(|path| lock(&self.index).damaged.contains(&path))
+        self.path(name).is_some_and(|path| self.index.lock().damaged.contains(&path))
     }
 
     /// Returns the number of manifests, including tombstones.
     pub(crate) fn count(&self) -> usize {
-        lock(&self.index).deadlines.len()
+        self.index.lock().deadlines.len()
     }
 
     /// Returns the names of the datasets that have expired and of the tombstones that can be removed, without scanning other
     /// names.
     pub(crate) fn due(&self, now_ms: u64) -> Vec<DatasetName> {
-        lock(&self.index).deadlines.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).map(|(_, name)| name.clone()).collect()
+        self.index.lock().deadlines.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).map(|(_, name)| name.clone()).collect()
     }
 
     pub(crate) fn bucket_digests(&self) -> Vec<u64> {
-        lock(&self.index).buckets.iter().map(|bucket| bucket.digest).collect()
+        self.index.lock().buckets.iter().map(|bucket| bucket.digest).collect()
     }
 
     pub(crate) fn digests_in(&self, bucket: usize) -> Vec<(DatasetName, u64)> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let manifests = index.buckets.get(bucket).into_iter().flat_map(|bucket| &bucket.manifests);
         manifests.map(|(name, (_, digest))| (name.clone(), *digest)).collect()
     }

@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use flightcache_proto::action::Sickness;
 use flightcache_proto::{Error, Node, NodeState, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -40,7 +41,6 @@ pub use self::put::{Put, PutOptions};
 use self::repair::RepairState;
 use self::sync::SyncState;
 use crate::id::Id;
-use crate::lock;
 use crate::manifest::Placement;
 use crate::name::DatasetName;
 use crate::names::Names;
@@ -260,7 +260,7 @@ impl Scratch {
     }
 
     fn id_after(&self, earlier: Id) -> Id {
-        earlier.successor(self.host.now_ms(), &mut *lock(&self.random))
+        earlier.successor(self.host.now_ms(), &mut *self.random.lock())
     }
 
     /// Runs `work`, which may do disk I/O, on a blocking thread. The work runs to completion even if the caller is

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Mutex;
 
 use flightcache_proto::{Node, NodeState, Result};
+use parking_lot::Mutex;
 
-use crate::{files, lock};
+use crate::files;
 
 pub(crate) struct Peers {
     path: Option<PathBuf>,
@@ -24,7 +24,7 @@ impl Peers {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.ids).is_empty()
+        self.ids.lock().is_empty()
     }
 
     /// Remembers the nodes in `others` as peers, except for draining nodes. Blocks on file I/O.
@@ -34,7 +34,7 @@ impl Peers {
         let active = others.iter().filter(|node| node.state != NodeState::Draining);
         let mut ids: BTreeSet<String> = active.map(|node| node.id.clone()).collect();
         if ids.is_empty() {
-            ids.clone_from(&lock(&self.ids));
+            ids.clone_from(&self.ids.lock());
             ids.retain(|id| others.iter().all(|node| node.id != *id));
         }
         self.replace(ids)
@@ -42,7 +42,7 @@ impl Peers {
 
     /// Replaces the remembered peers with `ids`, and writes the file if they changed. Blocks on file I/O.
     pub(crate) fn replace(&self, ids: BTreeSet<String>) -> Result<()> {
-        let mut stored = lock(&self.ids);
+        let mut stored = self.ids.lock();
         if let Some(path) = self.path.as_ref().filter(|_| *stored != ids) {
             files::write(path, &files::record(&ids)?)?;
         }

@@ -10,17 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::files;
 use crate::id::Id;
 use crate::name::DatasetName;
 use crate::stripe::{FRAME_BYTES, Framing};
-use crate::{files, lock};
 
 const EXTENSION: &str = "shard";
 /// Extension of an empty marker file next to a shard's file. A shard that has this marker is removed at the next startup.
@@ -150,10 +151,10 @@ impl ShardStore {
                 continue;
             };
             let bytes = path.metadata().map_err(|e| files::failed(&path, &e))?.len().saturating_sub(header_bytes);
-            let shard = lock(&shards.index).get_or_insert(header, header_bytes, now_ms);
+            let shard = shards.index.lock().get_or_insert(header, header_bytes, now_ms);
             shard.is_sealed.store(true, Ordering::Release);
-            let mut content = lock(&shard.content);
-            lock(&shards.index).charge(&shard, &mut content, bytes);
+            let mut content = shard.content.lock();
+            shards.index.lock().charge(&shard, &mut content, bytes);
         }
         Ok(shards)
     }
@@ -168,9 +169,9 @@ impl ShardStore {
     /// After an error the shard is unusable, but it counts against the quota until it is removed.
     pub(crate) fn append(&self, header: ShardHeader, stripe: u64, frames: &Bytes, seal: bool, now_ms: u64) -> Result<()> {
         let record = files::record(&header)?;
-        let shard = lock(&self.index).get_or_insert(header, record.len() as u64, now_ms);
+        let shard = self.index.lock().get_or_insert(header, record.len() as u64, now_ms);
         shard.heard_ms.store(now_ms, Ordering::Relaxed);
-        let mut content = lock(&shard.content);
+        let mut content = shard.content.lock();
         // Appends must arrive in order. Only a shard's last block may be shorter than a full block, so no data may follow a
         // short block.
         let is_next = stripe == content.bytes.div_ceil(FRAME_BYTES as u64)
@@ -182,7 +183,7 @@ impl ShardStore {
             return Err(Error::new(ErrorKind::Unavailable, "a block was damaged on its way"));
         }
         {
-            let mut index = lock(&self.index);
+            let mut index = self.index.lock();
             if index.stored_bytes + frames.len() as u64 > self.capacity_bytes {
                 let capacity = bytesize::ByteSize(self.capacity_bytes);
                 let message = if content.bytes + frames.len() as u64 > self.capacity_bytes {
@@ -210,7 +211,7 @@ impl ShardStore {
     pub(crate) fn read(&self, shard: &StoredShard, stripe: u64, bytes: usize) -> Result<Bytes> {
         let mut frames = Vec::with_capacity(bytes);
         let Some(path) = self.path(&shard.header) else {
-            let content = lock(&shard.content);
+            let content = shard.content.lock();
             for piece in content.frames.iter().skip((stripe as usize).saturating_mul(2)).take(2 * bytes.div_ceil(FRAME_BYTES)) {
                 frames.extend_from_slice(piece);
             }
@@ -246,7 +247,7 @@ impl ShardStore {
     }
 
     pub(crate) fn remove(&self, shard: &StoredShard) {
-        let mut content = lock(&shard.content);
+        let mut content = shard.content.lock();
         let removed = std::mem::replace(&mut *content, Content { is_removed: true, ..Content::default() });
         if removed.is_removed {
             return;
@@ -256,7 +257,7 @@ impl ShardStore {
             files::remove(&files::temporary(&path));
             files::remove(&path.with_extension(RETIRED_EXTENSION));
         }
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         index.shards.remove(&shard.header.key());
         index.unlisted.remove(&shard.header.key());
         index.stored_bytes -= removed.bytes;
@@ -264,7 +265,7 @@ impl ShardStore {
     }
 
     pub(crate) fn get(&self, key: &ShardKey) -> Option<Arc<StoredShard>> {
-        lock(&self.index).shards.get(key).cloned()
+        self.index.lock().shards.get(key).cloned()
     }
 
     pub(crate) fn holds_intact(&self, key: &ShardKey) -> bool {
@@ -272,13 +273,13 @@ impl ShardStore {
     }
 
     pub(crate) fn of(&self, name: &DatasetName) -> Vec<Arc<StoredShard>> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         let from = index.shards.range((name.clone(), Id::default())..);
         from.take_while(|((of, _), _)| of == name).map(|(_, shard)| Arc::clone(shard)).collect()
     }
 
     pub(crate) fn set_listed(&self, key: ShardKey, is_listed: bool) {
-        let mut index = lock(&self.index);
+        let mut index = self.index.lock();
         if is_listed {
             index.unlisted.remove(&key);
         } else if index.shards.contains_key(&key) {
@@ -287,18 +288,18 @@ impl ShardStore {
     }
 
     pub(crate) fn unlisted(&self) -> Vec<Arc<StoredShard>> {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         index.unlisted.iter().filter_map(|key| index.shards.get(key).cloned()).collect()
     }
 
     /// Returns the bytes of the data shards (including first copies), and the bytes of all shards.
     pub(crate) fn usage(&self) -> (u64, u64) {
-        let index = lock(&self.index);
+        let index = self.index.lock();
         (index.data_bytes, index.stored_bytes)
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.capacity_bytes.saturating_sub(lock(&self.index).stored_bytes)
+        self.capacity_bytes.saturating_sub(self.index.lock().stored_bytes)
     }
 }
 

@@ -9,7 +9,7 @@
 mod discovery;
 
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -19,6 +19,7 @@ use jsonwebtoken::jwk::{Jwk, KeyAlgorithm, PublicKeyUse};
 use jsonwebtoken::signature::{Error as SignatureError, Verifier};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Validation};
 use lru::LruCache;
+use parking_lot::Mutex;
 use reqwest::redirect::Policy;
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
@@ -91,13 +92,13 @@ impl Issuer {
 
     /// Verifies a token and returns its user. `digest` is the token's digest, under which the result is cached.
     pub(super) async fn verify(self: &Arc<Self>, token: &str, digest: &str) -> Result<User> {
-        if let Some(user) = self.verified.lock().unwrap_or_else(PoisonError::into_inner).get(digest) {
+        if let Some(user) = self.verified.lock().get(digest) {
             return Ok(user.clone());
         }
         let header = jsonwebtoken::decode_header(token).ok().filter(|header| header.alg.family() != AlgorithmFamily::Hmac);
         let header = header.ok_or_else(|| unauthenticated("the token is no JSON Web Token signed with a public key"))?;
         let user = self.check(token, SigningKey { algorithm: header.alg, id: header.kid }).await?;
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner).put(digest.to_owned(), user.clone());
+        self.verified.lock().put(digest.to_owned(), user.clone());
         Ok(user)
     }
 
@@ -185,7 +186,7 @@ impl Issuer {
         let outcome = self.published_keys().await.map(|keys| {
             drop(self.keys.send_replace(keys));
             // Cached tokens may have been signed with a key that has now been withdrawn.
-            self.verified.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            self.verified.lock().clear();
         });
         if let Err(error) = &outcome {
             tracing::warn!(%error, "keys of JSON Web Tokens were not fetched: the previous keys remain in use");

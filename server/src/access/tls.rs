@@ -1,9 +1,10 @@
 //! TLS configuration of the server's ports, and parsing of client certificates.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use chrono::NaiveDateTime;
 use flightcache_proto::{Error, Result};
+use parking_lot::Mutex;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer, UnixTime};
@@ -127,7 +128,7 @@ impl ClientCertificate {
 
     /// Returns whether `authorities` trust this certificate. A successful check is cached until the authorities change.
     fn is_valid_by(&self, authorities: &Authorities) -> bool {
-        let mut verified_by = self.verified_by.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut verified_by = self.verified_by.lock();
         let authorities_then = verified_by.as_ref().map(Weak::as_ptr);
         if authorities_then.is_some_and(|then| std::ptr::addr_eq(then, Arc::as_ptr(authorities))) {
             return true;

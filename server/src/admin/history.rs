@@ -1,7 +1,7 @@
 //! Samples the counters of the cache tiers, and keeps the last hour for the admin page.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_base::telemetry::metrics::Metrics;
@@ -9,6 +9,7 @@ use flightcache_cluster::now_ms;
 use flightcache_engine::engine::Engine;
 use flightcache_engine::reports::TierCounts;
 use flightcache_proto::ErrorKind;
+use parking_lot::Mutex;
 use prometheus::core::Collector as _;
 use serde::Serialize;
 
@@ -58,7 +59,7 @@ impl History {
     }
 
     fn add(&self, sample: Sample) {
-        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.0.lock();
         if samples.len() == SAMPLES {
             samples.pop_front();
         }
@@ -67,7 +68,7 @@ impl History {
 
     /// Returns all stored samples, followed by `now`.
     pub(super) fn until(&self, now: Sample) -> Vec<Sample> {
-        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.0.lock();
         samples.iter().copied().chain([now]).collect()
     }
 }

@@ -1,12 +1,13 @@
 //! Enforces `grpc-timeout` on a whole call: at the deadline its work is dropped, and it ends with `DEADLINE_EXCEEDED`.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use http::{HeaderMap, Response};
 use http_body::{Body, Frame};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -63,10 +64,6 @@ enum DeadlineState {
     Ended,
 }
 
-fn lock(state: &Mutex<DeadlineState>) -> MutexGuard<'_, DeadlineState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl DeadlineBody {
     fn new(body: AnyBody, deadline: Instant) -> Self {
         let state = Arc::new(Mutex::new(DeadlineState::Streaming(body, Waker::noop().clone())));
@@ -74,7 +71,7 @@ impl DeadlineBody {
         let timer = tokio::spawn(async move {
             tokio::time::sleep_until(deadline).await;
             let Some(state) = weak.upgrade() else { return };
-            let mut state = lock(&state);
+            let mut state = state.lock();
             if let DeadlineState::Streaming(_, waker) = &*state {
                 waker.wake_by_ref();
                 *state = DeadlineState::Expired;
@@ -89,7 +86,7 @@ impl Body for DeadlineBody {
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Message>, Self::Error>>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let polled = match &mut *state {
             DeadlineState::Streaming(body, waker) => {
                 waker.clone_from(cx.waker());

@@ -1,7 +1,7 @@
 //! Handles `DoGet`. The response's app metadata and trailers carry statistics, such as the decoding time.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use arrow::buffer::Buffer;
@@ -24,6 +24,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt as _, Limited};
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -289,7 +290,7 @@ fn answer<P: Stream<Item = Result<ResponsePart>> + Send + 'static>(
                 let (encoder, meter, metrics) = (Arc::clone(&encoder), Arc::clone(&meter), Arc::clone(&metrics));
                 let encode = move || {
                     let started = Instant::now();
-                    let encoded = encoder.lock().unwrap_or_else(PoisonError::into_inner).batch(&rows);
+                    let encoded = encoder.lock().batch(&rows);
                     add_time(&meter.encode_us, started.elapsed());
                     metrics.encode_seconds.observe(started.elapsed().as_secs_f64());
                     encoded

@@ -1,7 +1,7 @@
 //! Drops a response if its client has not read a message for too long. The client gets an error if it resumes reading.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use flightcache_proto::cause::Cause;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::message::Message;
@@ -55,18 +56,14 @@ impl ReaderTimeouts {
     /// Drops the responses whose readers have been idle for too long, and returns their number.
     pub(super) fn drop_idle(&self) -> usize {
         let open: Vec<_> = {
-            let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut open = self.open.lock();
             open.retain(|state| state.strong_count() > 0);
             open.iter().filter_map(Weak::upgrade).collect()
         };
         let mut timed_out = Vec::new();
         for state in open {
-            let mut state = match state.try_lock() {
-                Ok(state) => state,
-                // The response is producing its next message, so its reader is not idle.
-                Err(TryLockError::WouldBlock) => continue,
-                Err(TryLockError::Poisoned(state)) => state.into_inner(),
-            };
+            // A response that holds the lock is producing its next message, so its reader is not idle.
+            let Some(mut state) = state.try_lock() else { continue };
             if state.idle_since.is_some_and(|since| since.elapsed() >= self.timeout) {
                 timed_out.extend(state.messages.take());
             }
@@ -76,17 +73,13 @@ impl ReaderTimeouts {
     }
 }
 
-impl WatchedMessages {
-    fn state(&self) -> MutexGuard<'_, ReaderState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+impl WatchedMessages {}
 
 impl Stream for WatchedMessages {
     type Item = Result<Message>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.idle_since = None;
         let Some(messages) = &mut state.messages else {
             let message = format!("the reader timed out: it took nothing for {:?}; ask again", self.readers.timeout);
@@ -97,7 +90,7 @@ impl Stream for WatchedMessages {
         state.taken += 1;
         if state.taken == COUNTED_AFTER {
             drop(state);
-            self.readers.open.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&self.state));
+            self.readers.open.lock().push(Arc::downgrade(&self.state));
         }
         Poll::Ready(next)
     }
@@ -128,6 +121,6 @@ mod tests {
             readers.drop_idle();
         }
         assert_eq!(gone.next().await.unwrap().err().unwrap().kind, ErrorKind::Cancelled);
-        assert!(waiting.state().messages.is_some(), "it is the server that it waits for");
+        assert!(waiting.state.lock().messages.is_some(), "it is the server that it waits for");
     }
 }

@@ -12,8 +12,8 @@
 //! Tests: `server/tests/it/port_bounds.rs`.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use super::status::status;
@@ -58,11 +59,7 @@ impl RequestBudget {
     }
 
     pub(super) fn used(&self) -> usize {
-        *self.lock()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, usize> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.used.lock()
     }
 
     /// Tries to reserve all of `bytes`, and returns whether it succeeded.
@@ -70,7 +67,7 @@ impl RequestBudget {
         if bytes == 0 {
             return true;
         }
-        let mut used = self.lock();
+        let mut used = self.used.lock();
         let Some(after) = used.checked_add(bytes).filter(|&after| after <= self.capacity) else { return false };
         let of_parent = after.saturating_sub(self.own) - used.saturating_sub(self.own);
         let is_taken = self.parent.as_ref().is_none_or(|parent| parent.take(of_parent));
@@ -84,7 +81,7 @@ impl RequestBudget {
         if bytes == 0 {
             return;
         }
-        let mut used = self.lock();
+        let mut used = self.used.lock();
         let after = *used - bytes;
         if let Some(parent) = &self.parent {
             parent.release(used.saturating_sub(self.own) - after.saturating_sub(self.own));

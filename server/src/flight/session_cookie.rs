@@ -11,7 +11,7 @@
 //! Tests: `ci/tests/test_sessions.py`.
 
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -24,6 +24,7 @@ use flightcache_statements::settings::open_session;
 use http::header::{COOKIE, SET_COOKIE, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request};
 use lru::LruCache;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 use crate::access::Caller;
@@ -52,11 +53,7 @@ impl Default for SupersededCookies {
     }
 }
 
-impl SupersededCookies {
-    fn lock(&self) -> MutexGuard<'_, LruCache<String, Settings>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+impl SupersededCookies {}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Method {
@@ -97,7 +94,7 @@ impl SessionCookie {
             _ => return None,
         };
         let (sent_settings, expires_at) = parse(sent.unwrap_or_default(), caller);
-        let newer = sent.map(|cookie| check(cookie, caller)).and_then(|key| superseded.lock().get(&key).cloned());
+        let newer = sent.map(|cookie| check(cookie, caller)).and_then(|key| superseded.0.lock().get(&key).cloned());
         let (state, is_postgres) = newer.clone().unwrap_or_else(|| sent_settings.clone());
         Some(Self {
             method,
@@ -149,7 +146,7 @@ impl SessionCookie {
         // carry the old cookie.
         let may_be_late = self.is_adbc && self.method == Method::DoAction && is_changed && matches!(settings.0, Open(_));
         if let Some(sent) = self.sent.as_deref().filter(|_| is_dropped || may_be_late || is_closed) {
-            superseded.lock().put(check(sent, &self.caller), settings.clone());
+            superseded.0.lock().put(check(sent, &self.caller), settings.clone());
         }
         let id = format!("{:016x}", rand::random::<u64>());
         let cookie = match settings.0 {

@@ -6,9 +6,10 @@
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::connections::SendQueue;
@@ -45,7 +46,7 @@ impl<S> BufferedStream<S> {
 
     /// Returns the number of bytes read from the peer so far.
     pub(super) fn received(&self) -> u64 {
-        self.lock().received
+        self.0.lock().received
     }
 
     /// Returns whether the buffer or the kernel holds bytes that were not sent yet. Call this only while the connection closes.
@@ -53,19 +54,15 @@ impl<S> BufferedStream<S> {
     where
         S: SendQueue,
     {
-        let buffer = self.lock();
+        let buffer = self.0.lock();
         !buffer.kept.is_empty() || buffer.stream.has_unsent()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WriteBuffer<S>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl<S: AsyncWrite + Unpin> BufferedStream<S> {
     /// Writes the buffered bytes, and flushes the underlying stream.
     pub(super) fn poll_drain(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        self.lock().poll_drain(cx)
+        self.0.lock().poll_drain(cx)
     }
 }
 
@@ -118,7 +115,7 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for BufferedStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<Result<()>> {
-        let (mut gather, before) = (self.lock(), into.filled().len());
+        let (mut gather, before) = (self.0.lock(), into.filled().len());
         let read = Pin::new(&mut gather.stream).poll_read(cx, into);
         gather.received += (into.filled().len() - before) as u64;
         read
@@ -127,15 +124,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for BufferedStream<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
-        self.lock().poll_write(cx, &[IoSlice::new(bytes)])
+        self.0.lock().poll_write(cx, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<Result<usize>> {
-        self.lock().poll_write(cx, pieces)
+        self.0.lock().poll_write(cx, pieces)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.lock().stream.is_write_vectored()
+        self.0.lock().stream.is_write_vectored()
     }
 
     /// Does nothing, because `poll_drain` flushes once the connection has been polled.
@@ -144,7 +141,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        let mut gather = self.lock();
+        let mut gather = self.0.lock();
         ready!(gather.poll_drain(cx))?;
         Pin::new(&mut gather.stream).poll_shutdown(cx)
     }
@@ -206,11 +203,11 @@ mod tests {
             assert!(matches!(Pin::new(&mut connection).poll_write(cx, part.as_bytes()), Poll::Ready(Ok(n)) if n == part.len()));
             assert!(matches!(Pin::new(&mut connection).poll_flush(cx), Poll::Ready(Ok(()))));
         }
-        assert!(stream.lock().stream.calls.is_empty());
+        assert!(stream.0.lock().stream.calls.is_empty());
         assert!(matches!(stream.poll_drain(cx), Poll::Ready(Ok(()))));
-        assert_eq!(stream.lock().stream.calls, [b"headbatchtrailers"]);
+        assert_eq!(stream.0.lock().stream.calls, [b"headbatchtrailers"]);
         assert!(matches!(stream.poll_drain(cx), Poll::Ready(Ok(()))));
-        assert_eq!(stream.lock().stream.calls.len(), 1);
+        assert_eq!(stream.0.lock().stream.calls.len(), 1);
     }
 
     #[test]
@@ -229,15 +226,15 @@ mod tests {
                     let (one, other) = left.split_at(left.len() / 3);
                     match Pin::new(&mut connection).poll_write_vectored(cx, &[IoSlice::new(one), IoSlice::new(other)]) {
                         Poll::Ready(written) => left = &left[written.unwrap()..],
-                        Poll::Pending => stream.lock().stream.room = room,
+                        Poll::Pending => stream.0.lock().stream.room = room,
                     }
-                    assert!(stream.lock().kept.len() <= MAX_BYTES);
+                    assert!(stream.0.lock().kept.len() <= MAX_BYTES);
                 }
             }
             while stream.poll_drain(cx).is_pending() {
-                stream.lock().stream.room = room;
+                stream.0.lock().stream.room = room;
             }
-            assert!(stream.lock().stream.calls.concat() == expected, "{room}");
+            assert!(stream.0.lock().stream.calls.concat() == expected, "{room}");
         }
     }
 
@@ -248,7 +245,7 @@ mod tests {
         let mut connection = stream.share();
         assert!(Pin::new(&mut connection).poll_write(cx, b"head").is_ready());
         assert!(matches!(Pin::new(&mut connection).poll_write(cx, &bytes(100_000, 0)), Poll::Ready(Ok(100_000))));
-        assert_eq!(stream.lock().stream.calls.iter().map(Vec::len).collect::<Vec<_>>(), [100_004]);
+        assert_eq!(stream.0.lock().stream.calls.iter().map(Vec::len).collect::<Vec<_>>(), [100_004]);
     }
 
     #[test]
@@ -258,10 +255,10 @@ mod tests {
         let mut connection = stream.share();
         assert!(Pin::new(&mut connection).poll_write(cx, b"goaway").is_ready());
         assert!(Pin::new(&mut connection).poll_shutdown(cx).is_pending());
-        assert!(!stream.lock().stream.has_shut_down);
-        stream.lock().stream.room = 6;
+        assert!(!stream.0.lock().stream.has_shut_down);
+        stream.0.lock().stream.room = 6;
         assert!(Pin::new(&mut connection).poll_shutdown(cx).is_ready());
-        assert!(stream.lock().stream.has_shut_down);
-        assert_eq!(stream.lock().stream.calls, [b"goaway"]);
+        assert!(stream.0.lock().stream.has_shut_down);
+        assert_eq!(stream.0.lock().stream.calls, [b"goaway"]);
     }
 }

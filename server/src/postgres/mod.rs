@@ -26,10 +26,11 @@ mod wire;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use flightcache_statements::{OpenConnection, Sql};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -109,7 +110,7 @@ impl PostgresPort {
 
     fn begin_login(&self) -> Arc<Notify> {
         let displaced = Arc::new(Notify::new());
-        let mut logging_in = self.logging_in.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logging_in = self.logging_in.lock();
         logging_in.retain(|login| login.strong_count() > 0);
         if logging_in.len() >= MAX_LOGINS
             && let Some(oldest) = logging_in.pop_front().and_then(|oldest| oldest.upgrade())

@@ -12,9 +12,10 @@
 //!
 //! Tests: `ci/tests/test_prepared.py`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use flightcache_postgres::Type;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::command::Command;
@@ -51,12 +52,8 @@ pub(super) struct ClientView {
 }
 
 impl Prepared {
-    fn view(&self) -> MutexGuard<'_, ClientView> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn description(&self) -> Option<Description> {
-        self.view().description.as_ref().map(|(description, _)| description.clone())
+        self.view.lock().description.as_ref().map(|(description, _)| description.clone())
     }
 
     /// Fails a `Bind` if the previous execution with the same parameter values failed because its column types had changed.
@@ -64,7 +61,7 @@ impl Prepared {
     /// This applies only if the earlier error was sent after `BindComplete`. The driver postgres.js prepares a statement again
     /// only if `Bind` itself fails, so the error is repeated here.
     pub(super) fn check_bind(&self, sql: &str) -> Result<()> {
-        match self.view().late_failure.take_if(|hash| *hash == xxh3_128(sql.as_bytes())) {
+        match self.view.lock().late_failure.take_if(|hash| *hash == xxh3_128(sql.as_bytes())) {
             Some(_) => Err(Failure::outdated()),
             None => Ok(()),
         }
@@ -79,7 +76,7 @@ impl Connection {
             self.unnamed_views.clear();
             bytes.grow(description.weight_bytes())
         })?;
-        *statement.view() = ClientView { description: Some((description.clone(), bytes)), ..ClientView::default() };
+        *statement.view.lock() = ClientView { description: Some((description.clone(), bytes)), ..ClientView::default() };
         Ok(())
     }
 
@@ -121,7 +118,7 @@ impl Connection {
         // PostgreSQL reports this error at `Bind`, and postgres.js retries only in that case. So try to withdraw the buffered
         // `BindComplete`. If it was already sent, fail the next `Bind` instead.
         if !self.writer.retract() {
-            statement.view().late_failure = Some(xxh3_128(sql.as_bytes()));
+            statement.view.lock().late_failure = Some(xxh3_128(sql.as_bytes()));
         }
     }
 }

@@ -4,7 +4,7 @@
 //! transaction. Outside of one, the statements up to the next `ReadyForQuery` form an implicit transaction. Writes are allowed
 //! there but cannot be undone, and a later error or `ROLLBACK` tells the client so.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use flightcache_base::caller::{PostgresSession, Session as CallerSession, StartTimes, Transactions};
@@ -158,9 +158,7 @@ impl Session {
 
     fn take_requests(&self) -> Vec<(String, String, bool)> {
         let session = self.shown.as_ref().and_then(|(session, _)| session.postgres());
-        session
-            .map(|session| std::mem::take(&mut *session.requests.lock().unwrap_or_else(PoisonError::into_inner)))
-            .unwrap_or_default()
+        session.map(|session| std::mem::take(&mut *session.requests.lock())).unwrap_or_default()
     }
 
     /// Aborts the transaction after an error. If earlier writes remain in effect, it adds that to the error's message.

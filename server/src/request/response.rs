@@ -1,7 +1,7 @@
 //! Runs a SQL statement on behalf of the `PostgreSQL` port or the admin port.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use arrow::array::RecordBatch;
@@ -11,6 +11,7 @@ use flightcache_proto::{Error, ErrorKind, Result, Warning};
 use flightcache_statements::{Handle, PreparedStatement, Preparing};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 
 use super::{Request, RequestSpan, count_failure};
 
@@ -80,7 +81,7 @@ impl Response {
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        let batches = self.batches.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let batches = self.batches.get_mut();
         let next = self.request.during(batches.try_next()).await.unwrap_or_else(Err);
         match &next {
             Ok(Some(_)) if std::mem::replace(&mut self.is_announced, true) => {}

@@ -1,7 +1,7 @@
 //! Provides the scratch store with cluster membership, calls to peers and a clock.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Node, Result, action};
 use flightcache_scratch::Host;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
 /// Maximum total size in MiB of the requests in flight to one peer. They count against that peer's memory budget for requests.
@@ -45,7 +46,7 @@ impl ClusterHost {
     }
 
     fn permits_of(&self, node: &str) -> Arc<Semaphore> {
-        let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut in_flight = self.in_flight.lock();
         in_flight.retain(|_, permits| Arc::strong_count(permits) > 1);
         Arc::clone(in_flight.entry(node.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(IN_FLIGHT_MIB))))
     }

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 use std::future::ready;
-use std::sync::Mutex;
 
 use flightcache_proto::ErrorKind;
 use http_body_util::{BodyExt as _, Full};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
 
@@ -19,8 +19,8 @@ fn exporting_to(answers: Vec<Answer>) -> (Export, Arc<Mutex<Vec<Instant>>>) {
     let asked = Arc::<Mutex<Vec<Instant>>>::default();
     let (note, answers) = (Arc::clone(&asked), Arc::new(Mutex::new(VecDeque::from(answers))));
     let collector = tower::service_fn(move |_: http::Request<Body>| {
-        note.lock().unwrap().push(Instant::now());
-        let answer = answers.lock().unwrap().pop_front().unwrap_or(Ok(ExportResponse::default()));
+        note.lock().push(Instant::now());
+        let answer = answers.lock().pop_front().unwrap_or(Ok(ExportResponse::default()));
         ready(Ok::<_, tonic::transport::Error>(answer.map_or_else(Status::into_http, |response| taken(&response))))
     });
     let export = Export {
@@ -68,7 +68,7 @@ async fn spans_are_sent_again_where_that_may_help() {
     ] {
         let (mut export, asked) = exporting_to(answers);
         export.send(vec![Span::default(); 3], &CancellationToken::new()).await;
-        assert_eq!((asked.lock().unwrap().len(), export.dropped.get()), (attempts, dropped));
+        assert_eq!((asked.lock().len(), export.dropped.get()), (attempts, dropped));
     }
 }
 
@@ -76,7 +76,7 @@ async fn spans_are_sent_again_where_that_may_help() {
 async fn a_collector_is_left_alone_as_long_as_it_wants() {
     let (mut export, asked) = exporting_to(vec![busy(), busy(), throttled(30), throttled(3_600)]);
     export.send(vec![Span::default()], &CancellationToken::new()).await;
-    let asked = asked.lock().unwrap();
+    let asked = asked.lock();
     let pauses: Vec<_> = asked.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(pauses[0] >= FIRST_BACKOFF / 2 && pauses[1] >= FIRST_BACKOFF, "{pauses:?}");
     assert_eq!((pauses[2].as_secs(), pauses[3].as_secs()), (30, MAX_RETRY_DELAY.as_secs()));

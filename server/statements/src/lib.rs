@@ -32,7 +32,6 @@ mod write;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use flightcache_table::{MAX_NAME_BYTES, name_in_schema};
@@ -87,8 +86,3 @@ pub struct SqlConfig {
 
 /// The size from which a scan counts as large, unless [`SqlConfig::one_node_bytes`] is set.
 const LARGE_SCAN_BYTES: u64 = 128 << 20;
-
-/// Locks a mutex, even if a panic has poisoned it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

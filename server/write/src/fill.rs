@@ -14,7 +14,7 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use flightcache_proto::action::{self, OverwrittenObject};
 use flightcache_proto::{Error, ErrorKind, Node, Part, Result, Slot, SlotMap};
 use futures::StreamExt as _;
 use futures::future::{join, join_all};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -79,11 +80,7 @@ pub(crate) struct Offer {
 #[derive(Default)]
 pub(super) struct Offers(Mutex<HashMap<Offer, Weak<Spool>>>);
 
-impl Offers {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Offer, Weak<Spool>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+impl Offers {}
 
 impl Change {
     pub(super) fn new(url: &str, version: Option<String>) -> Self {
@@ -117,12 +114,12 @@ impl Filler {
         let mut objects = Vec::new();
         let mut offers = Vec::new();
         let mut spools = Vec::new();
-        self.offers.lock().retain(|_, spool| spool.strong_count() > 0);
+        self.offers.0.lock().retain(|_, spool| spool.strong_count() > 0);
         for Change { url, version, spool } in changes {
             if let Some((spool, version)) = spool.map(Arc::new).zip(version.clone()) {
                 let node = cluster.node_id().to_owned();
                 let offer = Offer { node, id: rand::random(), url: url.clone(), version, size: spool.size() };
-                self.offers.lock().insert(offer.clone(), Arc::downgrade(&spool));
+                self.offers.0.lock().insert(offer.clone(), Arc::downgrade(&spool));
                 offers.push(offer);
                 spools.push(spool);
             }
@@ -285,7 +282,7 @@ impl Filler {
         if range.is_empty() || range.end > offer.size || range.end - range.start > MAX_READ_BYTES {
             return Err(Error::invalid(format!("{}: bytes {range:?} of a spool cannot be read", offer.url)));
         }
-        let spool = self.offers.lock().get(offer).and_then(Weak::upgrade);
+        let spool = self.offers.0.lock().get(offer).and_then(Weak::upgrade);
         spool.ok_or_else(|| spool_is_gone(offer))?.read(range).await
     }
 

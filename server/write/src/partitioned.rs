@@ -5,7 +5,7 @@
 //! committed objects remain.
 
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::partition;
@@ -20,6 +20,7 @@ use futures::channel::mpsc;
 use futures::future::{BoxFuture, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 
 use crate::exact::cast_exactly;
 use crate::fill::Change;
@@ -53,14 +54,14 @@ struct Unpublished<'a, 'b> {
 
 impl Unpublished<'_, '_> {
     async fn add(&self, change: Option<Change>) {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner).extend(change);
+        self.changes.lock().extend(change);
         let spooled_bytes = |changes: &[Change]| changes.iter().map(Change::spooled_bytes).sum::<u64>();
         self.publish_if(|changes| changes.len() >= MAX_UNPUBLISHED || spooled_bytes(changes) >= MAX_UNPUBLISHED_BYTES).await;
     }
 
     async fn publish_if(&self, is_due: impl FnOnce(&[Change]) -> bool) {
         let due = {
-            let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut changes = self.changes.lock();
             is_due(&changes).then(|| std::mem::take(&mut *changes))
         };
         if let Some(changes) = due {

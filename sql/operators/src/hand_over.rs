@@ -7,7 +7,7 @@
 //!    spills, and only a single group has to fit in memory.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::{concat, partition};
@@ -29,6 +29,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Exe
 use flightcache_size::copied_bytes;
 use futures::channel::oneshot;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
 
 use crate::aggregate::Aggregate;
 use crate::compact_batches::{CompactBatchesExec, own};
@@ -245,7 +246,7 @@ impl ExecutionPlan for RemainingRows {
     }
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let rows = self.rows.lock().take();
         let rows = rows.ok_or_else(|| internal_datafusion_err!("the remaining rows of an operator were read twice"))?;
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
     }

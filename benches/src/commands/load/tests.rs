@@ -1,7 +1,7 @@
 use std::io;
-use std::sync::Mutex;
 
 use clap::Parser;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::*;
@@ -95,12 +95,12 @@ async fn what_is_due_beyond_the_bound_is_refused_not_delayed() {
     let limits = Limits { max_outstanding: 3, drain: Duration::from_millis(50) };
     let never = |_| std::future::pending::<io::Result<AnswerSize>>();
     let tally = open_loop(100.0, SECOND, due, limits, never, |_, outstanding| {
-        let mut most = most.lock().unwrap();
+        let mut most = most.lock();
         *most = outstanding.max(*most);
     })
     .await
     .unwrap();
-    assert_eq!(*most.lock().unwrap(), 3);
+    assert_eq!(*most.lock(), 3);
     assert_eq!((tally.requests, tally.answered(), tally.refused, tally.unanswered, tally.failed), (100, 0, 97, 3, 0));
     assert_eq!(tally.first_error.as_deref(), Some("no answer within 50ms after the last request"));
     assert!(tally.latency_ms(0.5).is_nan());

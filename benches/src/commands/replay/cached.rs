@@ -1,6 +1,6 @@
 //! Replays traces against Flightcache, using either servers in this process or servers that are already running.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
@@ -10,6 +10,7 @@ use flightcache_proto::{Part, SLOT_COUNT, Slot};
 use flightcache_server::Settings;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::ObjectStore;
+use parking_lot::Mutex;
 
 use super::side::{AskError, Clients, Read, RoundRobin, Side, SideAnswer, StoreCounts};
 use crate::harness::place::{self, LocalServer, SOURCE};
@@ -164,7 +165,7 @@ impl Side for FlightcacheSide {
             Counts::Own { store, .. } => Ok(store.take_counts().into()),
             Counts::Running(last) => {
                 let now = self.server_counts().await?;
-                let before = std::mem::replace(&mut *last.lock().unwrap_or_else(PoisonError::into_inner), now);
+                let before = std::mem::replace(&mut *last.lock(), now);
                 Ok(StoreCounts {
                     requests: now.requests.saturating_sub(before.requests),
                     bytes: now.bytes.saturating_sub(before.bytes),
@@ -175,7 +176,7 @@ impl Side for FlightcacheSide {
 
     async fn stop(&self) {
         if let Counts::Own { servers, .. } = &self.counts {
-            let servers = std::mem::take(&mut *servers.lock().unwrap_or_else(PoisonError::into_inner));
+            let servers = std::mem::take(&mut *servers.lock());
             futures::future::join_all(servers.into_iter().map(LocalServer::shutdown)).await;
         }
     }

@@ -3,12 +3,13 @@
 
 use std::collections::HashSet;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::{Part, Slot};
 use flightcache_tiers::memory::{self, Cache, CacheKey, LoadGroup, Lookup, Memory, MemoryConfig};
 use flightcache_traces::{ItemKey, Policy, Trace};
+use parking_lot::Mutex;
 
 /// The server's chunk cache as a simulation policy. As in the server, an item larger than the capacity is not cached.
 ///
@@ -30,7 +31,7 @@ struct Resident {
 
 impl Drop for Resident {
     fn drop(&mut self) {
-        self.evicted.lock().unwrap_or_else(PoisonError::into_inner).push(self.key);
+        self.evicted.lock().push(self.key);
     }
 }
 
@@ -86,7 +87,7 @@ impl<'a> SegmentedLru<'a> {
 
     /// Returns the items that were evicted since the last call, including items that were never admitted.
     pub fn take_evicted(&mut self) -> Vec<ItemKey> {
-        std::mem::take(&mut *self.evicted.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.evicted.lock())
     }
 
     /// Returns whether an item is cached, without counting as a use of it.

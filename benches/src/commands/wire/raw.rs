@@ -2,7 +2,9 @@
 
 use std::io::{Read as _, Result, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Maximum number of bytes in one write or read call.
 const PIECE_BYTES: usize = 1 << 20;
@@ -52,7 +54,7 @@ impl Connection {
 
     /// Requests `bytes` bytes from the server, and reads them.
     pub(super) fn read(&self, bytes: u64) -> Result<()> {
-        let mut connection = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connection = self.0.lock();
         let (stream, piece) = &mut *connection;
         stream.write_all(&bytes.to_le_bytes())?;
         let mut left = bytes as usize;
@@ -79,7 +81,7 @@ mod tests {
             connection.read(bytes).unwrap();
         }
         // The server sent no extra bytes.
-        let (stream, piece) = &mut *connection.0.lock().unwrap();
+        let (stream, piece) = &mut *connection.0.lock();
         stream.set_nonblocking(true).unwrap();
         assert_eq!(stream.read(piece).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     }

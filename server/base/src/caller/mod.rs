@@ -10,10 +10,11 @@ mod transaction;
 
 use std::any::Any;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use flightcache_proto::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 
 pub use self::limits::{Limits, Weight};
 use self::login::Login;

@@ -1,11 +1,12 @@
 //! A caller's session settings. Each protocol front end reads them from its requests, and statements read and change them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use flightcache_proto::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionState {
@@ -69,12 +70,12 @@ impl Session {
     }
 
     pub fn state(&self) -> SessionState {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     pub fn set_time_zone(&self, zone: Option<&str>) {
         // The zone's name outlives the statement, so its allocation is not charged to the statement's memory limit.
-        flightcache_guard::exempt(|| *self.lock() = SessionState::Open(zone.map(Arc::from)));
+        flightcache_guard::exempt(|| *self.0.lock() = SessionState::Open(zone.map(Arc::from)));
     }
 
     /// Sets whether later requests use `PostgreSQL`'s dialect. The current request keeps its dialect.
@@ -87,7 +88,7 @@ impl Session {
     }
 
     pub fn close(&self) {
-        *self.lock() = SessionState::Lost("was closed");
+        *self.0.lock() = SessionState::Lost("was closed");
     }
 
     pub(super) fn time_zone(&self) -> Result<Option<Arc<str>>> {
@@ -99,9 +100,5 @@ impl Session {
                 format!("the session was lost: it {reason}. Set TimeZone again, or send RESET ALL"),
             )),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SessionState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

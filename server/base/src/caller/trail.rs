@@ -1,9 +1,10 @@
 //! The audit trail of a request: its text, the access rights that it has used, and the audit lines written so far.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use flightcache_guard::exempt;
 use flightcache_proto::ErrorKind;
+use parking_lot::Mutex;
 
 use super::prefix::covers;
 use super::{Caller, CallerKind, literal_part};
@@ -70,7 +71,7 @@ impl Caller {
     /// this method again.
     pub fn trail<T>(&self, visit: impl FnOnce(&mut Trail) -> T) -> Option<T> {
         let trail = self.trail.as_ref()?;
-        Some(exempt(|| visit(&mut trail.lock().unwrap_or_else(PoisonError::into_inner))))
+        Some(exempt(|| visit(&mut trail.lock())))
     }
 
     /// Records the request's text and URLs, as the audit log will show them.

@@ -5,9 +5,9 @@
 //! depends on it.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 use flightcache_proto::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 
 /// The transaction states of one connection, by user, because a proxy may send several users' requests over one connection. A
 /// user in the default state has no entry.
@@ -89,7 +89,7 @@ impl Transaction<'_> {
         // Exempt the update from the statement's resource limits. If the statement were stopped midway, the transaction state
         // would be lost.
         flightcache_guard::exempt(|| {
-            let mut states = connection.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut states = connection.0.lock();
             let mut state = states.remove(self.user).unwrap_or_default();
             let result = update(&mut state);
             if state != TransactionState::default() {
@@ -112,6 +112,6 @@ mod tests {
         assert!(ann.check_change("DROP").is_err() && bob.check_change("DROP").is_ok());
         bob.record_change("DROP".to_owned());
         assert!(ann.roll_back().is_ok() && bob.roll_back().is_err());
-        assert!(connection.0.lock().unwrap().is_empty());
+        assert!(connection.0.lock().is_empty());
     }
 }

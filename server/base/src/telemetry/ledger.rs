@@ -4,10 +4,11 @@
 //! nodes.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use flightcache_guard::Share;
 use flightcache_proto::action::{Totals, UsageRow};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::metrics::Metrics;
@@ -43,11 +44,11 @@ struct LedgerState {
 
 impl Ledger {
     pub fn set_prices(&self, prices: StorePrices) {
-        self.lock().prices = prices;
+        self.0.lock().prices = prices;
     }
 
     pub fn prices(&self) -> StorePrices {
-        self.lock().prices
+        self.0.lock().prices
     }
 
     /// Returns the errors and warnings that this node's requests have met on tables. They are stored in the usage ledger because
@@ -58,7 +59,7 @@ impl Ledger {
 
     /// Charges the object store usage that belongs to no request to the pseudo-user `(server)`.
     pub fn charge_unpaid(&self, metrics: &Metrics) {
-        let unpaid = std::mem::take(&mut *metrics.unpaid_store_use.lock().unwrap_or_else(PoisonError::into_inner));
+        let unpaid = std::mem::take(&mut *metrics.unpaid_store_use.lock());
         if unpaid != StoreUse::default() {
             self.add(&"(server)".into(), (None, false), Totals::default(), unpaid);
         }
@@ -67,20 +68,20 @@ impl Ledger {
     /// Returns this node's total store usage for pricing. Unlike the metrics, the ledger knows which tables are local.
     pub fn store_use(&self, metrics: &Metrics) -> StoreUse {
         let mut used = metrics.store_use();
-        used.free_needed = self.lock().free_needed;
+        used.free_needed = self.0.lock().free_needed;
         used
     }
 
     /// Returns the net number of requests that this node has saved all users of the table at `url`.
     pub fn saved_requests(&self, url: &str) -> i64 {
         let keys = [false, true].map(|is_concealed| (Some(super::meter::table_key(url).into()), is_concealed));
-        let state = self.lock();
+        let state = self.0.lock();
         let rows = state.users.values().flat_map(|own| keys.iter().filter_map(|key| own.get(key)));
         rows.map(|(_, used)| used.saved_requests()).sum()
     }
 
     fn add(&self, user: &Arc<str>, key: RowKey, totals: Totals, mut used: StoreUse) {
-        let LedgerState { users, rows, free_needed, .. } = &mut *self.lock();
+        let LedgerState { users, rows, free_needed, .. } = &mut *self.0.lock();
         if key.0.as_ref().is_some_and(|url| url.starts_with("file://")) {
             used.free_needed = used.needed.requests;
             *free_needed += used.free_needed;
@@ -98,7 +99,7 @@ impl Ledger {
 
     /// Returns all usage rows, each with a flag that is true if the row counts requests that read a view through a `GRANT`.
     pub fn rows(&self) -> Vec<(UsageRow, bool)> {
-        let state = self.lock();
+        let state = self.0.lock();
         let rows = state.users.iter().flat_map(|(user, own)| own.iter().map(move |row| (user, row)));
         rows.map(|(user, ((url, is_concealed), (totals, used)))| {
             let store_cost = used.cost(state.prices);
@@ -108,10 +109,6 @@ impl Ledger {
             (row, *is_concealed)
         })
         .collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LedgerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,12 +9,13 @@ mod warnings;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use flightcache_guard::{Payer, Share, Threads, exempt};
 use flightcache_proto::action::Totals;
 use flightcache_proto::{Result, ScanStats, SpanContext, Warning};
+use parking_lot::Mutex;
 
 use self::account::Account;
 pub(super) use self::account::charge_current;
@@ -98,7 +99,7 @@ pub struct RevalidationWait<'a>(&'a ScanMeter);
 
 impl Drop for RevalidationWait<'_> {
     fn drop(&mut self) {
-        let mut waits = self.0.waits();
+        let mut waits = self.0.waits.lock();
         waits.open -= 1;
         if waits.open == 0 {
             *waits = Waits { closed: waits.total(), ..Waits::default() };
@@ -161,7 +162,7 @@ macro_rules! meter {
                 let part = ScanStats { rows: before.rows, bytes: before.bytes, versions: before.versions, ..*part };
                 let part = ScanStats { $($field: part.$field - before.$field,)* stale: part.stale };
                 $(self.$field.fetch_add(part.$field, Ordering::Relaxed);)*
-                self.charges().added += loads(&part);
+                self.charges.lock().added += loads(&part);
                 if part.stale {
                     self.is_stale.store(true, Ordering::Relaxed);
                 }
@@ -201,12 +202,12 @@ impl ScanMeter {
 
     /// Adds `count` to the event that `EXPLAIN ANALYZE` shows under `name`.
     pub fn count_events(&self, name: &'static str, count: u64) {
-        *self.events.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default() += count;
+        *self.events.lock().entry(name).or_default() += count;
     }
 
     /// Takes the events that were counted since the last call.
     pub fn take_events(&self) -> BTreeMap<&'static str, u64> {
-        std::mem::take(&mut self.events.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.events.lock())
     }
 
     /// Creates a meter for a request that belongs to `trace`, if a trace is given.
@@ -279,7 +280,7 @@ impl ScanMeter {
 
     /// Returns the header value that tells another node which user to charge for a forwarded request.
     pub fn user_header(&self) -> Option<String> {
-        exempt(|| Some(self.own_or_inherited_bill()?.header(&self.charges().tables, self.is_concealed())))
+        exempt(|| Some(self.own_or_inherited_bill()?.header(&self.charges.lock().tables, self.is_concealed())))
     }
 
     /// Returns the account that the CPU scheduler charges for this request's work.
@@ -292,7 +293,7 @@ impl ScanMeter {
         self.whole.as_ref().inspect(|whole| whole.reads(url));
         let url = table_key(self.bill().map_or(url, |bill| bill.table_of(url)));
         exempt(|| {
-            let tables = &mut self.charges().tables;
+            let tables = &mut self.charges.lock().tables;
             if tables.len() < MAX_TABLES && url.len() <= MAX_TABLE_BYTES && !tables.iter().any(|known| **known == *url) {
                 tables.push(url.into());
             }
@@ -301,11 +302,7 @@ impl ScanMeter {
 
     /// Records that the request returns rows to a client, from a statement if `is_statement` is true and otherwise from a scan.
     pub fn responds(&self, is_statement: bool) {
-        self.charges().is_statement = Some(is_statement);
-    }
-
-    fn charges(&self) -> MutexGuard<'_, Charges> {
-        self.charges.lock().unwrap_or_else(PoisonError::into_inner)
+        self.charges.lock().is_statement = Some(is_statement);
     }
 
     /// Returns the dedicated threads that all scans of the request share. If the request has no usable threads, calls `lease` to
@@ -314,7 +311,7 @@ impl ScanMeter {
         if let Some(whole) = &self.whole {
             return whole.threads(lease);
         }
-        let mut known = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.threads.lock();
         let threads = known.upgrade().filter(|threads| !threads.is_demoted()).map_or_else(lease, Ok)?;
         *known = Arc::downgrade(&threads);
         Ok(threads)
@@ -352,7 +349,7 @@ impl ScanMeter {
 
     /// Begins a wait for a revalidation. Also returns how long the request has waited so far.
     pub fn wait_for_revalidation(&self) -> (RevalidationWait<'_>, Duration) {
-        let mut waits = self.waits();
+        let mut waits = self.waits.lock();
         let waited = waits.total();
         waits.open += 1;
         waits.since = waits.since.or_else(|| Some(tokio::time::Instant::now()));
@@ -363,13 +360,9 @@ impl ScanMeter {
     /// the time spent waiting for revalidations, and lets the new request be counted as stale again.
     pub fn begin_request(&self) {
         self.is_counted_stale.store(false, Ordering::Relaxed);
-        let mut waits = self.waits();
+        let mut waits = self.waits.lock();
         waits.closed = Duration::ZERO;
         waits.since = waits.since.map(|_| tokio::time::Instant::now());
-    }
-
-    fn waits(&self) -> MutexGuard<'_, Waits> {
-        self.waits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the trace if its spans are exported. Otherwise the methods that record spans do nothing.
@@ -427,7 +420,7 @@ impl AsRef<Share> for ScanMeter {
 impl Drop for ScanMeter {
     fn drop(&mut self) {
         let Some(bill) = self.bill() else { return };
-        let Charges { tables, added, is_statement, .. } = std::mem::take(&mut *self.charges());
+        let Charges { tables, added, is_statement, .. } = std::mem::take(&mut *self.charges.lock());
         let RawStats(stats) = self.raw();
         let all = loads(&stats);
         let totals = Totals {

@@ -27,10 +27,11 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use flightcache_proto::{Error, Result};
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::oneshot;
 
@@ -126,16 +127,16 @@ impl Recorder {
     /// records have been dropped.
     pub fn request(self: &Arc<Self>, number: u64) -> Arc<RequestRecord> {
         let lines = Arc::new(Mutex::new(RequestLines::new(number)));
-        lock(&self.live).insert(number, Arc::clone(&lines));
+        self.live.lock().insert(number, Arc::clone(&lines));
         Arc::new(RequestRecord::new(Arc::clone(self), lines))
     }
 
     /// Writes all pending lines, including those of unfinished requests, and stops recording. Waits at most five seconds for
     /// the write.
     pub async fn close(&self) {
-        let live: Vec<_> = lock(&self.live).values().cloned().collect();
+        let live: Vec<_> = self.live.lock().values().cloned().collect();
         for lines in live {
-            self.hand_on(lock(&lines).take_all());
+            self.hand_on(lines.lock().take_all());
         }
         self.queue.closed.store(true, Ordering::Release);
         let (written, done) = oneshot::channel();
@@ -170,15 +171,10 @@ impl Recorder {
     }
 
     fn warn(&self) {
-        let mut warned_at = lock(&self.warned_at);
+        let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             *warned_at = Some(Instant::now());
             crate::log!(warn, dropped = self.queue.dropped.get(), "the access trace cannot be written as fast as requests come");
         }
     }
-}
-
-/// Locks `mutex`, ignoring poisoning. No foreign code runs under these locks, so the data is consistent even after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

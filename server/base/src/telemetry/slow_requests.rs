@@ -1,10 +1,10 @@
 //! The slowest requests of the last hour, and where their time went.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use flightcache_proto::ScanStats;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::caller::Caller;
@@ -49,7 +49,7 @@ impl SlowRequests {
         let (caller_name, text) = (caller.name().to_owned(), excerpt(text).to_owned());
         let ended_at_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
         let request = SlowRequest { caller: caller_name, text, status, ended_at_ms, elapsed_ms, stats };
-        self.lock().push((Instant::now(), caller.clone(), request));
+        self.requests.lock().push((Instant::now(), caller.clone(), request));
         self.forget();
     }
 
@@ -57,23 +57,19 @@ impl SlowRequests {
     /// otherwise only the caller's own.
     pub fn of(&self, caller: &Caller) -> Vec<SlowRequest> {
         self.forget();
-        let requests = self.lock();
+        let requests = self.requests.lock();
         let seen = requests.iter().filter(|(_, owner, _)| caller.may_manage() || caller.is_same(owner));
         seen.map(|(_, _, request)| request.clone()).collect()
     }
 
     /// Removes the requests that are older than an hour or no longer among the slowest.
     pub fn forget(&self) {
-        let mut requests = self.lock();
+        let mut requests = self.requests.lock();
         requests.retain(|(ended, _, _)| ended.elapsed() < KEPT_FOR);
         requests.sort_by_key(|(_, _, request)| std::cmp::Reverse(request.elapsed_ms));
         requests.truncate(KEPT);
         let floor = requests.get(KEPT - 1).map_or(0, |(_, _, request)| request.elapsed_ms + 1);
         self.floor_ms.store(floor, Ordering::Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<(Instant, Caller, SlowRequest)>> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

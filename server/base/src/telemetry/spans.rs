@@ -13,13 +13,14 @@
 pub mod otlp;
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use flightcache_proto::span::TRACEPARENT_HEADER;
 use flightcache_proto::{ScanStats, SpanContext};
 use http::HeaderMap;
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::mpsc;
 
@@ -90,7 +91,7 @@ impl SpanQueue {
 impl RequestTrace {
     /// Adds a text attribute that describes the request to its span. If `key` is set more than once, the first value is kept.
     pub fn describe(&self, key: &str, text: &str) {
-        let mut described = self.described();
+        let mut described = self.described.lock();
         if !described.iter().any(|known| known.key == key) {
             let is_sql = matches!(key, "flightcache.sql" | "flightcache.filter");
             described.push(KeyValue::text(key, if is_sql { without_constants(text) } else { excerpt(text).into() }));
@@ -140,7 +141,7 @@ impl RequestTrace {
             ]
         });
         attributes.push(KeyValue::text("flightcache.status", status));
-        attributes.append(&mut self.described());
+        attributes.append(&mut self.described.lock());
         let left_out = self.stages.load(Ordering::Relaxed).saturating_sub(MAX_STAGES) as u64;
         let all = figures(stats).into_iter().chain([("flightcache.stages_left_out", left_out)]);
         attributes.extend(all.filter(|(_, figure)| *figure > 0).map(|(key, figure)| KeyValue::number(key, figure)));
@@ -169,10 +170,6 @@ impl RequestTrace {
         if self.queue.spans.try_send(span).is_err() {
             self.queue.dropped.inc();
         }
-    }
-
-    fn described(&self) -> MutexGuard<'_, Vec<KeyValue>> {
-        self.described.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

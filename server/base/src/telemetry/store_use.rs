@@ -9,9 +9,10 @@
 //! is subtracted from the saved cost.
 
 use std::ops::AddAssign;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use flightcache_proto::action::{Savings, StoreReads};
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 use super::meter::charge_current;
@@ -172,7 +173,7 @@ impl StoreCounter {
 
     fn charge(&self, used: StoreUse) {
         if !charge_current(used) {
-            *self.unpaid.lock().unwrap_or_else(PoisonError::into_inner) += used;
+            *self.unpaid.lock() += used;
         }
     }
 }
@@ -196,7 +197,7 @@ impl Metrics {
     /// Counts bytes that were sent to or received from another availability zone. They are charged to the server, not to a user.
     pub fn count_cross_zone(&self, bytes: usize) {
         self.cross_zone_bytes.inc_by(bytes as u64);
-        self.unpaid_store_use.lock().unwrap_or_else(PoisonError::into_inner).cross_zone_bytes += bytes as u64;
+        self.unpaid_store_use.lock().cross_zone_bytes += bytes as u64;
     }
 }
 

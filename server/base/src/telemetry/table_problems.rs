@@ -3,9 +3,9 @@
 //! Tests: `ci/tests/test_table_problems.py`.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::log::excerpt;
@@ -60,7 +60,7 @@ impl TableProblems {
     }
 
     fn with<T>(&self, visit: impl FnOnce(&mut BTreeMap<String, Vec<TableProblem>>) -> T) -> T {
-        flightcache_guard::exempt(|| visit(&mut self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)))
+        flightcache_guard::exempt(|| visit(&mut self.0.lock()))
     }
 }
 

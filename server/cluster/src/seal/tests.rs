@@ -138,7 +138,7 @@ fn strangers_are_not_remembered() {
         assert!(receiver.open(&sealed(&stranger, b"hello"), NOW_MS).is_err());
         assert!(receiver.open(&sealed(&keys(&[1]), b"hello"), NOW_MS + 2 * MINUTE_MS).is_err());
     }
-    assert_eq!(receiver.ring().senders.len(), 1);
+    assert_eq!(receiver.0.lock().senders.len(), 1);
 }
 
 proptest! {

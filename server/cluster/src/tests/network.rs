@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,6 +13,7 @@ use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{NodeState, SlotMap};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -65,15 +66,15 @@ impl Network {
 
     /// Partitions `addresses` from all other addresses.
     pub(super) fn part(&self, addresses: &[SocketAddr]) {
-        self.faults.lock().unwrap().sides.extend(addresses.iter().map(|&address| (address, 1)));
+        self.faults.lock().sides.extend(addresses.iter().map(|&address| (address, 1)));
     }
 
     pub(super) fn heal(&self) {
-        *self.faults.lock().unwrap() = Faults::default();
+        *self.faults.lock() = Faults::default();
     }
 
     pub(super) fn lose(&self, of_a_thousand: u64) {
-        self.faults.lock().unwrap().loss = of_a_thousand;
+        self.faults.lock().loss = of_a_thousand;
     }
 
     /// Suspends the process at `address`: its sends and receives block until `go_on` is called.
@@ -87,12 +88,12 @@ impl Network {
 
     /// Makes the next send from `address` panic.
     pub(super) fn break_down(&self, address: SocketAddr) {
-        self.breaking.lock().unwrap().insert(address);
+        self.breaking.lock().insert(address);
     }
 
     /// Makes `name` resolve to `addresses` from now on.
     pub(super) fn name(&self, name: &str, addresses: &[SocketAddr]) {
-        self.names.lock().unwrap().insert(name.to_owned(), addresses.to_vec());
+        self.names.lock().insert(name.to_owned(), addresses.to_vec());
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -111,12 +112,12 @@ impl Network {
 
     fn send(&self, from: SocketAddr, to: SocketAddr, envelope: ChitchatEnvelope) {
         let drawn = self.draw();
-        let faults = self.faults.lock().unwrap();
+        let faults = self.faults.lock();
         let side = |address| faults.sides.get(&address).copied().unwrap_or_default();
         if side(from) != side(to) || drawn % 1_000 < faults.loss {
             return;
         }
-        let Some(socket) = self.sockets.lock().unwrap().get(&to).cloned() else { return };
+        let Some(socket) = self.sockets.lock().get(&to).cloned() else { return };
         // Delay each message by up to 20 ms, so that messages can be reordered.
         let delay = Duration::from_micros(drawn / 1_000 % 20_000);
         tokio::spawn(async move {
@@ -139,7 +140,7 @@ struct SimulatedSocket {
 impl Transport for SimulatedTransport {
     async fn open(&self, address: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let (sender, received) = mpsc::channel(QUEUED_MESSAGES);
-        let mut sockets = self.0.sockets.lock().unwrap();
+        let mut sockets = self.0.sockets.lock();
         anyhow::ensure!(sockets.get(&address).is_none_or(mpsc::Sender::is_closed), "{address} is in use");
         sockets.insert(address, sender);
         Ok(Box::new(SimulatedSocket { network: Arc::clone(&self.0), address, received }))
@@ -154,7 +155,7 @@ impl Socket for SimulatedSocket {
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
         self.network.running(self.address).await;
-        let breaks = self.network.breaking.lock().unwrap().remove(&self.address);
+        let breaks = self.network.breaking.lock().remove(&self.address);
         assert!(!breaks, "as the test wants it");
         self.network.send(self.address, to, envelope);
         Ok(SendOutcome { num_bytes_sent: 0 })
@@ -210,10 +211,10 @@ impl SimulatedNode {
         let names = Arc::clone(network);
         let environment = Environment {
             transport: Arc::new(SimulatedTransport(Arc::clone(network))),
-            clock: Arc::new(move || world.now_ms().saturating_add_signed(*ahead.lock().unwrap())),
+            clock: Arc::new(move || world.now_ms().saturating_add_signed(*ahead.lock())),
             resolve: Arc::new(move |name: String| {
                 let literal = name.parse().ok().map(|address| vec![address]);
-                let found = literal.or_else(|| names.names.lock().unwrap().get(&name).cloned());
+                let found = literal.or_else(|| names.names.lock().get(&name).cloned());
                 std::future::ready(found.ok_or_else(|| std::io::Error::other("no such name"))).boxed()
             }),
         };
@@ -236,7 +237,7 @@ impl SimulatedNode {
     }
 
     pub(super) fn set_clock_ahead(&self, ms: i64) {
-        *self.ahead_ms.lock().unwrap() = ms;
+        *self.ahead_ms.lock() = ms;
     }
 
     pub(super) fn map(&self) -> Arc<SlotMap> {

@@ -15,10 +15,11 @@ mod syntax;
 mod tls;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::{Error, Result};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use self::address::PostgresAddress;
@@ -87,7 +88,7 @@ impl Pool {
 
     /// Takes the most recently used idle connection, and discards those that are known to be lost.
     fn pop_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain(|connection| connection.state() == State::Ready);
         idle.pop()
     }
@@ -103,7 +104,7 @@ struct Lease {
 impl Lease {
     /// Returns the connection to the pool, and then releases the permit. The connection must be outside a transaction.
     fn release(self) {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(self.connection);
+        self.idle.lock().push(self.connection);
     }
 }
 

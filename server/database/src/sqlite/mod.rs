@@ -12,11 +12,12 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use flightcache_proto::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;
@@ -146,7 +147,7 @@ impl DatabaseFile {
 
     /// Returns the first bytes of the file, padded with zeros.
     fn header(&self) -> io::Result<[u8; 20]> {
-        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = self.opened.lock();
         let inode = self.path.metadata()?.ino();
         let known = opened.take().filter(|file| file.metadata().is_ok_and(|known| known.ino() == inode));
         let mut header = [0; 20];

@@ -15,7 +15,7 @@
 //! Tests: `server/tests/it/changes.rs`, `ci/tests/test_missed_changes.py`, `ci/tests/test_lost_refreshes.py`.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_object::Demand;
@@ -25,6 +25,7 @@ use flightcache_proto::{Error, Node, Result, SlotMap};
 use flightcache_table::Tables;
 use futures::FutureExt as _;
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -142,7 +143,7 @@ impl CatchUp {
     }
 
     pub(super) fn peer_logs(&self) -> MutexGuard<'_, PeerLogs> {
-        self.peer_logs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peer_logs.lock()
     }
 
     fn other_nodes<'a>(&self, map: &'a SlotMap) -> Vec<&'a Node> {

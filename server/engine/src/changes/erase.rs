@@ -16,7 +16,7 @@
 //! Tests: `ci/tests/test_erase.py`.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flightcache_base::caller::Caller;
@@ -25,6 +25,7 @@ use flightcache_object::UrlTarget;
 use flightcache_proto::action::{self, Erased, TablesRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{Erasure, MAX_ERASURES};
+use parking_lot::Mutex;
 
 use super::invalidate::Changes;
 use crate::peers::ErasedUrls;
@@ -136,7 +137,7 @@ impl Eraser {
                 let map = self.changes.parts.peers.cluster().until(|map| map.nodes() != before.nodes()).await;
                 let is_there = |id: &str| map.nodes().iter().any(|node| node.id == id);
                 let left = before.nodes().iter().filter(|node| !is_there(&node.id));
-                let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut lost = self.lost.lock();
                 lost.retain(|(id, ..)| !is_there(id));
                 lost.extend(left.map(|node| (node.id.clone(), node.uri.clone().unwrap_or_default(), Instant::now())));
                 let excess = lost.len().saturating_sub(MAX_DOWN);
@@ -148,7 +149,7 @@ impl Eraser {
     }
 
     fn lost_nodes(&self) -> Locations {
-        let lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+        let lost = self.lost.lock();
         lost.iter().filter(|(.., at)| at.elapsed() < DOWN_FOR).map(|(id, uri, _)| (id.clone(), uri.clone())).collect()
     }
 

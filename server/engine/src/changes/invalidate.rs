@@ -1,13 +1,14 @@
 //! Invalidates cached data on this node and on its peers, after an eviction request or after an object was overwritten.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use flightcache_base::caller::Caller;
 use flightcache_object::UrlTarget;
 use flightcache_proto::action::{self, Evicted, MAX_RENEWED, OverwrittenObject, RenewedRequest, UrlRequest};
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::catch_up::CatchUp;
@@ -170,7 +171,7 @@ impl Changes {
     ///
     /// Each server revalidates on its own. The notice only lets it see the change sooner.
     pub async fn follow_renewals(self: Arc<Self>) {
-        let Some(mut renewed) = self.renewed.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+        let Some(mut renewed) = self.renewed.lock().take() else { return };
         // Hold only a weak reference, so that dropping the changes ends this loop.
         let changes: Weak<Self> = Arc::downgrade(&self);
         drop(self);

@@ -7,10 +7,10 @@
 //! has the bit [`UNDATED`] in its id, so that it does not hide the original from a node that has cached data in memory.
 
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use flightcache_object::{ChangeLog, Demand};
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -53,7 +53,7 @@ impl SharedLog {
     /// `apply` was called.
     pub(super) fn merge(&self, url: &str, at: Instant, ids: &[u64], apply: impl FnOnce()) -> bool {
         let ids = &or_new_id(ids);
-        let is_applied = |id: u64| self.applied().get(&id).is_some();
+        let is_applied = |id: u64| self.applied.lock().get(&id).is_some();
         let is_new = !ids.iter().all(|&id| is_applied(id) || is_applied(id & !UNDATED));
         // An id must not be marked before its change is applied, because the ids may be stored at any moment.
         if is_new {
@@ -71,22 +71,18 @@ impl SharedLog {
 
     /// Returns the ids of the changes that this node has applied, oldest first.
     pub(super) fn applied_ids(&self) -> Vec<u64> {
-        self.applied().iter().rev().map(|(id, ())| *id).collect()
+        self.applied.lock().iter().rev().map(|(id, ())| *id).collect()
     }
 
     /// Returns the id of the change that this node has applied or seen again most recently.
     pub(super) fn latest_id(&self) -> Option<u64> {
-        self.applied().iter().next().map(|(id, ())| *id)
+        self.applied.lock().iter().next().map(|(id, ())| *id)
     }
 
     fn mark_applied(&self, ids: &[u64]) {
         for &id in ids {
-            self.applied().put(id, ());
+            self.applied.lock().put(id, ());
         }
-    }
-
-    fn applied(&self) -> MutexGuard<'_, LruCache<u64, ()>> {
-        self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,8 +4,8 @@
 //! Encoding a chunk takes twice as long as decoding it, and makes all later uses several times as fast.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, Field};
@@ -17,6 +17,7 @@ use flightcache_tiers::disk::{RecordKey, WriteReason};
 use flightcache_tiers::memory::{Pinned, Reservation};
 use futures::future::join_all;
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -60,10 +61,6 @@ pub(crate) struct DiskEncodings {
 impl DiskEncodings {
     pub(super) fn new() -> Self {
         Self { queue: Arc::new(Semaphore::new(MAX_QUEUED)), tried: Mutex::new(LruCache::sparse(MAX_TRIED)) }
-    }
-
-    fn tried(&self) -> MutexGuard<'_, LruCache<ChunkKey, ()>> {
-        self.tried.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -191,7 +188,7 @@ impl Encoder {
     /// memory, so every later read would have to decode Parquet again.
     pub(super) fn encode_on_disk_later(self: &Arc<Self>, key: &ChunkKey, group: &RowGroupRef) -> bool {
         let Ok(queued) = Arc::clone(&self.disk_encodings.queue).try_acquire_owned() else { return false };
-        if !self.tiers.disk.has_room(&key.to_record()) || self.disk_encodings.tried().put(key.clone(), ()).is_some() {
+        if !self.tiers.disk.has_room(&key.to_record()) || self.disk_encodings.tried.lock().put(key.clone(), ()).is_some() {
             return false;
         }
         let (encoder, key, rows) = (Arc::clone(self), key.clone(), group.rows());
@@ -214,7 +211,7 @@ impl Encoder {
                     return;
                 }
             }
-            encoder.disk_encodings.tried().pop(&key);
+            encoder.disk_encodings.tried.lock().pop(&key);
         });
         true
     }

@@ -6,9 +6,10 @@
 //! loaded again.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use flightcache_tiers::memory::{Lease, Memory, Pinned};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::pages::{Block, LeafPages};
 use super::row_group::RowGroupRef;
@@ -47,7 +48,7 @@ impl RowGroupRef {
     }
 
     pub(super) fn kept_state(&self) -> Option<MutexGuard<'_, KeptState>> {
-        Some(self.kept.as_ref()?.0.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.kept.as_ref()?.0.lock())
     }
 
     /// Calls `work` with the bytes that the request has kept from this row group, and marks them as recently used.

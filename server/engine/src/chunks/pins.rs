@@ -3,9 +3,10 @@
 //! A [`RecordKey`] names a chunk or a footer in either tier.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use flightcache_tiers::disk::{RecordKey, RecordPart, WriteReason};
+use parking_lot::Mutex;
 
 use super::on_disk::{BUSY_PAUSE, FLUSH_TIMEOUT};
 use super::row_group::RowGroupRef;
@@ -23,10 +24,6 @@ impl Pins {
     pub(super) fn new(tiers: &Arc<Tiers>) -> Arc<Self> {
         Arc::new(Self { counts: Mutex::default(), tiers: Arc::clone(tiers) })
     }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<(RecordKey, Tier), u32>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// A guard that protects a cache entry from eviction, on behalf of one cache warming rule. The entry is unpinned when its last
@@ -39,7 +36,7 @@ pub(crate) struct Pin {
 impl Drop for Pin {
     fn drop(&mut self) {
         let Self { pins, place } = self;
-        let mut counts = pins.lock();
+        let mut counts = pins.counts.lock();
         if let Some(count) = counts.get_mut(place).filter(|count| **count > 1) {
             *count -= 1;
             return;
@@ -61,7 +58,7 @@ pub(super) fn chunk_key(key: &RecordKey) -> Option<ChunkKey> {
 
 impl Pins {
     pub(crate) fn pin(self: &Arc<Self>, key: RecordKey, tier: Tier) -> Pin {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         *counts.entry((key.clone(), tier)).or_default() += 1;
         if tier == Tier::Disk {
             self.tiers.disk.set_pinned(&key, true);

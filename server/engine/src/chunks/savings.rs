@@ -12,8 +12,8 @@
 
 use std::cmp::Reverse;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_base::telemetry::meter::{RequestDemand, ScanMeter};
 use flightcache_base::telemetry::metrics::Metrics;
@@ -22,6 +22,7 @@ use flightcache_object::reads_of;
 use flightcache_proto::action::StoreReads;
 use flightcache_proto::relay::{ByteRange, StoreDemand};
 use flightcache_tiers::sizing::Sizing;
+use parking_lot::Mutex;
 
 use super::row_group::RowGroupRef;
 use super::runs::Run;
@@ -102,26 +103,22 @@ impl Tally {
     /// Returns the store reads that the work so far would have needed without a cache. They are stored with a cached result, to
     /// count the savings when it is reused.
     pub(crate) fn demand(&self) -> Demand {
-        self.lock().demand.clone()
+        self.state.lock().demand.clone()
     }
 
     /// Marks the reads in `demand` as already counted by this request, so that the same bytes are not counted twice.
     pub(crate) fn continue_from(&self, demand: &Demand) {
-        self.lock().demand = Demand { reads: StoreReads::default(), traced: Vec::new(), ..demand.clone() };
+        self.state.lock().demand = Demand { reads: StoreReads::default(), traced: Vec::new(), ..demand.clone() };
     }
 
     /// Makes the tally count no savings. This is for work that would not have been done without a cache, such as warming.
     pub(crate) fn save_nothing(&self) {
-        self.lock().metrics = None;
+        self.state.lock().metrics = None;
     }
 
     /// Notes reads that the store serves for this row group, here or through another node.
     pub(crate) fn fetched(&self, reads: StoreReads) {
-        self.lock().fetched_bytes += reads.bytes;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, TallyState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().fetched_bytes += reads.bytes;
     }
 
     fn add(&self, state: &mut TallyState, more: &Demand, metrics: &Arc<Metrics>) {
@@ -139,7 +136,7 @@ impl Tally {
 
 impl Drop for Tally {
     fn drop(&mut self) {
-        let TallyState { demand, fetched_bytes, run, metrics } = &*self.lock();
+        let TallyState { demand, fetched_bytes, run, metrics } = &*self.state.lock();
         let is_read_with_run = run.as_ref().is_some_and(|(run, row_group)| run.has_read(*row_group));
         let Some(metrics) = metrics.as_ref().filter(|_| !self.meter.is_speculative()) else { return };
         let is_cached = !is_read_with_run && (!demand.is_of_run || *fetched_bytes == 0);
@@ -171,7 +168,7 @@ impl Usage {
             return;
         }
         let traced = self.trace_read(group, columns, &ranges).into_iter().collect();
-        let mut state = group.tally.lock();
+        let mut state = group.tally.state.lock();
         ranges.retain(|range| !state.demand.covers(range));
         state.run = group.run.clone().map(|run| (run, group.row_group));
         let share = group.run.as_ref().and_then(|run| run.share_of(group.row_group)).filter(|_| !ranges.is_empty());
@@ -185,7 +182,7 @@ impl Usage {
 
     /// Counts the object store reads that were avoided by reusing a cached filter mask or partial aggregate.
     pub(crate) fn count_reuse(&self, tally: &Tally, record: Option<&RowGroupRecord>, demand: &Demand) {
-        tally.add(&mut tally.lock(), demand, &self.tiers.metrics);
+        tally.add(&mut tally.state.lock(), demand, &self.tiers.metrics);
         self.reused_bytes.fetch_add(tally.meter.as_demand(demand.reads.bytes), Ordering::Relaxed);
         if let Some(record) = record {
             demand.traced.iter().for_each(|read| self.trace(record, read));

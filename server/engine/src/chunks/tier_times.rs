@@ -1,8 +1,9 @@
 //! Measures the read times of the disk and the store, because some disks are slower than the store for large reads.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// The disk is skipped if it is slower than the store by more than this factor. The factor exceeds 1 because requests to the
 /// store cost money.
@@ -38,7 +39,7 @@ fn class_of(bytes: u64) -> usize {
 
 impl ReadTimes {
     pub(super) fn observe(&self, bytes: u64, elapsed: Duration) {
-        let time = &mut self.0.lock().unwrap_or_else(PoisonError::into_inner)[class_of(bytes)];
+        let time = &mut self.0.lock()[class_of(bytes)];
         let seconds_per_byte = elapsed.as_secs_f64() / bytes.max(1) as f64;
         let before = match time.reads {
             0 => seconds_per_byte,
@@ -51,7 +52,7 @@ impl ReadTimes {
     }
 
     fn seconds_per_byte(&self, bytes: u64) -> Option<f64> {
-        let time = self.0.lock().unwrap_or_else(PoisonError::into_inner)[class_of(bytes)];
+        let time = self.0.lock()[class_of(bytes)];
         (time.reads >= MIN_READS).then_some(time.seconds_per_byte)
     }
 }

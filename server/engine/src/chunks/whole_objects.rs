@@ -4,12 +4,13 @@
 //! In a cluster, the node that read the footer keeps the object until it has sent both to every node that owns one of the row
 //! groups.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flightcache_cluster::Cluster;
 use flightcache_proto::{Error, ObjectId, Part, Slot};
 use flightcache_tiers::memory::{Cache, Memory, Pinned};
+use parking_lot::Mutex;
 
 use super::row_group::RowGroupRef;
 use crate::footers::{Footer, PackedFooter};
@@ -46,7 +47,7 @@ impl WholeObjects {
     /// Marks the row groups for which `is_served` returns `true` as no longer needing the buffered object. Drops the object
     /// once no row group needs it. Returns whether any row group was marked.
     fn release(&self, id: &Arc<ObjectId>, whole: &WholeObject, is_served: impl Fn(u32) -> bool) -> bool {
-        let mut waiting = whole.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = whole.waiting.lock();
         let before = waiting.len();
         waiting.retain(|&row_group| !is_served(row_group));
         if waiting.is_empty() {

@@ -14,8 +14,8 @@
 
 use std::collections::HashSet;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
@@ -26,6 +26,7 @@ use flightcache_proto::{Error, Result};
 use flightcache_table::{FEW_FILES, FOOTERS_AT_A_TIME};
 use flightcache_tiers::memory::{Cache, CacheKey, Memory};
 use futures::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -110,20 +111,16 @@ struct Validation {
 }
 
 impl CachedDescription {
-    fn validation(&self) -> MutexGuard<'_, Option<Validation>> {
-        self.validation.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether this cached table description still matches the given directory listing, and all its footers are still
     /// cached. The footer check is skipped if the counter `invalidations` has not changed since the last call.
     fn is_valid_for(&self, (listing_id, asked_at): (u64, Instant), invalidations: u64) -> bool {
-        let Some(last) = *self.validation() else { return false };
+        let Some(last) = *self.validation.lock() else { return false };
         let is_listed = last.listing_id == listing_id && last.only_at.is_none_or(|at| at == asked_at);
         if !is_listed || last.invalidations == invalidations {
             return is_listed;
         }
         let has_footers = self.description.has_footers();
-        *self.validation() = has_footers.then_some(Validation { invalidations, ..last });
+        *self.validation.lock() = has_footers.then_some(Validation { invalidations, ..last });
         has_footers
     }
 }
@@ -347,7 +344,7 @@ impl Describer {
         let part = part.unwrap_or_else(|| Part::Objects(versions(files.footers())));
         if let Some(cached) = cached(part).filter(|cached| cached.description.described.is_of(&files)) {
             if validation.is_some() {
-                *cached.validation() = validation;
+                *cached.validation.lock() = validation;
             }
             return Ok(count(Arc::clone(&cached.description)));
         }

@@ -2,8 +2,8 @@
 //! object.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -12,6 +12,7 @@ use flightcache_proto::{Error, ErrorKind, ObjectShare, Result, Share};
 use flightcache_table::{DataFile, DataFileReader, FileHead, FileOrigin, FooterReader, KeptTable};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::data_files::CachedDataFiles;
@@ -76,14 +77,14 @@ impl FooterReads {
         if let Some(error) = &file.refusal {
             return Err(error.clone());
         }
-        if let Some(known) = self.lock().get(file.object.url()) {
+        if let Some(known) = self.read.lock().get(file.object.url()) {
             return known.clone();
         }
         let footer = self.read(file, is_of_many).await;
         if !footer.as_ref().is_ok_and(|footer| footer.version() == file.listed.as_ref().map(|(version, _)| version)) {
             self.are_as_listed.store(false, Ordering::Relaxed);
         }
-        self.lock().entry(file.object.shared_url()).or_insert(footer).clone()
+        self.read.lock().entry(file.object.shared_url()).or_insert(footer).clone()
     }
 
     /// Returns whether each footer so far could be read, and has the version that its listing names.
@@ -154,10 +155,6 @@ impl FooterReads {
             }
             footer => Ok(FooterRef::new(&footer?, !is_of_many)),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Result<FooterRef>>> {
-        self.read.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,10 @@
 //! The state in which users' requests have last found each table. Prefetching learns of new snapshots from it.
 
 use std::num::NonZeroUsize;
-use std::sync::{Mutex, PoisonError};
 
 use flightcache_table::Table;
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -26,7 +26,7 @@ impl SeenStates {
 
     fn record(&self, location: &str, id: u64, arrived_at: Instant) {
         let key = xxh3_64(location.as_bytes());
-        let mut states = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut states = self.0.lock();
         // A slow request must not hide the state that a later request has seen.
         if states.get(&key).is_none_or(|(_, latest)| *latest <= arrived_at) {
             states.put(key, (id, arrived_at));
@@ -34,7 +34,7 @@ impl SeenStates {
     }
 
     pub(crate) fn of(&self, location: &str) -> Option<(u64, Instant)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).peek(&xxh3_64(location.as_bytes())).copied()
+        self.0.lock().peek(&xxh3_64(location.as_bytes())).copied()
     }
 }
 

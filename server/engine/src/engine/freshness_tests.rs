@@ -1,7 +1,6 @@
 //! Checks that no response is staler than its source's bound, however the store's and a peer's responses are delayed. The clock
 //! is paused.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use flightcache_proto::{ErrorKind, ScanRequest};
 use flightcache_table::ListingPeers;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::outage_tests::{Flaky, Lake, Network, file};
@@ -59,19 +59,19 @@ async fn check(seed: u64, other_files: usize) {
         for value in 1..=WRITES {
             sleep(Duration::from_millis(network.below(4_000))).await;
             nodes[0].put(&format!("t/k={}/a.parquet", partition_of(value)), file(&[value])).await;
-            written.lock().unwrap().push((Instant::now(), value));
+            written.lock().push((Instant::now(), value));
         }
     };
     let read = async |node: &Lake| {
         let mut answers = 0;
-        while written.lock().unwrap().len() <= WRITES as usize {
+        while written.lock().len() <= WRITES as usize {
             sleep(Duration::from_millis(network.below(1_500))).await;
             let arrived_at = Instant::now();
             let columns = Some(vec!["a".to_owned()]);
             let scan = ScanRequest { columns, filter: Some("k >= 0".to_owned()), ..ScanRequest::new("s3://lake/t/") };
             match Box::pin(node.run(scan)).await {
                 Ok((answer, _)) => {
-                    let written = written.lock().unwrap();
+                    let written = written.lock();
                     let due: Vec<i64> =
                         written.iter().filter(|(at, _)| *at + TTL < arrived_at).map(|(_, value)| *value).collect();
                     assert_eq!(missing(&due, &answer), [0_i64; 0], "seed {seed}: {answer:?}");

@@ -3,7 +3,6 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
@@ -20,6 +19,7 @@ use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _,
     PutMultipartOptions, PutOptions, PutPayload, PutResult,
 };
+use parking_lot::Mutex;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use serde_json::json;
@@ -128,7 +128,7 @@ impl ObjectStore for Flaky {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> object_store::Result<GetResult> {
         self.admit(false).await?;
         let response = self.network.carry(self.objects.get_opts(location, options)).await;
-        let hold = self.holds.lock().unwrap().remove(location);
+        let hold = self.holds.lock().remove(location);
         if let Some(hold) = hold {
             let (held, released) = oneshot::channel();
             hold.send(held).unwrap();
@@ -264,7 +264,7 @@ impl Lake {
     /// when the request arrived.
     pub(super) fn hold(&self, key: &str) -> oneshot::Receiver<HeldResponse> {
         let (hold, held) = oneshot::channel();
-        self.store.holds.lock().unwrap().insert(key.into(), hold);
+        self.store.holds.lock().insert(key.into(), hold);
         held
     }
 

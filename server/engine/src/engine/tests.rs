@@ -1,7 +1,7 @@
 //! Tests which data stays cached in memory and on disk.
 
 use std::pin::pin;
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
@@ -13,6 +13,7 @@ use futures::{FutureExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt as _, PutPayload};
+use parking_lot::Mutex;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
@@ -157,7 +158,7 @@ async fn what_is_evicted_while_it_is_read_from_disk_stays_neither_in_memory_nor_
     let others = (0..16).map(|_| {
         let released = Arc::clone(&released);
         disk.read(&tiers.record, move |_| {
-            let _ = released.lock().unwrap().recv();
+            let _ = released.lock().recv();
             Ok(())
         })
     });

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use arrow::buffer::Buffer;
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use flightcache_base::telemetry::record::TracedRowGroup;
 use flightcache_object::{ByteSegments, ObjectRef};
 use flightcache_proto::{Error, ObjectId, Result, Version};
 use flightcache_table::FileHead;
+use parking_lot::Mutex;
 use parquet::file::metadata::ParquetMetaData;
 
 use super::footer::{Footer, MAX_METADATA_BYTES, panicked, parquet_error, row_group_starts};
@@ -156,7 +157,7 @@ impl PackedFooter {
 
     /// Returns the parsed footer. Concurrent requests share one copy.
     pub async fn open(self: &Arc<Self>) -> Result<Arc<Footer>> {
-        if let Some(opened) = self.opened().upgrade() {
+        if let Some(opened) = self.opened.lock().upgrade() {
             return Ok(opened);
         }
         let this = Arc::clone(self);
@@ -167,14 +168,10 @@ impl PackedFooter {
             let metadata = decode(&own, Arc::clone(&this.schema.parquet));
             let metadata = metadata.map_err(|e| parquet_error(this.object.url(), "footer", &e))?;
             let footer = Arc::new(this.summary.with_metadata(metadata, &own));
-            *this.opened() = Arc::downgrade(&footer);
+            *this.opened.lock() = Arc::downgrade(&footer);
             Ok(footer)
         })
         .await
-    }
-
-    fn opened(&self) -> MutexGuard<'_, Weak<Footer>> {
-        self.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn unpack(&self) -> Result<Vec<u8>> {

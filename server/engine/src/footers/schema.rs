@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
 use flightcache_datafusion::categories;
 use flightcache_piece::map_children;
+use parking_lot::Mutex;
 use parquet::schema::types::SchemaDescPtr;
 
 use super::field_chunks::{FieldChunk, FileColumns};
@@ -130,7 +131,7 @@ impl SchemaInterner {
     /// Interns `schema`: returns an equal schema that is already in memory, or else `schema` itself. Also returns how many
     /// additional bytes of memory the returned schema takes.
     pub(super) fn share(&self, schema: &Arc<FileSchema>) -> (Arc<FileSchema>, usize) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let is_alike = |other: &Arc<FileSchema>| {
             other.arrow.fields() == schema.arrow.fields()
                 && other.parquet == schema.parquet

@@ -1,6 +1,6 @@
 //! Tracks the URLs that erasures cover, and refuses their data from nodes that may not have applied the erasures yet.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use flightcache_base::caller::Caller;
 use flightcache_object::{Pattern, SourceRegistry, UrlTarget, fixed_beginning};
@@ -47,13 +47,13 @@ impl ErasedUrls {
 
 impl PeerPool {
     pub(crate) fn set_erased(&self, urls: ErasedUrls, digest: u64) {
-        *self.erased.lock().unwrap_or_else(PoisonError::into_inner) = (Arc::new(urls), digest);
+        *self.erased.lock() = (Arc::new(urls), digest);
     }
 
     /// Checks that data of `url` may be accepted from `node`. Fails if the object was erased, unless gossip shows that `node`
     /// has applied the same erasures as this node.
     pub(crate) fn check_erasures(&self, node: &str, url: &str) -> Result<()> {
-        let (urls, digest) = self.erased.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (urls, digest) = self.erased.lock().clone();
         if self.cluster.erasures_of(node) != digest && urls.matches(url) {
             return Err(Error::new(ErrorKind::NotFound, format!("node {node} may not have applied an erasure of {url}")));
         }

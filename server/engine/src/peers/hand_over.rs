@@ -14,7 +14,7 @@
 //! Tests: `ci/tests/test_moves.py`.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_base::caller::Caller;
@@ -24,6 +24,7 @@ use flightcache_table::Tables;
 use flightcache_tiers::disk::{RecordKey, RecordPart};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::pool::STALL;
@@ -160,7 +161,7 @@ impl Mover {
                         self.cluster.until_heard().await;
                     }
                     self.move_all(moves, Some(&rate).filter(|_| state == NodeState::Active), false).await;
-                    self.owed().retain(|&slot| map.owner(slot).id == self.cluster.node_id());
+                    self.owed_slots.lock().retain(|&slot| map.owner(slot).id == self.cluster.node_id());
                     is_disk_unchecked = false;
                 }
                 std::future::pending::<()>().await;
@@ -201,14 +202,10 @@ impl Mover {
         map.nodes().iter().find(|node| node.id == self.cluster.node_id()).map_or(NodeState::Joining, |node| node.state)
     }
 
-    fn owed(&self) -> MutexGuard<'_, HashSet<Slot>> {
-        self.owed_slots.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Remembers the hash slots that this node owns in `map`. If another node later takes over one of these slots, this node
     /// must transfer the slot's cached data.
     fn owe(&self, map: &SlotMap) {
-        self.owed().extend(Slot::all().filter(|&slot| map.owner(slot).id == self.cluster.node_id()));
+        self.owed_slots.lock().extend(Slot::all().filter(|&slot| map.owner(slot).id == self.cluster.node_id()));
     }
 
     /// Lists the data that has to move, and publishes its size in the metrics and by gossip.
@@ -224,7 +221,7 @@ impl Mover {
     fn find_moves(&self, map: &SlotMap, of_all_slots: bool) -> Vec<Move> {
         let me = self.cluster.node_id();
         let of_all_slots = of_all_slots || self.state_in(map) == NodeState::Draining;
-        let owed = self.owed().clone();
+        let owed = self.owed_slots.lock().clone();
         let others = map.nodes().iter().filter(|node| node.id != me && node.state == NodeState::Active);
         let others: HashSet<&str> = others.map(|node| &*node.id).collect();
         if others.is_empty() || !of_all_slots && owed.iter().all(|&slot| map.owner(slot).id == me) {

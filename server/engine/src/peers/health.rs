@@ -7,8 +7,8 @@
 //!
 //! Tests: `ci/tests/test_sick_nodes.py`.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use flightcache::health::{PeerHealth, SetAside};
@@ -44,7 +44,7 @@ impl PeerPool {
         if without.is_empty() {
             return of;
         }
-        let mut known = self.serving_map.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.serving_map.lock();
         known.take_if(|known| !Arc::ptr_eq(&known.of, &of) || !Arc::ptr_eq(&known.without, &without));
         let new = || {
             let map = of.restricted_to(|node| node.id == self.cluster.node_id() || !without.contains_key(&node.id));
@@ -181,8 +181,8 @@ impl PeerPool {
                     }
                     None if before.contains_key(&node.id) => {
                         // The old connections may be stuck.
-                        self.connections.lock().unwrap_or_else(PoisonError::into_inner).remove(location.unwrap_or_default());
-                        self.owner_reader.lock().unwrap_or_else(PoisonError::into_inner).take();
+                        self.connections.lock().remove(location.unwrap_or_default());
+                        self.owner_reader.lock().take();
                         flightcache_base::log!(info, node = node.id, location, "a node is no longer set aside");
                     }
                     None => {}

@@ -94,7 +94,7 @@ impl CountedStats {
 
 impl PeerReads {
     fn owner_reader(&self) -> Result<OwnerReader> {
-        let mut reader = self.pool.owner_reader.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reader = self.pool.owner_reader.lock();
         if let Some(reader) = &*reader {
             return Ok(reader.clone());
         }

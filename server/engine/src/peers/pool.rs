@@ -1,8 +1,8 @@
 //! The connections to the other servers, and the actions that are sent over them.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use flightcache_proto::{
     Error, ErrorKind, Node, NodeState, ObjectShare, Part, PeerRequestKind, Result, Slot, SlotMap, SpanContext, Ticket,
 };
 use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -100,7 +101,7 @@ impl PeerPool {
     pub(super) fn connection(&self, node: &Node, map: &SlotMap) -> Result<PeerConnection> {
         let unreachable = || Error::new(ErrorKind::Unavailable, format!("node {} has no location", node.id));
         let uri = node.uri.as_deref().ok_or_else(unreachable)?;
-        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.connections.lock();
         if let Some(connection) = connections.get(uri) {
             return Ok(connection.clone());
         }

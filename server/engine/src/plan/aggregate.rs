@@ -1,7 +1,7 @@
 //! Partial aggregates, which a scan returns instead of its rows.
 
 use std::cell::Cell;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
 use datafusion::common::DFSchema;
@@ -18,6 +18,7 @@ use flightcache_proto::Result;
 use flightcache_proto::aggregation::Aggregation;
 use flightcache_proto::predicate::{Expression, Kind};
 use lru::LruCache;
+use parking_lot::Mutex;
 
 use crate::filter::{is_open_ended, on_deep_stack};
 use crate::guard;
@@ -63,7 +64,7 @@ impl AggregateCache {
 
     /// Parses a `flightcache.v1.Aggregation` over `columns`, or returns the cached aggregate.
     pub(crate) fn read(&self, bytes: &[u8], columns: &Schema) -> Result<Arc<Aggregate>> {
-        let entries = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = || self.0.lock();
         let fields = columns.fields();
         let key = (bytes.len() + fields.size() <= SHALLOW_BYTES).then(|| (bytes.to_vec(), fields.clone()));
         if let Some(known) = key.as_ref().and_then(|key| entries().get(key).cloned()) {

@@ -23,5 +23,5 @@ pub struct Reports {
     pub(crate) started_at: std::time::Instant,
     /// Earlier estimates of the object store traffic at other cache sizes. This lock is taken before the lock of the cache
     /// simulations, so that the history and the simulations are reset together.
-    pub(crate) sizing_history: std::sync::Mutex<SizingHistory>,
+    pub(crate) sizing_history: parking_lot::Mutex<SizingHistory>,
 }

@@ -2,7 +2,6 @@
 //! the last hour.
 
 use std::collections::VecDeque;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use flightcache_base::telemetry::store_use::{StoreUse, Verb};
@@ -38,10 +37,6 @@ impl SizingHistory {
 }
 
 impl Reports {
-    fn sizing_history(&self) -> MutexGuard<'_, SizingHistory> {
-        self.sizing_history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the object store traffic since the cache was last resized, and estimates of that traffic with smaller and larger
     /// caches.
     fn curves(&self, history: &SizingHistory) -> (StoreUse, Curves) {
@@ -53,7 +48,7 @@ impl Reports {
     /// Resets the estimates of object store traffic at other cache sizes. Call this when the capacity changes, because the
     /// simulated sizes are multiples of the capacity.
     pub(crate) fn restart_sizing(&self) {
-        let mut history = self.sizing_history();
+        let mut history = self.sizing_history.lock();
         self.parts.store.usage.sizing().restart(self.parts.store.memory());
         *history =
             SizingHistory { before_resizing: self.ledger.store_use(self.parts.store.metrics()), ..SizingHistory::default() };
@@ -62,7 +57,7 @@ impl Reports {
     /// Saves the current estimates of object store traffic at other cache sizes, so that the traffic of the last hour can be
     /// computed later. Must be called regularly.
     pub fn sample_sizing(&self) {
-        let mut history = self.sizing_history();
+        let mut history = self.sizing_history.lock();
         let (_, curves) = self.curves(&history);
         history.add(Instant::now(), curves);
     }
@@ -70,7 +65,7 @@ impl Reports {
     /// Returns the estimated object store traffic at several cache sizes, for the period since this node started or was last
     /// resized.
     pub fn sizing(&self) -> Vec<SizingPoint> {
-        let history = self.sizing_history();
+        let history = self.sizing_history.lock();
         let (used, curves) = self.curves(&history);
         let prices = self.ledger.prices();
         let asked_bytes = used.bytes + used.saved_bytes;

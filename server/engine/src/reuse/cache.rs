@@ -4,12 +4,13 @@
 use std::any::Any;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::ObjectId;
 use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned, SharedLoad};
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 use super::key::{ResultKey, ResultKind, Urls};
@@ -211,14 +212,14 @@ impl ResultCache {
         let is_turn = || self.crowded_requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(REQUESTS_PER_REPLACEMENT);
         (room_bytes >= self.max_result_bytes() || is_turn()).then(|| CopyPermit {
             max_bytes: room_bytes.clamp(self.max_result_bytes(), MAX_COPY_BYTES),
-            invalidations: *self.admission.lock().unwrap_or_else(PoisonError::into_inner),
+            invalidations: *self.admission.lock(),
         })
     }
 
     /// Caches a copy of another node's result. Does nothing if any results were invalidated since `permit` was issued, because
     /// the copy may be one of them.
     pub(crate) fn keep_copy<T: Any + Send + Sync>(&self, permit: CopyPermit, key: &ResultKey, value: T, value_bytes: u64) {
-        let invalidations = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
+        let invalidations = self.admission.lock();
         if *invalidations == permit.invalidations && value_bytes <= self.max_result_bytes() {
             let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
             // Normally, the first reuse of a result triggers work on its input chunks: they are encoded and written to disk.
@@ -277,7 +278,7 @@ impl ResultCache {
 
     /// Removes the results of matching objects. Results that are being computed still reach their waiters, but are not inserted.
     pub(crate) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool, matches_url: impl Fn(&str) -> bool) {
-        *self.admission.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *self.admission.lock() += 1;
         for cache in [&self.entries, &self.copies] {
             cache.remove_if(|key| key.depends_on(&matches, &matches_url));
         }
@@ -285,7 +286,7 @@ impl ResultCache {
 
     /// Evicts the results that exceed the result cache's part of the memory, after the capacity has changed.
     pub(crate) fn shrink_to_share(&self) {
-        let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
+        let _admission = self.admission.lock();
         self.make_room(0);
     }
 
@@ -305,7 +306,7 @@ impl ResultCache {
     /// Sends a computed result to the requests that wait for it, and caches the result if it fits.
     fn admit(&self, permit: ResultPermit, stored: Stored, value_bytes: u64) {
         let weight_bytes = value_bytes + ENTRY_OVERHEAD_BYTES;
-        let _admission = self.admission.lock().unwrap_or_else(PoisonError::into_inner);
+        let _admission = self.admission.lock();
         if weight_bytes > self.capacity_bytes() {
             return permit.answer_with(self.entries.detached(stored, weight_bytes));
         }

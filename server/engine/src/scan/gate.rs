@@ -2,11 +2,12 @@
 //!
 //! A row group waits before it looks up any result or chunk, so no user's request ever waits behind the gate.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use flightcache_proto::{ErrorKind, Result};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Scanner;
@@ -55,7 +56,7 @@ impl Gate {
 
     /// Waits a limited time for the server to be idle, and for as long as any reader waits for memory.
     pub(crate) async fn yield_to_users(&self, scanner: &Scanner) {
-        let turn_ends_at = || self.turn_ends_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn_ends_at = || self.turn_ends_at.lock();
         let has_turn = *turn_ends_at() > Instant::now();
         if !has_turn && timeout(PATIENCE, scanner.idle.until_idle()).await.is_err() {
             *turn_ends_at() = Instant::now() + TURN;

@@ -12,8 +12,8 @@
 //!
 //! Tests: `ci/tests/test_indexes.py`.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::DataType;
@@ -23,6 +23,7 @@ use flightcache_piece::{Chunk, ChunkIndex, ColumnReader, Selection, SoughtValues
 use flightcache_proto::Populate;
 use flightcache_table::ColumnSource;
 use lru::LruCache;
+use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::Semaphore;
 
@@ -68,7 +69,7 @@ impl IndexBuilds {
     /// Adds `saved` to the total work that the index `key` would have saved. Once the total reaches the cost of building the
     /// index, resets the total and returns `true`.
     fn credit(&self, key: u64, saved: usize) -> bool {
-        let mut credits = self.credits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut credits = self.credits.lock();
         let credit = credits.pop(&key).unwrap_or(0) + saved;
         if credit < BUILD_COST && credits.put(key, credit).is_none() && credits.len() > MAX_CREDITS {
             credits.pop_lru();

@@ -14,7 +14,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, RecordBatch, UInt32Array, UInt64Array};
 use arrow::compute::{concat_batches, filter_record_batch, take_record_batch};
@@ -30,6 +30,7 @@ use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Ticket};
 use flightcache_table::ColumnSource;
 use flightcache_tiers::memory::Charge;
 use futures::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 
 use super::owners::{OwnerRead, by_owner};
 use super::{Batch, ReadAt, Scanner, record_batch as batch};
@@ -126,15 +127,11 @@ impl RowReader {
 
     /// Returns the maximum number of rows to join into one read. A single read of more rows should run as a scan.
     pub fn rows_at_a_time(&self) -> usize {
-        self.last().as_ref().map_or(MAX_JOINED_ROWS as usize, |last| last.rows_at_a_time)
-    }
-
-    fn last(&self) -> MutexGuard<'_, Option<LastPlan>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock().as_ref().map_or(MAX_JOINED_ROWS as usize, |last| last.rows_at_a_time)
     }
 
     fn planned(&self) -> Option<RowReadPlan> {
-        let last = self.last();
+        let last = self.last.lock();
         let LastPlan { footer, plan, .. } = last.as_ref()?;
         Some(RowReadPlan { footer: footer.upgrade()?, plan: plan.upgrade()? })
     }
@@ -313,7 +310,7 @@ impl Scanner {
         let Some(object) = plan.objects.first().filter(|_| plan.snapshot.is_one_object) else { return Ok(None) };
         let footer = self.footers.open(&object.footer, meter).await?;
         let planned = RowReadPlan { footer, plan };
-        *reads.last() = Some(LastPlan::new(&planned));
+        *reads.last.lock() = Some(LastPlan::new(&planned));
         Ok(Some(planned))
     }
 

@@ -1,8 +1,9 @@
 //! Builds the `object_store` client of a bucket, and rebuilds it when S3 reports that the bucket is in another region.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
+use parking_lot::Mutex;
 
 use super::express::{SessionAtEndpoint, is_directory_bucket, region_of_zone};
 use super::renewal::RenewedKeys;
@@ -69,10 +70,6 @@ impl Bucket {
     pub(super) fn has_conditional_put(&self) -> bool {
         self.template.get_config_value(&Key::ConditionalPut).is_none_or(|value| value.trim() != "disabled")
     }
-
-    fn region(&self) -> MutexGuard<'_, String> {
-        self.region.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// A client that accesses a bucket with one set of credentials.
@@ -95,8 +92,8 @@ impl Client {
     }
 
     pub(super) fn in_region(&self) -> object_store::Result<(AmazonS3, String)> {
-        let region = self.bucket.region().clone();
-        let mut built = self.built.lock().unwrap_or_else(PoisonError::into_inner);
+        let region = self.bucket.region.lock().clone();
+        let mut built = self.built.lock();
         if let Some(built) = built.as_ref().filter(|(_, built_for)| *built_for == region) {
             return Ok(built.clone());
         }
@@ -129,7 +126,7 @@ impl Client {
             let Some(failure) = Failure::find(&error).cloned() else { return Err(error) };
             if let Some(named) = failure.region.filter(|named| may_move && *named != region) {
                 may_move = false;
-                if std::mem::replace(&mut *self.bucket.region(), named.clone()) != named {
+                if std::mem::replace(&mut *self.bucket.region.lock(), named.clone()) != named {
                     flightcache_base::log!(info, from = region, to = named, "a bucket is in another region");
                 }
                 continue;
@@ -154,7 +151,7 @@ impl Client {
         let ends_session = self.bucket.is_express && (are_invalid || are_replaced);
         if ends_session {
             // The `object_store` client caches a directory bucket's session, so dropping the client discards the session.
-            *self.built.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.built.lock() = None;
         }
         are_replaced || ends_session
     }

@@ -3,8 +3,8 @@
 //!
 //! The chain is rebuilt for each renewal, so changed profile files and a new `aws sso login` take effect without a restart.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aws_config::profile::ProfileSet;
@@ -18,6 +18,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use http::Uri;
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::instrument::WithSubscriber as _;
@@ -169,18 +170,14 @@ struct Search {
 }
 
 impl Chain {
-    fn unfinished(&self) -> MutexGuard<'_, Option<Search>> {
-        self.unfinished.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn have_profiles_changed(&self) -> bool {
         let current = profiles(&self.variables, None).ok();
-        current != *self.last_profiles.lock().unwrap_or_else(PoisonError::into_inner)
+        current != *self.last_profiles.lock()
     }
 
     /// Returns the credential lookup that is still running from the last renewal, or starts a new lookup.
     fn search(self: &Arc<Self>) -> Search {
-        let unfinished = self.unfinished().take();
+        let unfinished = self.unfinished.lock().take();
         unfinished.filter(|search| Instant::now() < search.ends_at).unwrap_or_else(|| {
             let client = CredentialClient::new(self.service.clone(), self.allows_imds_v1, self.container_uri.clone());
             let ends_at = Instant::now() + MAX_SEARCH_TIME;
@@ -195,7 +192,7 @@ impl Chain {
     async fn keys(self: Arc<Self>) -> Result<ExpiringKeys> {
         let failed = |failure, has_issuer| Cloud::S3.without_credentials(failure, has_issuer).into();
         let read = profiles(&self.variables, None);
-        *self.last_profiles.lock().unwrap_or_else(PoisonError::into_inner) = read.clone().ok();
+        *self.last_profiles.lock() = read.clone().ok();
         read.and_then(|read| Self::check_profile(&read))
             .map_err(|message| failed(Failure::new(ErrorKind::Denied, message), true))?;
         let mut search = self.search();
@@ -204,7 +201,7 @@ impl Chain {
         let found = if let Ok(joined) = joined {
             joined.map_err(|_| Error::internal("the search for AWS credentials ended abruptly"))?
         } else {
-            *self.unfinished() = Some(search);
+            *self.unfinished.lock() = Some(search);
             None
         };
         let has_issued = self.has_issued.load(Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! The HTTP client that `aws-config` uses here. Its default client would add a second cryptography library to the build.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use aws_smithy_runtime_api::client::http::{
     HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector,
@@ -12,6 +12,7 @@ use aws_smithy_types::body::SdkBody;
 use bytes::Bytes;
 use flightcache_proto::ErrorKind;
 use http::{HeaderValue, StatusCode, Uri};
+use parking_lot::Mutex;
 
 use crate::transport::{Failure, TokenService};
 
@@ -54,7 +55,7 @@ impl CredentialClient {
 
     /// Returns the outcome of the most recent request, or `None` before the first request.
     pub(super) fn last_outcome(&self) -> Option<Outcome> {
-        self.last_outcome.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_outcome.lock().clone()
     }
 
     async fn send(self, request: HttpRequest) -> Result<HttpResponse, ConnectorError> {
@@ -81,7 +82,7 @@ impl CredentialClient {
             }
             Some(failure) => Outcome::Failed(failure),
         };
-        *self.last_outcome.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+        *self.last_outcome.lock() = Some(outcome);
         let mut response = match exchanged {
             Ok((response, _)) => response,
             // The SDK does not retry this kind of error. An unreachable metadata service is assumed not to exist.

@@ -1,7 +1,7 @@
 //! Credentials that are renewed before they expire: a source's own AWS credentials, and credentials that a catalog vends.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -10,6 +10,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
@@ -115,19 +116,15 @@ impl RenewedKeys {
         Self::new(Some(keys.clone()), Arc::new(move || std::future::ready(Ok(Some(keys.clone()))).boxed()))
     }
 
-    fn state(&self) -> MutexGuard<'_, RenewalState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the latest credentials, which may have expired. Does no I/O.
     pub(crate) fn latest(&self) -> Option<Arc<AwsCredential>> {
-        self.state().keys.clone()
+        self.0.state.lock().keys.clone()
     }
 
     /// Returns valid credentials. Shortly before they expire, this starts a background renewal. Once they are no longer usable,
     /// this waits for the renewal.
     pub(crate) async fn current(&self) -> Result<Option<Arc<AwsCredential>>> {
-        let mut state = self.state().clone();
+        let mut state = self.0.state.lock().clone();
         let now = Instant::now();
         if now < state.usable_until {
             if now >= state.renew_at
@@ -144,7 +141,7 @@ impl RenewedKeys {
                 this.renew(turn).await;
             });
             renewal.await.map_err(Error::internal_from)?;
-            state = self.state().clone();
+            state = self.0.state.lock().clone();
         }
         // Return the newest credentials even if they look expired: this host's clock may be wrong, so the store decides.
         state.failure.map_or(Ok(state.keys), Err)
@@ -152,7 +149,7 @@ impl RenewedKeys {
 
     /// Makes the next request wait for a renewal if the credentials' files have changed. Returns whether they have.
     fn expire_if_files_changed(&self) -> bool {
-        (self.0.have_files_changed)().then(|| self.state().expire()).is_some()
+        (self.0.have_files_changed)().then(|| self.0.state.lock().expire()).is_some()
     }
 
     /// Handles the store's rejection of the credentials `refused`, and returns whether different credentials are now available.
@@ -160,7 +157,7 @@ impl RenewedKeys {
     /// mere lack of permission therefore causes no request to the issuer.
     pub(super) async fn replace_refused(&self, refused: &Arc<AwsCredential>, are_invalid: bool) -> bool {
         if !self.expire_if_files_changed() && are_invalid {
-            let mut state = self.state();
+            let mut state = self.0.state.lock();
             let now = Instant::now();
             if state.keys.as_ref() == Some(refused) && state.refused_at.is_none_or(|at| now >= at + RENEWAL_PAUSE) {
                 state.refused_at = Some(now);
@@ -171,11 +168,11 @@ impl RenewedKeys {
     }
 
     async fn renew(self, _turn: OwnedMutexGuard<()>) {
-        if Instant::now() < self.state().renew_at {
+        if Instant::now() < self.0.state.lock().renew_at {
             return;
         }
         let renewed = (self.0.renewer)().await;
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         match renewed {
             Ok(Some(renewed)) => state.replace(renewed),
             Ok(None) => {

@@ -144,13 +144,13 @@ impl ObjectStore for S3Store {
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::sync::Mutex;
     use std::time::{Duration, SystemTime};
 
     use flightcache_base::telemetry::metrics::Metrics;
     use flightcache_proto::{Error, ErrorKind, Result};
     use futures::FutureExt as _;
     use object_store::aws::AwsCredential;
+    use parking_lot::Mutex;
     use tokio::task::yield_now;
     use tokio::time::advance;
 
@@ -182,7 +182,7 @@ mod tests {
     fn vend(store: &S3Store, prefix: &str, first: &str) -> Script {
         let script = Script::default();
         let results = Arc::clone(&script);
-        let renewer: Renewer = Arc::new(move || std::future::ready(results.lock().unwrap().pop_front().unwrap()).boxed());
+        let renewer: Renewer = Arc::new(move || std::future::ready(results.lock().pop_front().unwrap()).boxed());
         store.vend(prefix, &credentials(first, HOUR), renewer);
         script
     }
@@ -207,14 +207,14 @@ mod tests {
     async fn renewal_precedes_expiry_and_holds_up_no_read() {
         let store = store();
         let script = vend(&store, "t/", "first");
-        script.lock().unwrap().push_back(Ok(Some(credentials("second", HOUR))));
+        script.lock().push_back(Ok(Some(credentials("second", HOUR))));
         advance(Duration::from_mins(54)).await;
         assert_eq!(key_id(&store, "t/a").await, "first");
         yield_now().await;
-        assert_eq!(script.lock().unwrap().len(), 1);
+        assert_eq!(script.lock().len(), 1);
         advance(Duration::from_mins(2)).await;
         assert_eq!(key_id(&store, "t/a").await, "first");
-        while !script.lock().unwrap().is_empty() {
+        while !script.lock().is_empty() {
             yield_now().await;
         }
         assert_eq!(key_id(&store, "t/a").await, "second");
@@ -225,7 +225,7 @@ mod tests {
         let store = store();
         let script = vend(&store, "t/", "first");
         let outage = Error::new(ErrorKind::Unavailable, "the catalog is down");
-        script.lock().unwrap().extend([Ok(Some(credentials("second", HOUR))), Err(outage), Ok(None)]);
+        script.lock().extend([Ok(Some(credentials("second", HOUR))), Err(outage), Ok(None)]);
         advance(HOUR).await;
         assert_eq!(futures::future::join_all((0..8).map(|_| key_id(&store, "t/a"))).await, ["second"; 8]);
         advance(HOUR).await;

@@ -12,10 +12,10 @@
 //! server without peers cannot have missed a change, so it only adds the suspended time to the ages of its values.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use lru::LruCache;
+use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use super::heartbeat::Heartbeat;
@@ -128,7 +128,7 @@ impl ChangeLog {
     /// Notes that this process is running. If it was absent since the last call, records that everything must be checked. A gap
     /// of more than `max_gap` before the next call counts as an absence. A server without peers passes `Duration::MAX`.
     pub fn beat(&self, max_gap: Duration) {
-        let mut gaps = self.gaps.write().unwrap_or_else(PoisonError::into_inner);
+        let mut gaps = self.gaps.write();
         let last = std::mem::replace(&mut gaps.heartbeat, Heartbeat::now(max_gap));
         if !last.is_overdue() {
             return;
@@ -149,7 +149,7 @@ impl ChangeLog {
 
     /// Returns the gaps, after noting an absence that no heartbeat has seen yet.
     fn current_gaps(&self) -> Gaps {
-        let read = || *self.gaps.read().unwrap_or_else(PoisonError::into_inner);
+        let read = || *self.gaps.read();
         let gaps = read();
         if !gaps.heartbeat.is_overdue() {
             return gaps;
@@ -160,12 +160,12 @@ impl ChangeLog {
 
     /// Makes lookups assume that everything was refreshed at `at`. Unlike a recorded change, this can be withdrawn with `None`.
     pub fn set_unknown_until(&self, at: Option<Instant>) {
-        self.gaps.write().unwrap_or_else(PoisonError::into_inner).unknown_until = at;
+        self.gaps.write().unknown_until = at;
     }
 
     /// Returns whether [`ChangeLog::set_unknown_until`] is in effect.
     pub fn has_unknown(&self) -> bool {
-        self.gaps.read().unwrap_or_else(PoisonError::into_inner).unknown_until.is_some()
+        self.gaps.read().unknown_until.is_some()
     }
 
     /// Records that the object at `url`, or anything below it, may have changed just now.
@@ -197,7 +197,7 @@ impl ChangeLog {
         let glob = (beginning != url && !beginning.is_empty() && !beginning.ends_with('/')).then(|| format!("{beginning}*"));
         let path: Vec<&str> = path_to(glob.as_deref().unwrap_or(beginning)).collect();
         let keeps_glob = path.last().copied() == glob.as_deref();
-        let mut urls = self.urls.write().unwrap_or_else(PoisonError::into_inner);
+        let mut urls = self.urls.write();
         for (height, url) in path.into_iter().rev().enumerate() {
             let UrlChanges { own, below, glob_bytes, ids } = urls.get_or_insert_mut_ref(url, UrlChanges::default);
             Times::merge(if height == 0 { own } else { below }, &change);
@@ -235,7 +235,7 @@ impl ChangeLog {
 
     fn at(&self, url: &str) -> UrlChanges {
         let unknown_until = self.current_gaps().unknown_until;
-        let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
+        let urls = self.urls.read();
         let mut found = UrlChanges::default();
         found.own.0[Demand::Check as usize] = unknown_until;
         for folder in path_to(url) {
@@ -259,7 +259,7 @@ impl ChangeLog {
 
     /// Like [`ChangeLog::records`], but also returns the ids of each URL's changes.
     pub fn records_with_ids(&self, demands: &[Demand]) -> Vec<(String, Instant, Vec<u64>)> {
-        let urls = self.urls.read().unwrap_or_else(PoisonError::into_inner);
+        let urls = self.urls.read();
         urls.iter().rev().filter_map(|(url, it)| it.own.latest(demands).map(|at| (url.clone(), at, it.ids.clone()))).collect()
     }
 }
@@ -327,7 +327,7 @@ mod tests {
         for (wall, monotonic, is_absence) in [(0, 0, false), (30, 30, false), (0, 30, false), (15, 0, true), (90, 90, true)] {
             let log = ChangeLog::default();
             log.beat(seconds(60));
-            let mut gaps = log.gaps.write().unwrap();
+            let mut gaps = log.gaps.write();
             gaps.heartbeat.wall -= seconds(wall);
             gaps.heartbeat.monotonic -= seconds(monotonic);
             drop(gaps);
@@ -341,7 +341,7 @@ mod tests {
     fn a_suspend_only_ages_the_values_of_a_server_without_peers() {
         let seconds = Duration::from_secs;
         let log = ChangeLog::default();
-        log.gaps.write().unwrap().heartbeat.wall -= seconds(45);
+        log.gaps.write().heartbeat.wall -= seconds(45);
         assert_eq!(log.covering("s3://lake/t/", Demand::ALL), None);
         let (woke_at, suspended) = log.current_gaps().suspends.unwrap();
         assert!(suspended > seconds(44));
@@ -368,7 +368,7 @@ mod tests {
             let above = latest(&|changed| url.starts_with(changed));
             let expected = (above, above.max(latest(&|changed| changed.starts_with(&url))));
             let found = (log.covering(&url, Demand::ALL), log.overlapping(&url, Demand::ALL));
-            let urls = log.urls.read().unwrap().len();
+            let urls = log.urls.read().len();
             prop_assert!(found.0 >= expected.0 && found.1 >= expected.1 && urls <= max_urls);
             prop_assert!(urls == max_urls || found == expected);
         }

@@ -5,13 +5,14 @@
 //! signs of an outage expire after a quiet period, so a request that arrives long after an outage tries the origin first.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Maximum total time that one request waits for its revalidations.
@@ -108,7 +109,7 @@ impl Origin {
             return Outcome::Unavailable(pending);
         }
         let result = tokio::time::timeout(PATIENCE.saturating_sub(waited), &mut pending).await;
-        self.state().needed_at = Some(Instant::now());
+        self.0.lock().needed_at = Some(Instant::now());
         match result {
             Ok(Err(error)) if error.kind == ErrorKind::Unavailable => Outcome::Unavailable(ready(Err(error)).boxed()),
             Ok(result) => Outcome::Responded(result),
@@ -119,7 +120,7 @@ impl Origin {
     /// Registers a revalidation. Also returns whether the store or catalog is down.
     fn begin(self: &Arc<Self>, subject: Subject) -> (Attempt, bool) {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let is_down = state.is_down(&subject, now);
         state.needed_at = Some(now);
         let has_room = if is_down { state.may_probe(now) } else { state.background.len() < MAX_BACKGROUND };
@@ -132,10 +133,6 @@ impl Origin {
             }
         }
         (Attempt { origin: Arc::clone(self), responses, subject }, is_down)
-    }
-
-    fn state(&self) -> MutexGuard<'_, OriginState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -161,7 +158,7 @@ impl OriginState {
 
 impl Attempt {
     fn end(self, error: Option<&Error>) {
-        let mut state = self.origin.state();
+        let mut state = self.origin.0.lock();
         let Some(error) = error.filter(|error| error.kind == ErrorKind::Unavailable) else {
             state.responses += 1;
             state.failed_at = None;
@@ -179,7 +176,7 @@ impl Attempt {
 impl Drop for Attempt {
     fn drop(&mut self) {
         if let Some(subject) = &self.subject {
-            self.origin.state().background.remove(subject);
+            self.origin.0.lock().background.remove(subject);
         }
     }
 }

@@ -12,9 +12,10 @@
 //! on a separate schedule, and the first success ends the outage.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -123,29 +124,25 @@ impl Admission {
     /// Returns whether the store is down, or has left all attempts without a response for at least `patience`.
     pub(crate) fn is_stalled(&self, patience: Duration) -> bool {
         let is_failing_fast = self.contact().is_failing_fast;
-        let state = self.state();
+        let state = self.state.lock();
         let is_silent = state.in_flight > 0 && state.silent_since.is_some_and(|since| since.elapsed() >= patience);
         is_failing_fast || is_silent || state.outage.is_some()
     }
 
     /// Returns whether an attempt has failed within the last `time`.
     pub(crate) fn has_failed_within(&self, time: Duration) -> bool {
-        self.state().failed_at.is_some_and(|at| at.elapsed() < time)
-    }
-
-    fn state(&self) -> MutexGuard<'_, AdmissionState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().failed_at.is_some_and(|at| at.elapsed() < time)
     }
 
     /// Returns the latest failure if the store is down, and `None` otherwise.
     pub(crate) fn outage(&self) -> Option<Failure> {
-        self.state().outage.as_ref().map(|outage| outage.failure.clone())
+        self.state.lock().outage.as_ref().map(|outage| outage.failure.clone())
     }
 
     /// Returns a request's effective deadline. During an outage, the timeout is counted from the start of the outage, so that
     /// the successive requests of a scan do not each wait for the full timeout.
     pub(super) fn shorten(&self, deadline: Instant, arrived_at: Instant) -> Instant {
-        match &self.state().outage {
+        match &self.state.lock().outage {
             Some(outage) if arrived_at < outage.next_probe_at + self.deadline => {
                 deadline.min((outage.since + self.deadline).max(arrived_at + LONG_OUTAGE_WAIT))
             }
@@ -156,11 +153,11 @@ impl Admission {
     /// Waits until a request may be sent, or until a probe has failed. `path` is the hash of the request's path and query. This
     /// method is cancel safe.
     pub(super) async fn turn(self: &Arc<Self>, path: u64, is_first_attempt: bool, progress: &Progress) -> Turn {
-        let failed_probes = self.state().failed_probes;
+        let failed_probes = self.state.lock().failed_probes;
         loop {
             let changed = self.changed.notified();
             let probe_at = {
-                let state = &mut *self.state();
+                let state = &mut *self.state.lock();
                 let now = Instant::now();
                 state.throttled.take_if(|throttled| now > throttled.at + THROTTLING_MEMORY);
                 let has_failed = state.failed_paths.get(&path).is_some_and(|at| now < *at + self.deadline);
@@ -201,7 +198,7 @@ impl Admission {
                 changed.await;
                 // Restart the request's timeout if the store is not failing. The request is then only queued because the store
                 // throttles, and its turn will come.
-                if is_first_attempt && self.state().failures_in_a_row == 0 {
+                if is_first_attempt && self.state.lock().failures_in_a_row == 0 {
                     progress.advance();
                 }
             }
@@ -254,7 +251,7 @@ impl Ticket {
     pub(super) fn responded(self) {
         let reached = Contact { is_reached: true, is_failing_fast: false };
         self.admission.contact.send_if_modified(|contact| std::mem::replace(contact, reached) != reached);
-        let mut state = self.admission.state();
+        let mut state = self.admission.state.lock();
         state.silent_since = Some(Instant::now());
         state.responses += 1;
         state.failures_in_a_row = 0;
@@ -266,7 +263,7 @@ impl Ticket {
     }
 
     pub(super) fn failed(self, failure: &Failure) {
-        let mut state = self.admission.state();
+        let mut state = self.admission.state.lock();
         let now = Instant::now();
         state.note_failed(self.path);
         if failure.is_throttling() && !self.is_probe && state.decreases == self.decreases_before {
@@ -289,7 +286,7 @@ impl Ticket {
     /// store is down.
     pub(super) fn silent(&mut self, failure: Failure, silence: Duration) -> bool {
         let is_down = {
-            let mut state = self.admission.state();
+            let mut state = self.admission.state.lock();
             state.note_failed(self.path);
             if state.responses == self.responses_before {
                 state.note_outage(Instant::now() - silence, failure);
@@ -301,7 +298,7 @@ impl Ticket {
     }
 
     fn leave(&mut self) {
-        self.admission.state().in_flight -= usize::from(std::mem::take(&mut self.is_in_flight));
+        self.admission.state.lock().in_flight -= usize::from(std::mem::take(&mut self.is_in_flight));
         self.admission.changed.notify_waiters();
     }
 }

@@ -1,9 +1,10 @@
 //! Detects responses that arrive at a trickle, and warns of them. Such a response never times out, so no error reveals it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::Uri;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Transfer rate, in bytes per second, below which a response body counts as abnormally slow.
@@ -48,7 +49,7 @@ pub(super) struct CrawlWarnings(Arc<Mutex<Option<Instant>>>);
 impl CrawlWarnings {
     /// Logs that the response from `uri` is slow, unless a warning was logged recently. The URI's query may hold a secret.
     pub(super) fn warn(&self, uri: &Uri, pace: Pace) {
-        let mut warned_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned_at = self.0.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());
             let bytes_per_second = pace.bytes_per_second() as u64;

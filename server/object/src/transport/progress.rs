@@ -1,9 +1,10 @@
 //! The state that the HTTP requests of one read share. It is passed in the extensions of the read's options.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_base::fair_queue::FairPermit;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::crawl::Pace;
@@ -48,67 +49,63 @@ impl Default for Progress {
 }
 
 impl Progress {
-    fn state(&self) -> MutexGuard<'_, ProgressState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn bounded(retries: usize, time: Duration) -> Self {
         let progress = Self::default();
-        progress.state().bounds = Some((retries, time));
+        progress.0.lock().bounds = Some((retries, time));
         progress
     }
 
     pub(crate) fn hold(&self, permit: FairPermit) -> PermitGuard {
-        self.state().permit = Some(permit);
+        self.0.lock().permit = Some(permit);
         PermitGuard(self.clone())
     }
 
     /// Releases the read's permit early, so that a read that waits for a store that is down does not block reads of other
     /// stores.
     pub(super) fn release_permit(&self) {
-        self.state().permit = None;
+        self.0.lock().permit = None;
     }
 
     pub(super) fn advance(&self) {
-        self.state().advanced_at = Instant::now();
+        self.0.lock().advanced_at = Instant::now();
     }
 
     /// Records a body frame for which the read has waited `waited`, and returns the read's pace so far.
     pub(super) fn receive(&self, bytes: usize, waited: Duration) -> Pace {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.advanced_at = Instant::now();
         state.pace.add_frame(bytes, waited);
         state.pace
     }
 
     pub(crate) fn is_crawling(&self) -> bool {
-        self.state().pace.is_crawling()
+        self.0.lock().pace.is_crawling()
     }
 
     pub(super) fn idle(&self) -> Duration {
-        self.state().advanced_at.elapsed()
+        self.0.lock().advanced_at.elapsed()
     }
 
     pub(super) fn deadline(&self, of_source: Duration) -> Instant {
-        let state = self.state();
+        let state = self.0.lock();
         state.advanced_at + state.bounds.map_or(of_source, |(_, time)| time.min(of_source))
     }
 
     pub(super) fn retries(&self, of_source: usize) -> usize {
-        self.state().bounds.map_or(of_source, |(retries, _)| retries.min(of_source))
+        self.0.lock().bounds.map_or(of_source, |(retries, _)| retries.min(of_source))
     }
 
     /// Returns whether this read is a health check of the source. Only health checks have their own limits.
     pub(super) fn is_check(&self) -> bool {
-        self.state().bounds.is_some()
+        self.0.lock().bounds.is_some()
     }
 
     pub(super) fn count_attempt(&self) {
-        self.state().attempts += 1;
+        self.0.lock().attempts += 1;
     }
 
     /// Returns the number of HTTP requests that were sent after the first.
     pub(crate) fn retried(&self) -> u64 {
-        self.state().attempts.saturating_sub(1)
+        self.0.lock().attempts.saturating_sub(1)
     }
 }

@@ -1,6 +1,5 @@
 //! Tests of the transport against a scripted store, on a paused clock.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use futures::future::join_all;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use object_store::client::{HttpErrorKind, HttpRequestBody, HttpResponseBody};
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -45,7 +45,7 @@ impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let store = &self.0;
         store.requests.fetch_add(1, Relaxed);
-        let behaviour = *store.behaviour.lock().unwrap();
+        let behaviour = *store.behaviour.lock();
         let others = store.in_flight.fetch_add(1, Relaxed);
         sleep(if let Behaviour::Slow(time) = behaviour { time } else { LATENCY }).await;
         store.in_flight.fetch_sub(1, Relaxed);
@@ -107,7 +107,7 @@ async fn waiting_requests_succeed_soon_after_an_outage() {
         let recovery = async {
             sleep(7 * SECOND).await;
             assert!(transport.0.admission.outage().is_some(), "{behaviour:?}");
-            *store.behaviour.lock().unwrap() = Behaviour::Up;
+            *store.behaviour.lock() = Behaviour::Up;
             Instant::now()
         };
         let (outcomes, recovered_at) = tokio::join!(join_all((0..requests).map(|_| get(&transport))), recovery);

@@ -6,18 +6,19 @@
 //! their space is needed.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use flightcache_proto::Result;
 use flightcache_proto::write::SCRATCH_ROOT;
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 
 use super::Scratch;
+use crate::files;
 use crate::id::Id;
 use crate::manifest::{Manifest, Part};
 use crate::name::DatasetName;
-use crate::{files, lock};
 
 /// How long the replaced data of a dataset stays readable after its last read, in milliseconds.
 const RETIRED_MS: u64 = 5_000;
@@ -46,7 +47,7 @@ impl Retired {
     /// Finds the first part that matches `is_wanted` in the replaced versions of the dataset `name`, which are kept for reads in
     /// progress. Also postpones the removal of the version that contains the part.
     pub(super) fn read(&self, name: &DatasetName, now_ms: u64, is_wanted: impl Fn(&Part) -> bool) -> Option<Part> {
-        lock(&self.0).get_mut(name)?.iter_mut().find_map(|version| {
+        self.0.lock().get_mut(name)?.iter_mut().find_map(|version| {
             let part = version.parts.iter().find(|part| is_wanted(part))?;
             version.until_ms = now_ms + RETIRED_MS;
             Some(part.clone())
@@ -54,7 +55,7 @@ impl Retired {
     }
 
     fn contents(&self, name: &DatasetName) -> HashSet<Id> {
-        lock(&self.0).get(name).into_iter().flatten().flat_map(|version| &version.parts).map(|part| part.content).collect()
+        self.0.lock().get(name).into_iter().flatten().flat_map(|version| &version.parts).map(|part| part.content).collect()
     }
 }
 
@@ -96,10 +97,10 @@ impl Scratch {
         }
         let mut removed: Vec<Part> = old.parts.iter().filter(|part| new.part(part.id).is_none()).cloned().collect();
         if new.parts.is_empty() {
-            removed.extend(lock(&self.retired.0).remove(name).into_iter().flatten().flat_map(|version| version.parts));
+            removed.extend(self.retired.0.lock().remove(name).into_iter().flatten().flat_map(|version| version.parts));
         } else if removed.last().is_some_and(|part| part.id < new.floor) {
             let version = RetiredVersion { parts: std::mem::take(&mut removed), until_ms: now_ms + RETIRED_MS };
-            lock(&self.retired.0).entry(name.clone()).or_default().push(version);
+            self.retired.0.lock().entry(name.clone()).or_default().push(version);
         }
         if is_obsolete {
             self.names.remove(name);
@@ -134,7 +135,7 @@ impl Scratch {
             }
         }
         if is_lost_by_shard.values().any(|is_lost| !is_lost) {
-            lock(&self.unreported_losses).insert(name.clone());
+            self.unreported_losses.lock().insert(name.clone());
         }
     }
 
@@ -147,7 +148,7 @@ impl Scratch {
     /// Removes the replaced dataset versions whose deadline is at or before `by_ms`. Blocks on file I/O.
     pub(super) fn remove_retired(&self, by_ms: u64) {
         let mut due = Vec::new();
-        lock(&self.retired.0).retain(|name, versions| {
+        self.retired.0.lock().retain(|name, versions| {
             due.extend(versions.extract_if(.., |version| version.until_ms <= by_ms).map(|version| (name.clone(), version.parts)));
             !versions.is_empty()
         });
@@ -166,7 +167,7 @@ impl Scratch {
         let now_ms = self.host.now_ms();
         let expire = |name| async move { _ = self.change(&name, IfUnstored::Apply, |_, _| Ok(())).await };
         futures::stream::iter(self.names.due(now_ms)).for_each_concurrent(EXPIRIES_AT_A_TIME, expire).await;
-        if !lock(&self.retired.0).is_empty() {
+        if !self.retired.0.lock().is_empty() {
             let remove = move |scratch: &Self| {
                 scratch.remove_retired(now_ms);
                 Ok(())

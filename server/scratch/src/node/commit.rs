@@ -15,12 +15,13 @@
 //! Tests: `server/scratch/tests/cluster/writes.rs`, `server/scratch/tests/cluster/faults.rs`.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::action::Sickness;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -30,7 +31,6 @@ use super::change::IfUnstored;
 use super::protocol::Request;
 use super::upload::Upload;
 use crate::id::Id;
-use crate::lock;
 use crate::manifest::Manifest;
 use crate::name::DatasetName;
 
@@ -64,13 +64,13 @@ impl Claims {
 
     fn try_acquire(&self, name: &DatasetName, claim: Id) -> bool {
         let now = Instant::now();
-        let mut granted = lock(&self.granted);
+        let mut granted = self.granted.lock();
         granted.retain(|_, (_, lapses_at)| now < *lapses_at);
         granted.entry(name.clone()).or_insert((claim, now + CLAIM_TIME)).0 == claim
     }
 
     pub(super) fn release(&self, name: &DatasetName, claim: Id) {
-        lock(&self.granted).retain(|of, (granted, _)| of != name || *granted != claim);
+        self.granted.lock().retain(|of, (granted, _)| of != name || *granted != claim);
         self.released.notify_waiters();
     }
 }

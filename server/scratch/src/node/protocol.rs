@@ -11,13 +11,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{MANIFESTS, SHARDS, Scratch};
+use crate::files;
 use crate::id::Id;
 use crate::manifest::Manifest;
 use crate::name::DatasetName;
 use crate::names::combined;
 use crate::shards::{ShardHeader, ShardKey};
 use crate::stripe::{FRAME_BYTES, MAX_WINDOW_STRIPES};
-use crate::{files, lock};
 
 const VERSION: u8 = 1;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -130,7 +130,7 @@ impl Scratch {
             Request::Read { key, stripe, bytes } => self.blocking(move |scratch| scratch.read_shard(&key, stripe, bytes)).await,
             Request::Discard { key } => to_json(&self.remove_shard(key).await?),
             Request::Holds { key } => to_json(&self.shards.holds_intact(&key)),
-            Request::IsUploading { shard } => to_json(&lock(&self.uploads).contains(&shard)),
+            Request::IsUploading { shard } => to_json(&self.uploads.lock().contains(&shard)),
             Request::Claim { name, claim } => {
                 to_json(&self.claims.acquire(&name, claim).await.then(|| self.names.digest(&name).unwrap_or_default()))
             }

@@ -7,12 +7,13 @@
 mod plan;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flightcache_proto::{ErrorKind, Result};
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -20,7 +21,6 @@ use self::plan::{Need, Plan};
 use super::upload::Upload;
 use super::{Members, Scratch};
 use crate::id::Id;
-use crate::lock;
 use crate::manifest::Part;
 use crate::name::DatasetName;
 use crate::stripe::Geometry;
@@ -55,7 +55,7 @@ struct Inspection {
 
 impl RepairState {
     pub(super) fn inspect(&self, name: DatasetName) {
-        lock(&self.queue).insert(name, Inspection::default());
+        self.queue.lock().insert(name, Inspection::default());
     }
 }
 
@@ -76,12 +76,12 @@ impl Scratch {
         self.catch_up().await;
         let state = &self.repair;
         let members = self.members();
-        if std::mem::replace(&mut *lock(&state.members), members.clone()) != members {
-            lock(&state.absent_since).retain(|node, _| !members.contains(node));
+        if std::mem::replace(&mut *state.members.lock(), members.clone()) != members {
+            state.absent_since.lock().retain(|node, _| !members.contains(node));
             self.names("").into_iter().for_each(|name| state.inspect(name));
         }
         let now = Some(Instant::now());
-        let due: Vec<_> = lock(&state.queue).extract_if(.., |_, inspection| inspection.not_before <= now).collect();
+        let due: Vec<_> = state.queue.lock().extract_if(.., |_, inspection| inspection.not_before <= now).collect();
         let inspect = |(name, inspection): (DatasetName, Inspection)| async move {
             tokio::task::coop::consume_budget().await;
             let again = match self.repair_dataset(&name).await {
@@ -95,7 +95,7 @@ impl Scratch {
                     Inspection { not_before: Some(Instant::now() + pause), failures: inspection.failures + 1 }
                 }
             };
-            lock(&state.queue).entry(name).or_insert(again);
+            state.queue.lock().entry(name).or_insert(again);
         };
         futures::stream::iter(due).for_each_concurrent(DATASETS_AT_A_TIME, inspect).await;
         if !members.is_active(&self.config.node) {
@@ -106,7 +106,7 @@ impl Scratch {
     /// Returns the number of datasets whose shards this draining node failed to move to other nodes, or `None` while some moves
     /// are still being attempted.
     fn failed_hand_overs(&self, members: &Members) -> Option<usize> {
-        let queue = lock(&self.repair.queue).clone();
+        let queue = self.repair.queue.lock().clone();
         let has_work = |part: &Part| matches!(plan::need(part, &self.config.node, members, |_| false), Need::Work(_));
         let is_left =
             |name| self.names.live(name, self.host.now_ms()).is_some_and(|manifest| manifest.parts.iter().any(has_work));
@@ -149,7 +149,7 @@ impl Scratch {
     }
 
     fn is_overdue(&self, absent: &str) -> bool {
-        lock(&self.repair.absent_since).entry(absent.to_owned()).or_insert_with(Instant::now).elapsed()
+        self.repair.absent_since.lock().entry(absent.to_owned()).or_insert_with(Instant::now).elapsed()
             >= self.config.repair_delay
     }
 
@@ -226,7 +226,7 @@ impl Scratch {
     pub(super) async fn pace(&self, bytes: u64) {
         let cost = Duration::from_secs_f64(bytes as f64 / self.config.repair_bytes_per_second.max(1) as f64);
         let start = {
-            let mut paced_until = lock(&self.repair.paced_until);
+            let mut paced_until = self.repair.paced_until.lock();
             let start = paced_until.map_or_else(Instant::now, |until| until.max(Instant::now()));
             *paced_until = Some(start + cost);
             start

@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep};
 
 use super::Scratch;
 use super::protocol::Request;
-use crate::lock;
 use crate::manifest::{Part, Placement};
 use crate::name::DatasetName;
 use crate::shards::StoredShard;
@@ -26,11 +25,11 @@ impl Scratch {
     /// most of its blocks may be intact.
     pub(super) fn note_damage(&self, shard: &StoredShard) {
         shard.mark_damaged();
-        lock(&self.unreported_losses).insert(shard.header.name.clone());
+        self.unreported_losses.lock().insert(shard.header.name.clone());
     }
 
     pub(super) async fn report_losses(self: &Arc<Self>) {
-        let names = std::mem::take(&mut *lock(&self.unreported_losses));
+        let names = std::mem::take(&mut *self.unreported_losses.lock());
         for name in names {
             let Some(manifest) = self.names.live(&name, self.host.now_ms()) else { continue };
             let mut layouts = Vec::new();

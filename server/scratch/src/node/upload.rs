@@ -11,7 +11,6 @@ use futures::future::join_all;
 use super::Scratch;
 use super::protocol::Request;
 use crate::id::Id;
-use crate::lock;
 use crate::manifest::{Placement, ShardPlacement};
 use crate::name::DatasetName;
 use crate::shards::{ShardHeader, ShardKey};
@@ -90,7 +89,7 @@ impl Scratch {
     /// timestamp than `after`, so it replaces the old placement when manifests are merged.
     fn new_placement(&self, holder: &str, after: Id) -> Placement {
         let id = self.id_after(after);
-        lock(&self.uploads).insert(id);
+        self.uploads.lock().insert(id);
         Placement { stamp: id, is_lost: false, holder: holder.to_owned(), shard: id, checksum: 0 }
     }
 
@@ -228,7 +227,7 @@ impl Drop for Upload {
     fn drop(&mut self) {
         let shards = self.new_shards();
         for (_, (_, id)) in &shards {
-            lock(&self.scratch.uploads).remove(id);
+            self.scratch.uploads.lock().remove(id);
         }
         if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| self.discards_on_drop) {
             runtime.spawn(Arc::clone(&self.scratch).discard(shards));

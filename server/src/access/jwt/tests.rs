@@ -43,7 +43,7 @@ struct ServiceState {
 impl ServiceState {
     fn answer(&self) -> Response {
         self.fetches.fetch_add(1, Ordering::Relaxed);
-        let (status, body) = self.keys.lock().unwrap().clone();
+        let (status, body) = self.keys.lock().clone();
         // A client that followed this redirect would be counted as a second fetch.
         (status, [("location", "/keys")], body.to_string()).into_response()
     }
@@ -89,7 +89,7 @@ impl LoginService {
     }
 
     fn publish(&self, status: StatusCode, keys: Value) {
-        *self.state.keys.lock().unwrap() = (status, keys);
+        *self.state.keys.lock() = (status, keys);
     }
 
     fn fetches(&self) -> usize {

@@ -1,10 +1,11 @@
 //! The open connections of this node's `PostgreSQL` port, with the state of each and the means to cancel or terminate it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use chrono::Utc;
 use flightcache_base::caller::Caller;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -12,7 +13,6 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::statement_registry::listed_text;
-use crate::lock;
 
 /// Number of random low bits in a process id. The high bits are a hash of the node's id.
 const RANDOM_BITS: u32 = 20;
@@ -102,7 +102,7 @@ impl ConnectionRegistry {
         limit: usize,
     ) -> Option<Arc<OpenConnection>> {
         let random = || Uuid::new_v4().as_fields().0.cast_signed();
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         // Half of the process ids stay free, so that a random search quickly finds a free id.
         if all.len() >= limit.min(1 << (RANDOM_BITS - 1)) {
             return None;
@@ -133,7 +133,7 @@ impl ConnectionRegistry {
     }
 
     pub(crate) fn close(&self, connection: &OpenConnection) {
-        lock(&self.0).remove(&connection.process_id);
+        self.0.lock().remove(&connection.process_id);
     }
 
     /// Signals the selected connections, and returns them.
@@ -144,7 +144,7 @@ impl ConnectionRegistry {
                 return None;
             }
             let activity =
-                Some(lock(&open.activity).clone()).filter(|found| request.id.as_ref().is_none_or(|id| *id == found.id))?;
+                Some(open.activity.lock().clone()).filter(|found| request.id.as_ref().is_none_or(|id| *id == found.id))?;
             match request.signal {
                 Some(Signal::Cancel) => open.cancelled.notify_waiters(),
                 Some(Signal::Terminate) => open.terminated.cancel(),
@@ -152,7 +152,7 @@ impl ConnectionRegistry {
             }
             Some(activity)
         };
-        lock(&self.0).values().filter_map(selected).collect()
+        self.0.lock().values().filter_map(selected).collect()
     }
 }
 
@@ -160,7 +160,7 @@ impl OpenConnection {
     /// Records that the connection has received a statement.
     pub fn set_active(&self, sql: &str) {
         let now = Utc::now().timestamp_micros();
-        let mut activity = lock(&self.activity);
+        let mut activity = self.activity.lock();
         ACTIVE.clone_into(&mut activity.state);
         activity.sql = listed_text(sql);
         activity.transaction_us.get_or_insert(now);
@@ -170,13 +170,13 @@ impl OpenConnection {
 
     /// Records that the connection waits for its client.
     pub fn set_idle(&self, state: &str, application: &str) {
-        let mut activity = lock(&self.activity);
+        let mut activity = self.activity.lock();
         state.clone_into(&mut activity.state);
         activity.application = listed_text(application);
         activity.changed_us = Utc::now().timestamp_micros();
     }
 
     pub fn end_transaction(&self) {
-        lock(&self.activity).transaction_us = None;
+        self.activity.lock().transaction_us = None;
     }
 }

@@ -1,16 +1,16 @@
 //! The registry of statements that are being planned or run. It lets a request other than the result's reader cancel a statement.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::action::{StatementInfo, StatementUsage};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::lock;
 use crate::request::StatementRequest;
 
 /// Maximum number of characters of a statement's text that a listing shows.
@@ -51,7 +51,7 @@ impl StatementRegistry {
     pub(crate) fn register(self: &Arc<Self>, request: &StatementRequest, began: Instant) -> RegisteredStatement {
         let StatementRequest { handle, caller, meter, .. } = request;
         let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.flight_id().to_vec() };
-        let mut running = lock(&self.0);
+        let mut running = self.0.lock();
         let statement = running.entry(id.clone()).or_insert_with(|| RunningStatement {
             caller: caller.clone(),
             meter: Arc::clone(meter),
@@ -66,7 +66,7 @@ impl StatementRegistry {
 
     /// Returns the statements that `is_wanted` selects, the longest-running first. Also cancels them if `ends` is set.
     pub(super) fn list(&self, node: &str, ends: bool, is_wanted: impl Fn(&StatementUsage) -> bool) -> Vec<StatementUsage> {
-        let running = lock(&self.0);
+        let running = self.0.lock();
         let wanted = running.iter().filter_map(|(id, running)| {
             let statement = StatementInfo {
                 id: Uuid::from_slice(id).ok()?.to_string(),
@@ -90,7 +90,7 @@ impl StatementRegistry {
     /// Returns the ids of the statements of the `PostgreSQL` port, by the process ids of their connections.
     pub(super) fn ids_by_process(&self) -> HashMap<i32, Vec<String>> {
         let mut ids = HashMap::<_, Vec<_>>::new();
-        for (id, running) in lock(&self.0).iter() {
+        for (id, running) in self.0.lock().iter() {
             let process_id = running.caller.postgres().and_then(|session| session.settings.get("flightcache.backend_pid"));
             if let (Some(Ok(process_id)), Ok(id)) = (process_id.map(|text| text.parse()), Uuid::from_slice(id)) {
                 ids.entry(process_id).or_default().push(id.to_string());
@@ -102,14 +102,14 @@ impl StatementRegistry {
     /// Cancels the result streams with this id, if the caller started them or is a manager. Returns whether any were cancelled.
     pub(crate) fn cancel(&self, id: &[u8], caller: &Caller) -> bool {
         let is_allowed = |statement: &&RunningStatement| caller.may_manage() || caller.is_same(&statement.caller);
-        let token = lock(&self.0).get(id).filter(is_allowed).map(|statement| statement.token.clone());
+        let token = self.0.lock().get(id).filter(is_allowed).map(|statement| statement.token.clone());
         token.inspect(CancellationToken::cancel).is_some()
     }
 }
 
 impl Drop for RegisteredStatement {
     fn drop(&mut self) {
-        let mut running = lock(&self.running.0);
+        let mut running = self.running.0.lock();
         if let Some(statement) = running.get_mut(&self.id) {
             statement.answers -= 1;
             if statement.answers == 0 {
@@ -143,6 +143,6 @@ mod tests {
         drop(one);
         assert!(cancel(b"a"), "one is left");
         drop((two, other, nameless));
-        assert!(!cancel(b"a") && lock(&running.0).is_empty());
+        assert!(!cancel(b"a") && running.0.lock().is_empty());
     }
 }

@@ -26,8 +26,8 @@ use futures::StreamExt as _;
 
 use super::definition_text::create_view;
 use super::{Relations, reference};
+use crate::CATALOG;
 use crate::resolve::{ResolvedNames, TableNames, Tables};
-use crate::{CATALOG, lock};
 
 const SETTINGS_TABLE: &str = "df_settings";
 const NAME_COLUMNS: [&str; 3] = ["table_catalog", "table_schema", "table_name"];
@@ -80,7 +80,7 @@ impl InformationSchema {
                 names.insert(CATALOG.to_owned(), self.tables.names.by_schema());
             }
             ListingScope::Named => {
-                for name in lock(&self.resolved).keys() {
+                for name in self.resolved.lock().keys() {
                     let schemas = names.entry(name.catalog.to_string()).or_default();
                     schemas.entry(name.schema.to_string()).or_default().insert(name.table.to_string());
                 }

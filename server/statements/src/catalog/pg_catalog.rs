@@ -23,7 +23,7 @@ use super::pg_columns::ColumnsTable;
 use super::{Relations, StatementCatalog};
 use crate::activity::SIGNAL_BACKEND;
 use crate::resolve::Names;
-use crate::{CATALOG, SCHEMA, lock};
+use crate::{CATALOG, SCHEMA};
 
 const CURRENT_SETTING: &str = "current_setting";
 const SET_CONFIG: &str = "set_config";
@@ -200,7 +200,7 @@ fn setting_functions(session: &Arc<PostgresSession>, is_of_port: bool) -> [Scala
         };
         // The requested setting change outlives the statement, so its allocation is not charged to the statement's memory limit.
         flightcache_guard::exempt(|| {
-            let mut requests = lock(&written.requests);
+            let mut requests = written.requests.lock();
             if requests.len() == MAX_REQUESTS || name.len() + value.len() > 64 << 10 {
                 return exec_err!("a statement takes {MAX_REQUESTS} calls of set_config, each of up to 64 KiB");
             }

@@ -38,7 +38,6 @@ use super::scope::StatementScope;
 use super::views::NameResolver;
 use super::walk::{for_each_expr, for_each_node, for_each_part, last_call, scanned};
 use super::{files, folder_time, granted, size};
-use crate::lock;
 use crate::parse::refused;
 use crate::request::{StatementRequest, from_datafusion};
 
@@ -127,7 +126,7 @@ impl AnalysedStatement {
             outer_names,
             aliases,
             type_uses,
-            warnings: lock(&scope.text_warnings).clone(),
+            warnings: scope.text_warnings.lock().clone(),
         })
     }
 
@@ -290,7 +289,7 @@ pub(crate) async fn logical_plan(
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&plan).map_err(|error| refused_plan(&plan, &error))?;
     let warnings = hidden_alias_warnings(state, text, &plan).map_err(failed)?;
-    lock(&scope.text_warnings).extend(warnings);
+    scope.text_warnings.lock().extend(warnings);
     Ok(plan)
 }
 

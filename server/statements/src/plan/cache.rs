@@ -1,16 +1,16 @@
 //! The plan caches. Their entries hold no open tables and no rows, so all callers share them.
 
 use std::hash::Hash;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use flightcache_base::opaque::Opaque;
 use flightcache_guard::exempt;
 use lru::LruCache;
+use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::analysed::{AnalysedStatement, plan_bytes};
 use super::files::NeedsKey;
-use crate::lock;
 use crate::request::StatementRequest;
 use crate::resolve::{FileChoice, UsedViews};
 
@@ -59,7 +59,7 @@ impl<K: Hash + Eq + Send + 'static, V: Send + 'static> Default for PlanCache<K, 
 
 impl<K: Hash + Eq + 'static, V: Clone + 'static> PlanCache<K, V> {
     pub(super) fn get(&self, key: &K) -> Option<V> {
-        exempt(|| lock(&self.0).values.get(key).map(|(value, _)| value.clone()))
+        exempt(|| self.0.lock().values.get(key).map(|(value, _)| value.clone()))
     }
 
     /// Inserts an entry whose key and value together take `bytes`, unless that exceeds `MAX_STATEMENT_BYTES`.
@@ -70,7 +70,7 @@ impl<K: Hash + Eq + 'static, V: Clone + 'static> PlanCache<K, V> {
         exempt(|| {
             // Removed plans are dropped after the lock is released.
             let mut removed = Vec::new();
-            let mut entries = lock(&self.0);
+            let mut entries = self.0.lock();
             removed.extend(entries.values.push(key, (value, bytes)));
             entries.bytes = entries.bytes + bytes - removed.first().map_or(0, |(_, (_, replaced))| *replaced);
             while entries.bytes > MAX_BYTES

@@ -2,7 +2,7 @@
 //! a `GRANT`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use chrono::{DateTime, Utc};
@@ -13,6 +13,7 @@ use flightcache_base::caller::Caller;
 use flightcache_frontend::identifiers::KeywordsAreCalls;
 use flightcache_proto::{Result, Warning};
 use flightcache_table::{NamedDefinition, ViewDefinition};
+use parking_lot::Mutex;
 
 use super::Planner;
 use super::granted::GrantedView;
@@ -21,7 +22,7 @@ use crate::activity::Activity;
 use crate::catalog::StatementCatalog;
 use crate::parse::Grammar;
 use crate::resolve::{FileChoice, Tables};
-use crate::{CATALOG, SCHEMA, lock};
+use crate::{CATALOG, SCHEMA};
 
 /// The context in which one statement resolves names. A view that the statement reads through a `GRANT` has its own context.
 pub(crate) struct StatementScope {
@@ -63,13 +64,13 @@ impl StatementScope {
 
     /// Returns the views that the statement names directly and reads through a `GRANT`.
     pub(crate) fn granted(&self) -> Vec<Arc<GrantedView>> {
-        lock(&self.granted).values().cloned().collect()
+        self.granted.lock().values().cloned().collect()
     }
 
     /// Records an open view that is read through a `GRANT`, and returns it. If a view is already recorded under `name`, returns
     /// that view instead.
     pub(super) fn add_granted(&self, name: ResolvedTableReference, view: GrantedView) -> Arc<GrantedView> {
-        Arc::clone(lock(&self.granted).entry(name).or_insert_with(|| Arc::new(view)))
+        Arc::clone(self.granted.lock().entry(name).or_insert_with(|| Arc::new(view)))
     }
 
     /// Returns the statement's own tables, followed by the tables behind the views that it reads through a `GRANT`, at any
@@ -95,13 +96,13 @@ impl StatementScope {
     pub(crate) fn opened(&self, name: &TableReference) -> Option<Arc<dyn TableProvider>> {
         let name = name.clone().resolve(CATALOG, SCHEMA);
         let table = self.tables.get(&name).map(|table| table.provider());
-        table.or_else(|| lock(&self.granted).get(&name).map(|view| Arc::clone(view) as _))
+        table.or_else(|| self.granted.lock().get(&name).map(|view| Arc::clone(view) as _))
     }
 
     /// Returns the resolved names, each with the schema of its table or granted view.
     pub(crate) fn schemas(&self) -> Vec<(ResolvedTableReference, SchemaRef)> {
         let tables = self.tables.resolved().into_iter().map(|(name, table)| (name, table.provider().schema()));
-        tables.chain(lock(&self.granted).iter().map(|(name, view)| (name.clone(), view.schema()))).collect()
+        tables.chain(self.granted.lock().iter().map(|(name, view)| (name.clone(), view.schema()))).collect()
     }
 
     /// Returns the queries of all views that were opened, including those nested in views that are read through a `GRANT`.

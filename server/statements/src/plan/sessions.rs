@@ -4,7 +4,7 @@
 //! A copy holds several hundred function names, so later statements reuse it.
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
 use datafusion::catalog::CatalogProviderList;
@@ -17,11 +17,12 @@ use flightcache_guard::exempt;
 use flightcache_pipeline::{Memory, OperatorMemory, Profile};
 use flightcache_postgres::IntervalStyle;
 use flightcache_proto::{Error, Result};
+use parking_lot::Mutex;
 
 use super::folded_values::FoldedValues;
 use crate::catalog::default_scope;
 use crate::parse::{Grammar, VALUES_FUNCTION};
-use crate::{CATALOG, SCHEMA, SqlConfig, lock};
+use crate::{CATALOG, SCHEMA, SqlConfig};
 
 /// Maximum bytes that a sort reserves for merging its spill files. This is `DataFusion`'s default.
 const MAX_SPILL_RESERVATION_BYTES: usize = 10 << 20;
@@ -154,7 +155,7 @@ impl Drop for StatementState {
                 }
             }
             *copy.state.config_mut() = copy.config.clone();
-            let mut spares = lock(&self.home.spares);
+            let mut spares = self.home.spares.lock();
             let oldest = (spares.len() == MAX_SPARE_STATES).then(|| spares.remove(0));
             spares.push(copy);
             drop((spares, oldest));
@@ -211,7 +212,7 @@ impl SessionStates {
 
     fn copy(&self, kind: Kind) -> Result<StateCopy> {
         let spare = exempt(|| {
-            let mut spares = lock(&self.spares);
+            let mut spares = self.spares.lock();
             spares.iter().rposition(|spare| spare.kind == kind).map(|at| spares.remove(at))
         });
         if let Some(spare) = spare {

@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
@@ -27,6 +27,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::ViewDefinition;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::analysed::logical_plan;
 use super::granted::GrantedView;
@@ -34,11 +35,11 @@ use super::providers::StatementCatalogs;
 use super::scope::StatementScope;
 use super::sessions::{Spilling, StatementState};
 use super::transaction_start;
+use crate::CATALOG;
 use crate::catalog::{ListingScope, Relations};
 use crate::parse::{Grammar, Statement, is_query};
 use crate::request::from_datafusion;
 use crate::resolve::{FoundView, ResolvedNames, restore_locations};
-use crate::{CATALOG, lock};
 
 /// Maximum nesting depth of views, which are planned by recursion.
 const MAX_DEPTH: usize = 32;
@@ -81,7 +82,7 @@ impl NameResolver {
             let Some(table) = self.scope.tables.table(name).await? else { return Ok(None) };
             (table.provider(), 0)
         };
-        lock(&self.resolved).insert(name.clone(), depth);
+        self.resolved.lock().insert(name.clone(), depth);
         Ok(Some(table))
     }
 
@@ -117,7 +118,7 @@ impl NameResolver {
         if !definition.columns.is_empty() {
             definition.columns = view.schema.fields().iter().map(|field| field.name().clone()).collect();
         }
-        let resolved = lock(&inner.resolved).clone();
+        let resolved = inner.resolved.lock().clone();
         for reference in resolved.keys() {
             self.scope.tables.add_source(reference, definition)?;
         }
@@ -136,7 +137,7 @@ impl NameResolver {
         // A view that is read through a `GRANT` is cached under the name by which the statement refers to it, instead of its
         // registered name.
         let key = if matches!(found, FoundView::Granted(_)) { format!("{reference:?}") } else { named.name.clone() };
-        let known = lock(&self.planned).get(&key).cloned();
+        let known = self.planned.lock().get(&key).cloned();
         if let Some(known) = known {
             return known;
         }
@@ -153,10 +154,10 @@ impl NameResolver {
         };
         // Add a view's name to the error only for the innermost view that failed. The error of a view that is read through a
         // `GRANT` already includes the name.
-        let is_named = matches!(found, FoundView::Granted(_)) || lock(&self.planned).values().any(Result::is_err);
+        let is_named = matches!(found, FoundView::Granted(_)) || self.planned.lock().values().any(Result::is_err);
         let view =
             view.map_err(|error| if is_named { error } else { error.about(format!("view {:?} cannot be read", named.name)) });
-        lock(&self.planned).insert(key, view.clone());
+        self.planned.lock().insert(key, view.clone());
         view
     }
 
@@ -170,7 +171,7 @@ impl NameResolver {
     /// Returns the nesting depth of the view whose names this resolver has resolved.
     /// The depth is 1 if the view reads no other view.
     fn depth(&self) -> usize {
-        lock(&self.resolved).values().max().map_or(1, |below| below + 1)
+        self.resolved.lock().values().max().map_or(1, |below| below + 1)
     }
 
     fn check_cycle(&self, name: &str) -> Result<()> {

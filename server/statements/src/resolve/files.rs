@@ -1,7 +1,7 @@
 //! The files with which a statement opens its directories. `plan/files/` derives the choice, and this module applies it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::DataFusionError;
@@ -10,8 +10,7 @@ use flightcache_engine::describe::NeededFiles;
 use flightcache_engine::describe::OpenTable;
 use flightcache_proto::action::TableInfo;
 use flightcache_table::{FEW_FILES, column_position};
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The metadata key that marks a placeholder column. A placeholder stands for a column that may exist in files that were not
 /// opened.
@@ -143,7 +142,7 @@ impl OpenFiles {
             directory.defer_key_types();
         }
         let id = (open.table().definition().to_string(), directory.listing_id());
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let need = if self.choice.syntax.is_none() || state.needs_all { Some(&Need::ALL) } else { self.choice.needs.get(&id) };
         let opened = state.directories.entry(id).or_insert_with(|| OpenDirectory {
             open: Arc::clone(open),
@@ -157,40 +156,40 @@ impl OpenFiles {
 
     /// Sets [`FileChoice::expects_folder_time`] for the directories that are not open yet.
     pub(crate) fn expect_folder_time(&self) {
-        lock(&self.state).expects_folder_time = true;
+        self.state.lock().expects_folder_time = true;
     }
 
     pub(crate) fn expects_folder_time(&self) -> bool {
-        self.choice.expects_folder_time || lock(&self.state).expects_folder_time
+        self.choice.expects_folder_time || self.state.lock().expects_folder_time
     }
 
     /// Records that the statement needs all files after all. This applies at once to the directories that are not open yet.
     pub(crate) fn ask_for_all(&self) {
-        lock(&self.state).needs_all = true;
+        self.state.lock().needs_all = true;
     }
 
     /// Returns whether the statement has to be planned again with all files.
     pub(crate) fn lacks_files(&self) -> bool {
-        let needs_all = lock(&self.state).needs_all;
+        let needs_all = self.state.lock().needs_all;
         needs_all && !self.has_all_files()
     }
 
     pub(crate) fn has_all_files(&self) -> bool {
-        lock(&self.state).directories.values().all(|directory| directory.need == Some(Need::ALL))
+        self.state.lock().directories.values().all(|directory| directory.need == Some(Need::ALL))
     }
 
     pub(crate) fn has_undecided(&self) -> bool {
-        lock(&self.state).directories.values().any(|directory| directory.need.is_none())
+        self.state.lock().directories.values().any(|directory| directory.need.is_none())
     }
 
     /// Returns the files that each directory was opened with. A directory whose files are not chosen yet gets `undecided`, or
     /// else no files.
     pub(crate) fn needs(&self, undecided: Option<&Need>) -> Needs {
         let need = |directory: &OpenDirectory| directory.need.as_ref().or(undecided).cloned().unwrap_or(Need::NONE);
-        lock(&self.state).directories.iter().map(|(id, directory)| (id.clone(), need(directory))).collect()
+        self.state.lock().directories.iter().map(|(id, directory)| (id.clone(), need(directory))).collect()
     }
 
     pub(crate) fn directories(&self) -> BTreeMap<DirectoryId, OpenDirectory> {
-        lock(&self.state).directories.clone()
+        self.state.lock().directories.clone()
     }
 }

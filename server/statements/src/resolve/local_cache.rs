@@ -1,6 +1,6 @@
 //! The in-process `Cache` through which one statement reads its tables, without a network hop or serialisation.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
@@ -26,6 +26,7 @@ use flightcache_table::TableDefinition;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -33,7 +34,6 @@ use super::external_catalogs::ExternalCatalogs;
 use super::files::{FileChoice, Need, OpenFiles};
 use super::lookups::TableLookups;
 use super::snapshots::Snapshots;
-use crate::lock;
 
 /// Maximum number of rows in a batch that is passed to operators.
 const SLICE_ROWS: usize = 8_192;
@@ -113,7 +113,7 @@ impl LocalCache {
     }
 
     pub(crate) fn lookups(&self) -> MutexGuard<'_, TableLookups> {
-        lock(&self.lookups)
+        self.lookups.lock()
     }
 
     /// Invalidates all objects that the statement has looked up, after one of them turned out to be overwritten. The next

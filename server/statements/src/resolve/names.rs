@@ -3,8 +3,8 @@
 //! A URL resolves to itself. Nothing here opens a table.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use datafusion::common::ResolvedTableReference;
 use flightcache_base::caller::{Caller, Need};
@@ -12,10 +12,11 @@ use flightcache_postgres::SCHEMA_SEPARATOR;
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, Result};
 use flightcache_table::{NameKind, NamedDefinition, TableDefinition, TableRegistry, ViewDefinition, name_in_schema};
+use parking_lot::Mutex;
 
 use super::locations::RecordedLocations;
 use super::snapshots::Snapshots;
-use crate::{SCHEMA, lock};
+use crate::SCHEMA;
 
 /// The views that a statement reads, at any depth, by their names as the queries spell them.
 pub(crate) type UsedViews = BTreeMap<String, NamedDefinition>;
@@ -108,13 +109,13 @@ impl Names {
 
     /// Returns the statement's tables and views that were created at run time, with their definitions.
     pub(crate) fn created(&self) -> BTreeMap<String, String> {
-        lock(&self.used).created.clone()
+        self.used.lock().created.clone()
     }
 
     /// Looks up a view by its name in the registry. If the caller may read the view's tables, repeated lookups within one
     /// statement return the same definition.
     pub(crate) fn view(&self, name: &str) -> Result<Option<FoundView>> {
-        if let Some(known) = lock(&self.used).views.get(name) {
+        if let Some(known) = self.used.lock().views.get(name) {
             return Ok(Some(FoundView::Plain(known.clone())));
         }
         let Some(mut view) = self.named(name)?.filter(|named| ViewDefinition::is_view(&named.text)) else { return Ok(None) };
@@ -136,7 +137,7 @@ impl Names {
         let is_fixed = self.is_of_owner || has_owner(&view.text);
         let locations = if is_fixed { RecordedLocations::of(&view.text, &self.registry) } else { RecordedLocations::default() };
         view.text = ViewDefinition::query_only(&view.text)?;
-        let mut used = lock(&self.used);
+        let mut used = self.used.lock();
         used.locations.extend(locations);
         if view.is_created {
             used.created.insert(name.to_owned(), view.text.clone());
@@ -204,9 +205,9 @@ impl Names {
             |name: String| self.given.contains_key(&name) || !matches!(self.registry.find(&name, &self.caller), Ok(None));
         if self.registry.discovers() && !is_url(table) && !self.registered_name(schema, table).is_some_and(is_known) {
             let names = self.readings(schema, table);
-            if !lock(&self.missed).contains(&names) {
+            if !self.missed.lock().contains(&names) {
                 self.registry.discover_missing(&names, &self.caller).await;
-                lock(&self.missed).insert(names);
+                self.missed.lock().insert(names);
             }
         }
     }
@@ -225,7 +226,7 @@ impl Names {
     }
 
     pub(crate) fn views(&self) -> UsedViews {
-        lock(&self.used).views.clone()
+        self.used.lock().views.clone()
     }
 
     /// Returns whether the caller may see all `views` of an earlier request, and their definitions are unchanged.
@@ -255,7 +256,7 @@ impl Names {
         let table = self.named(&name)?.filter(|named| NameKind::of(&named.text) == NameKind::Table);
         let Some(NamedDefinition { text, is_created, .. }) = table else { return Ok(None) };
         if is_created {
-            lock(&self.used).created.insert(name, text.clone());
+            self.used.lock().created.insert(name, text.clone());
         }
         Ok(Some(text))
     }
@@ -311,7 +312,7 @@ impl Names {
     /// role are checked.
     fn check_location(&self, named: &NamedDefinition) -> Result<()> {
         let name = &named.name;
-        if !lock(&self.used).locations.is_taken_by(named, &self.registry, &self.caller) {
+        if !self.used.lock().locations.is_taken_by(named, &self.registry, &self.caller) {
             return Ok(());
         }
         self.has_displaced_name.store(true, Ordering::Relaxed);

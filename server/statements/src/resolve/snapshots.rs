@@ -13,7 +13,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -22,10 +22,9 @@ use flightcache_engine::engine::Engine;
 use flightcache_guard::exempt;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{KeptTable, NamedDefinition, ViewDefinition};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
-
-use crate::lock;
 
 /// Limits the memory for the table snapshots of all transactions on a node. The limit is the cache's capacity plus its reserve,
 /// divided by this number.
@@ -117,7 +116,7 @@ impl Snapshots {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<OpenTable> {
-        let known = lock(&self.kept).table(text, meter.number());
+        let known = self.kept.lock().table(text, meter.number());
         if let Some(table) = known {
             return opener.reopen_table(table, arrived_at, caller, meter).await;
         }
@@ -130,7 +129,7 @@ impl Snapshots {
     /// Retains a table snapshot for the transaction, and returns the snapshot to use. If the same table was already retained
     /// under another URL or definition, the earlier snapshot is used.
     fn keep(&self, text: &str, key: &str, new: KeptTable, request: u64) -> Result<Option<Arc<KeptTable>>> {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         if !self.is_planning {
             let is_new = !kept.tables.contains_key(key);
             kept.charge(text.len() + 3 * key.len(), if is_new { new.listing_bytes() } else { 0 })?;
@@ -144,7 +143,7 @@ impl Snapshots {
     /// snapshots. This is safe because the request has not sent any rows yet.
     pub(crate) fn release(&self, request: u64) {
         exempt(|| {
-            let mut kept = lock(&self.kept);
+            let mut kept = self.kept.lock();
             let released = kept.tables.extract_if(|_, (_, taken_by)| *taken_by == Some(request));
             let bytes: u64 = released.map(|(_, (table, _))| table.listing_bytes()).sum();
             kept.bytes -= bytes;
@@ -159,7 +158,7 @@ impl Snapshots {
         let without_grants = ViewDefinition::is_view(text).then(|| ViewDefinition::query_only(text)).transpose()?;
         let hash = xxh3_128(without_grants.as_ref().unwrap_or(text).as_bytes());
         exempt(|| {
-            let mut kept = lock(&self.kept);
+            let mut kept = self.kept.lock();
             match kept.names.get(name) {
                 Some(first) if *first == hash => Ok(()),
                 Some(_) => {

@@ -1,7 +1,7 @@
 //! The tables that one statement has opened, in any catalog. A table may have a version ([`time_travel`]).
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
 use datafusion::common::{ResolvedTableReference, Result as PlanResult};
@@ -10,12 +10,13 @@ use flightcache_frontend::error::hint::near_tables;
 use flightcache_frontend::time_travel;
 use flightcache_proto::Result;
 use flightcache_table::{FOLDER_TIME, NamedDefinition, TableDefinition, ViewDefinition, column_position, is_folder_time};
+use parking_lot::Mutex;
 
 use super::external_catalogs::ExternalCatalogs;
 use super::files::FileChoice;
 use super::local_cache::LocalCache;
 use super::names::{Names, is_url};
-use crate::{CATALOG, lock};
+use crate::CATALOG;
 
 /// The suffix of the name under which a plan scans a table together with its hidden `folder_time` column.
 const DATED_SUFFIX: &str = " WITH folder_time";
@@ -77,23 +78,23 @@ impl Tables {
         let names = self.names.within_granted(view)?;
         self.cache.meter().conceal();
         let owner = names.caller.role_names().next().unwrap_or_default().to_owned();
-        let cache = lock(&self.owners).entry(owner).or_insert_with(|| self.cache.for_caller(names.caller.clone())).clone();
+        let cache = self.owners.lock().entry(owner).or_insert_with(|| self.cache.for_caller(names.caller.clone())).clone();
         Ok(Self { owners: Arc::clone(&self.owners), ..Self::of(names, cache) })
     }
 
     /// Returns the cache handle for scanning the table with the URL or definition `text`. If the table was opened for a view
     /// that is read through a `GRANT`, the handle has the rights of the view's owner.
     pub(crate) fn cache_of(&self, text: &str) -> LocalCache {
-        lock(&self.owners).values().find(|cache| cache.lookups().open(text).is_some()).unwrap_or(&self.cache).clone()
+        self.owners.lock().values().find(|cache| cache.lookups().open(text).is_some()).unwrap_or(&self.cache).clone()
     }
 
     /// Returns the names that were resolved to tables so far.
     pub(crate) fn resolved(&self) -> BTreeMap<ResolvedTableReference, Arc<ResolvedTable>> {
-        lock(&self.opened).by_name.clone()
+        self.opened.lock().by_name.clone()
     }
 
     pub(crate) fn get(&self, name: &ResolvedTableReference) -> Option<Arc<ResolvedTable>> {
-        lock(&self.opened).by_name.get(name).cloned()
+        self.opened.lock().by_name.get(name).cloned()
     }
 
     /// Opens a table by its SQL name. Returns `None` if there is no such table, or the name is that of a view.
@@ -118,7 +119,7 @@ impl Tables {
         if name.table.ends_with(DATED_SUFFIX) && !table.provider.schema().fields().iter().any(|field| is_folder_time(field)) {
             self.cache.files().ask_for_all();
         }
-        lock(&self.opened).by_name.insert(name.clone(), Arc::clone(&table));
+        self.opened.lock().by_name.insert(name.clone(), Arc::clone(&table));
         Ok(Some(table))
     }
 
@@ -146,23 +147,23 @@ impl Tables {
     /// Finds the tables that are open twice, with and without the hidden column `folder_time`, and returns the names of both
     /// copies.
     pub(crate) fn dated_pairs(&self) -> Vec<ResolvedTableReference> {
-        let by_name = &lock(&self.opened).by_name;
+        let by_name = &self.opened.lock().by_name;
         let pairs = by_name.keys().map(|name| [name.clone(), dated_name(name)]);
         pairs.filter(|[_, dated]| by_name.contains_key(dated)).flatten().collect()
     }
 
     /// Opens a table by its text: a URL, a definition, or the name of a catalog's table. The engine checks the caller's rights.
     pub(crate) async fn open(&self, text: &str) -> PlanResult<Arc<dyn TableProvider>> {
-        if let Some(table) = lock(&self.opened).by_text.get(text) {
+        if let Some(table) = self.opened.lock().by_text.get(text) {
             return Ok(Arc::clone(table));
         }
         let table: Arc<dyn TableProvider> = Arc::new(CachedTable::open(Arc::new(self.cache.clone()), text).await?);
-        Ok(Arc::clone(lock(&self.opened).by_text.entry(text.to_owned()).or_insert(table)))
+        Ok(Arc::clone(self.opened.lock().by_text.entry(text.to_owned()).or_insert(table)))
     }
 
     /// Returns whether the objects of all tables are already known, before any scan is planned.
     pub(crate) fn has_all_objects(&self) -> bool {
-        let texts: Vec<String> = lock(&self.opened).by_text.keys().cloned().collect();
+        let texts: Vec<String> = self.opened.lock().by_text.keys().cloned().collect();
         texts.iter().all(|text| self.cache.lookups().whole(text).is_some())
     }
 

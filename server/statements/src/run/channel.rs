@@ -1,16 +1,16 @@
 //! Carries a statement's result from the threads that compute it to the client's stream.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use flightcache_guard::{Guard, exempt};
 use flightcache_proto::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::retry::Failure;
-use crate::lock;
 
 /// The channels that carry a statement's result to its reader, and a record of what was sent. They outlive each execution
 /// attempt, so an attempt uses them within `exempt`, which suspends its resource limits.
@@ -42,7 +42,7 @@ impl AnswerChannel {
 
     pub(super) fn begin(&self, schema: &SchemaRef, urls: Vec<String>) -> Result<()> {
         exempt(|| {
-            let mut head = lock(&self.head);
+            let mut head = self.head.lock();
             if head.schema.get_or_insert_with(|| Arc::clone(schema)).fields() != schema.fields() {
                 return Err(Error::new(ErrorKind::Changed, "the answer's schema changed while the statement ran"));
             }
@@ -69,7 +69,7 @@ impl AnswerChannel {
 
     /// Keeps the memory tracker of an execution attempt alive for as long as the reader may hold that attempt's batches.
     pub(super) fn hold(&self, guard: Arc<Guard>) {
-        lock(&self.head).guard = Some(guard);
+        self.head.lock().guard = Some(guard);
     }
 
     /// Adds the progress of a stopped execution attempt to `failure`, for deciding on a retry. If the attempt has sent no rows,
@@ -77,7 +77,7 @@ impl AnswerChannel {
     pub(super) fn end_job(&self, failure: Failure) -> Failure {
         let has_sent = self.has_sent.load(Ordering::SeqCst);
         if !has_sent {
-            lock(&self.head).guard = None;
+            self.head.lock().guard = None;
         }
         Failure { has_sent, has_hash_join: self.has_hash_join.load(Ordering::SeqCst), ..failure }
     }

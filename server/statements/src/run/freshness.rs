@@ -10,14 +10,13 @@
 //! Only arrival times are kept. Each request resolves its names and checks its rights itself.
 
 use std::num::NonZeroUsize;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::lock;
 use crate::request::Handle;
 
 /// Maximum pause between two requests, such as `GetFlightInfo` and `DoGet`, for them to count as steps of the same statement.
@@ -78,7 +77,7 @@ impl Arrivals {
     /// Notes that a statement was planned.
     pub(super) fn note(&self, handle: &Handle, preparing: Preparing, arrived_at: Instant) {
         let prepared = Key::Prepared(xxh3_128(handle.sql.as_bytes()));
-        let mut awaited = lock(&self.0);
+        let mut awaited = self.0.lock();
         let (key, began_at) = match preparing {
             Preparing::Description => return,
             Preparing::Ahead => (prepared, arrived_at),
@@ -92,13 +91,13 @@ impl Arrivals {
 
     /// Returns the arrival times of a statement that was planned by `GetFlightInfo`, but not yet run by `DoGet`.
     pub(super) fn of_flight(&self, handle: &Handle) -> Arrival {
-        continued(lock(&self.0).peek(&flight(handle)).copied())
+        continued(self.0.lock().peek(&flight(handle)).copied())
     }
 
     /// Removes and returns the recorded arrival times of a statement that is about to run. The time of a `GetFlightInfo` applies
     /// only to the first execution of its ticket.
     pub(super) fn take(&self, handle: &Handle) -> Arrival {
-        continued(if handle.id.is_empty() { None } else { lock(&self.0).pop(&flight(handle)) })
+        continued(if handle.id.is_empty() { None } else { self.0.lock().pop(&flight(handle)) })
     }
 }
 

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -22,10 +22,11 @@ use flightcache_datafusion::output_size::returns_much;
 use flightcache_datafusion::spread;
 use flightcache_guard::exempt;
 use lru::LruCache;
+use parking_lot::Mutex;
 
 use super::Plan;
 use super::reports::Reports;
-use crate::{LARGE_SCAN_BYTES, lock};
+use crate::LARGE_SCAN_BYTES;
 
 const MAX_SHAPES: NonZeroUsize = NonZeroUsize::new(4 << 10).unwrap();
 /// The first run of a shape is distributed if a scan is expected to return this many bytes.
@@ -180,7 +181,7 @@ impl Chooser {
 
     /// Returns whether a statement should run on all `nodes`, and why. `plan` is its plan for one node.
     pub(super) fn choose(&self, plan: &Plan, shape: &Shape, nodes: usize, memory_bytes: u64) -> (bool, Reason) {
-        let times = exempt(|| lock(&self.history).get(&shape.hasher.finish()).copied()).unwrap_or_default();
+        let times = exempt(|| self.history.lock().get(&shape.hasher.finish()).copied()).unwrap_or_default();
         let is_small = shape.scan_bytes < SMALL_SCAN_BYTES;
         let min_saving = if is_small { MIN_SAVING_IF_SMALL } else { MIN_SAVING + MIN_SAVING_PER_STAGE * shape.exchanges };
         let bytes = self.fixed_bytes.unwrap_or(MANY_BYTES);
@@ -252,7 +253,7 @@ impl Drop for TimedRun {
         let time = own.max(self.reports.as_deref().map(Reports::longest_time).unwrap_or_default());
         let is_spread = self.reports.is_some();
         exempt(|| {
-            let mut history = lock(&self.history);
+            let mut history = self.history.lock();
             let times = history.get_or_insert_mut(self.shape, Times::default);
             match self.outcome {
                 Outcome::Unfinished if time < MIN_SAVING => {}

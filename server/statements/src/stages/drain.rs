@@ -12,7 +12,7 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use arrow::array::RecordBatch;
@@ -24,9 +24,8 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _};
 use datafusion_distributed::NetworkShuffleExec;
 use futures::{Stream, StreamExt as _};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
-
-use crate::lock;
 
 /// Puts a [`DrainExec`] above each shuffle. `plan` is cut into stages already.
 pub(super) fn drain_shuffles(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -80,7 +79,7 @@ impl ExecutionPlan for DrainExec {
             // partitions that are still being read report the error.
             while rows.next().await.is_some() {}
         });
-        lock(&self.drains).tasks.push(task);
+        self.drains.lock().tasks.push(task);
         let reader = Reader { unread: Some((rows, drain)), drains: Arc::clone(&self.drains) };
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), reader)))
     }
@@ -108,7 +107,7 @@ impl Stream for Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        let mut drains = lock(&self.drains);
+        let mut drains = self.drains.lock();
         drains.readers = drains.readers.saturating_sub(1);
         if drains.readers == 0 {
             drains.tasks.clear();

@@ -5,7 +5,7 @@
 //! calls ends, or their sender leaves the cluster. Other calls must not keep it running, because the nodes read from each other.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,12 +16,12 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, StreamBody};
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::lock;
 use crate::request::stopped_status;
 
 /// The header that tells another node which distributed statement a call belongs to. Its value is the id of the statement's job.
@@ -72,7 +72,7 @@ impl StatementJobs {
     }
 
     fn live(&self) -> MutexGuard<'_, JobsById> {
-        let mut jobs = lock(&self.0);
+        let mut jobs = self.0.lock();
         jobs.retain(|_, (job, _)| job.strong_count() > 0);
         jobs
     }

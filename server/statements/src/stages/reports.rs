@@ -1,14 +1,13 @@
 //! What the tasks of a statement report to the node that coordinates it: their CPU time, and the metrics of their operators.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use datafusion::physical_plan::metrics::{Count, Label, Metric, MetricValue, MetricsSet};
 use datafusion::physical_plan::{ExecutionPlan, displayable};
 use flightcache_guard::exempt;
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The trailer in which a node reports the CPU time of the operators that it ran for a call, in microseconds.
 pub(super) const TIME_TRAILER: &str = "flightcache-operators-us";
@@ -37,18 +36,18 @@ impl Reporter {
     }
 
     pub(super) fn add_time(&self, node: &str, time: Duration) {
-        self.report(|reports| *lock(&reports.times).entry(node.to_owned()).or_default() += time);
+        self.report(|reports| *reports.times.lock().entry(node.to_owned()).or_default() += time);
     }
 
     /// Keeps the outline among the metrics that a task has sent, if there is one.
     pub(super) fn add_metrics(&self, stage: usize, metrics: &[MetricsSet]) {
         if let Some(outline) = metrics.iter().find(|set| set.iter().next().is_some_and(|first| operator_of(first).is_some())) {
-            self.report(|reports| lock(&reports.outlines).push((stage, outline.clone())));
+            self.report(|reports| reports.outlines.lock().push((stage, outline.clone())));
         }
     }
 
     pub(super) fn add_plan(&self, stage: usize, plan: &Arc<dyn ExecutionPlan>) {
-        self.report(|reports| lock(&reports.plans).push((stage, Arc::clone(plan))));
+        self.report(|reports| reports.plans.lock().push((stage, Arc::clone(plan))));
     }
 }
 
@@ -59,12 +58,12 @@ impl Reports {
 
     /// Returns the CPU time of the busiest other node.
     pub(super) fn longest_time(&self) -> Duration {
-        exempt(|| lock(&self.times).values().max().copied().unwrap_or_default())
+        exempt(|| self.times.lock().values().max().copied().unwrap_or_default())
     }
 
     /// Takes the outlines of all tasks that ran, each with the number of its stage.
     pub(super) fn outlines(&self) -> Vec<(usize, MetricsSet)> {
-        let (plans, others) = exempt(|| (std::mem::take(&mut *lock(&self.plans)), std::mem::take(&mut *lock(&self.outlines))));
+        let (plans, others) = exempt(|| (std::mem::take(&mut *self.plans.lock()), std::mem::take(&mut *self.outlines.lock())));
         plans.into_iter().map(|(stage, plan)| (stage, outline(&*plan))).chain(others).collect()
     }
 }

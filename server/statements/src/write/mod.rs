@@ -16,7 +16,7 @@ mod target;
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arrow::array::{ArrayRef, RecordBatch};
@@ -33,12 +33,12 @@ use flightcache_write::TableWriter;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use uuid::Uuid;
 
 use self::insert::Insert;
 pub(crate) use self::target::Target;
-use crate::lock;
 use crate::parse::{Input, WriteStatement, fold_long_values};
 use crate::request::{Handle, Parameters, StatementRequest};
 use crate::run::{PreparedStatement, Preparing, Runner, RunningStatement};
@@ -164,7 +164,7 @@ impl Writer {
         let completion = if handle.id.is_empty() {
             Arc::default()
         } else {
-            Arc::clone(lock(&self.completed).get_or_insert((caller.name().to_owned(), handle.id.clone()), Arc::default))
+            Arc::clone(self.completed.lock().get_or_insert((caller.name().to_owned(), handle.id.clone()), Arc::default))
         };
         let mut urls = Vec::new();
         let write = async {

@@ -51,7 +51,7 @@ impl Discovery {
         }
         let now = Instant::now();
         let mut lookups = Vec::new();
-        for (at, search) in self.searches().iter_mut().enumerate() {
+        for (at, search) in self.searches.lock().iter_mut().enumerate() {
             let is_readable = !caller.readable_within(search.walk.root()).is_empty();
             let Some(found) = search.found.as_ref().filter(|found| is_readable && !found.is_refused) else { continue };
             let is_repeated = search.missed.contains(last_name);
@@ -79,7 +79,7 @@ impl Discovery {
         let Some(runtime) = self.runtime.get() else { return };
         let now = Instant::now();
         let mut lookups = Vec::new();
-        for (at, search) in self.searches().iter_mut().enumerate() {
+        for (at, search) in self.searches.lock().iter_mut().enumerate() {
             let Some(last) = search.earlier_names.get(&names).copied().max(search.found_at) else { continue };
             let has_changed = search.changes.overlapping(search.walk.root(), &[Demand::Check, Demand::Drop]) >= Some(last);
             let is_due = has_changed || now - last >= search.walk.ttl();
@@ -97,8 +97,8 @@ impl Discovery {
     }
 
     async fn look_up_in(self: Arc<Self>, at: usize, names: Arc<[String]>, arrived_at: Instant, reason: Reason) {
-        let walk = Arc::clone(&self.searches()[at].walk);
-        let turn = Arc::clone(&self.searches()[at].last_lookup);
+        let walk = Arc::clone(&self.searches.lock()[at].walk);
+        let turn = Arc::clone(&self.searches.lock()[at].last_lookup);
         let Ok(mut last) = timeout(LATER_WAIT, turn.lock()).await else { return };
         if last.as_ref().is_some_and(|last| last.names == names && last.began > arrived_at) {
             return;
@@ -111,7 +111,7 @@ impl Discovery {
         let began = Instant::now();
         let seen = walk.run(Some(&names)).await;
         let paused_until = paused_until.max(began) + pause * seen.requests as u32;
-        let mut searches = self.searches();
+        let mut searches = self.searches.lock();
         if searches[at].add_lookup(&names, &seen, reason != Reason::New) {
             self.publish_names(&searches);
         }

@@ -23,12 +23,13 @@ mod verdict;
 mod walk;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::ledger::Ledger;
 use flightcache_object::{ChangeLog, Demand, SourceRegistry};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -250,7 +251,7 @@ impl Discovery {
             running: None,
         };
         if !roots.is_empty() && self.runtime.set(Handle::current()).is_ok() {
-            *self.searches() = roots.iter().filter(is_outermost).map(search).collect();
+            *self.searches.lock() = roots.iter().filter(is_outermost).map(search).collect();
             self.begin_due(false, &Caller::everybody());
         }
     }
@@ -268,7 +269,7 @@ impl Discovery {
         let names = self.names();
         let Some(Discovered { url, .. }) = names.get(name) else { return false };
         let is_dropped = |search: &Search| search.changes.covering(url, &[Demand::Drop]) > search.found_at;
-        self.searches().iter().any(|search| url.starts_with(search.walk.root()) && is_dropped(search))
+        self.searches.lock().iter().any(|search| url.starts_with(search.walk.root()) && is_dropped(search))
     }
 
     /// Returns the roots of the sources in which tables may have been missed, each with the cause. With `is_total`, returns only
@@ -278,7 +279,7 @@ impl Discovery {
             let cause = search.found.as_ref().map_or(Some("the search has not ended yet".to_owned()), |found| found.gap.clone());
             Some((search.walk.root().to_owned(), cause?))
         };
-        self.searches().iter().filter(|search| !is_total || !search.was_listed).filter_map(gap).collect()
+        self.searches.lock().iter().filter(|search| !is_total || !search.was_listed).filter_map(gap).collect()
     }
 
     pub(crate) fn report(&self) -> DiscoveryReport {
@@ -298,7 +299,7 @@ impl Discovery {
             }
         };
         let gaps = self.gaps(false);
-        let searches = self.searches();
+        let searches = self.searches.lock();
         let paths = searches.iter().flat_map(|search| &search.found).flat_map(|found| &found.paths);
         DiscoveryReport {
             paths: paths.filter(|(url, verdict)| url.ends_with('/') || verdict.is_listed()).map(judged).collect(),
@@ -314,7 +315,7 @@ impl Discovery {
 
     /// Waits for the searches in flight, however long they take.
     pub(crate) async fn finish(&self) {
-        let running: Vec<_> = self.searches().iter().filter_map(|search| search.running.clone()).collect();
+        let running: Vec<_> = self.searches.lock().iter().filter_map(|search| search.running.clone()).collect();
         for (ended, _) in running {
             ended.cancelled().await;
         }
@@ -324,7 +325,7 @@ impl Discovery {
     /// limited.
     pub(crate) fn demand_search(&self) {
         let now = Instant::now();
-        for search in self.searches().iter_mut() {
+        for search in self.searches.lock().iter_mut() {
             let requests = search.found.as_ref().map_or(0, |found| found.requests);
             if search.demands.allows(now, requests) {
                 search.demands.add(now, requests);
@@ -347,7 +348,7 @@ impl Discovery {
     fn begin_due(self: &Arc<Self>, misses_name: bool, caller: &Caller) -> Vec<(CancellationToken, Instant)> {
         let Some(runtime) = self.runtime.get() else { return Vec::new() };
         let now = Instant::now();
-        let mut searches = self.searches();
+        let mut searches = self.searches.lock();
         for (at, search) in searches.iter_mut().enumerate() {
             if caller.readable_within(search.walk.root()).is_empty() {
                 continue;
@@ -373,7 +374,7 @@ impl Discovery {
     }
 
     fn publish(&self, at: usize, mut found: Found, began: Instant) {
-        let mut searches = self.searches();
+        let mut searches = self.searches.lock();
         let search = &mut searches[at];
         if search.found_at > Some(began) {
             return;
@@ -409,9 +410,5 @@ impl Discovery {
             flightcache_base::log!(warn, cause, "two paths spell the same table name");
         }
         self.names.send_replace(Arc::new(names));
-    }
-
-    fn searches(&self) -> MutexGuard<'_, Vec<Search>> {
-        self.searches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,12 +4,13 @@
 mod tests;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::datatypes::{Field, SchemaRef};
 use datafusion::common::ScalarValue;
 use flightcache_datafusion::schema::conflict;
 use flightcache_proto::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
 
 use super::{DataFile, FileHead, FileOrigin, Snapshot};
 use crate::schema::{
@@ -61,7 +62,7 @@ impl ColumnMapper {
         let mut partition_values = file.partition_values();
         let time = self.time.filter(|_| file.origin == FileOrigin::Key).map(|levels| levels.value(file.object.url()));
         partition_values.extend(time.map(|time| (FOLDER_TIME.to_owned(), ScalarValue::TimestampMicrosecond(time, None))));
-        let last = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = || self.last.lock();
         let known = last().clone();
         if let Some(known) = known
             && known.partition_values == partition_values

@@ -6,12 +6,13 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::StreamExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinError;
@@ -430,7 +431,7 @@ impl Directory {
         if self.queue.send(Command::Close(done)).is_ok() {
             let _ = finished.await;
         }
-        if let Err(error) = self.state.lock.lock().unwrap_or_else(PoisonError::into_inner).unlock() {
+        if let Err(error) = self.state.lock.lock().unlock() {
             flightcache_base::log!(warn, directory = %self.path().display(), %error, "the disk cache directory cannot be \
                 unlocked: it stays locked until this process ends");
         }
@@ -487,7 +488,7 @@ impl Directory {
     }
 
     pub(super) fn unwritten(&self) -> MutexGuard<'_, Vec<Tombstone>> {
-        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unwritten.lock()
     }
 }
 

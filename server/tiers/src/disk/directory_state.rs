@@ -4,10 +4,11 @@ use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use arrow::buffer::{Buffer, MutableBuffer};
 use flightcache_base::telemetry::metrics::Metrics;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::RecordKey;
 use super::files::Files;
@@ -54,7 +55,7 @@ pub(super) enum ReadFailure {
 
 impl DirectoryState {
     pub(super) fn pins(&self) -> MutexGuard<'_, HashSet<RecordKey>> {
-        self.pins.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pins.lock()
     }
 
     /// Returns, for each segment with pinned records, the bytes needed to copy those records into another segment.
@@ -70,13 +71,13 @@ impl DirectoryState {
     }
 
     pub(super) fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 
     /// Recreates the directory empty if it, or its lock file, was deleted externally. Fails if another server has
     /// locked the directory since.
     pub(super) fn recreate_if_removed(&self) -> io::Result<()> {
-        let mut lock = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lock = self.lock.lock();
         if lock.metadata()?.nlink() > 0 {
             return Ok(());
         }

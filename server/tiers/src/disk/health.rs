@@ -1,8 +1,8 @@
 //! A circuit breaker that suspends a directory's reads or writes after repeated failures, and retries them later.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Number of consecutive failures after which operations are suspended.
@@ -27,12 +27,12 @@ struct HealthState {
 impl Health {
     /// Returns whether operations may be attempted, that is, they are not currently suspended.
     pub(super) fn is_on(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).retry_at.is_none_or(|retry_at| Instant::now() >= retry_at)
+        self.0.lock().retry_at.is_none_or(|retry_at| Instant::now() >= retry_at)
     }
 
     /// Records a success. Returns whether this is the first success after a suspension.
     pub(super) fn succeeded(&self) -> bool {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let was_off = state.retry_at.is_some();
         *state = HealthState::default();
         was_off
@@ -40,7 +40,7 @@ impl Health {
 
     /// Records a failure. Returns the duration of the suspension if this failure started one.
     pub(super) fn failed(&self) -> Option<Duration> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.failures += 1;
         let now = Instant::now();
         // Operations that began before a suspension may fail during it. Those failures do not extend the suspension.

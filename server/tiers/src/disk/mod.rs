@@ -52,12 +52,13 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use arrow::buffer::Buffer;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{Error, ErrorKind, ObjectId, Result};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -269,7 +270,7 @@ impl DiskCache {
     ) -> Option<T> {
         self.is_readable().await.then_some(())?;
         let directory = self.directories.iter().find(|directory| directory.find(key).is_some())?;
-        if self.hidden().iter().any(|urls| urls.as_ref().is_none_or(|urls| urls.contains(&*key.object.url))) {
+        if self.hidden.lock().iter().any(|urls| urls.as_ref().is_none_or(|urls| urls.contains(&*key.object.url))) {
             return None;
         }
         directory.read(key, fetch, parse).await
@@ -385,7 +386,7 @@ impl DiskCache {
         in_memory: impl FnOnce() -> T,
     ) -> T {
         let own = urls.map(|urls| urls.iter().map(|&url| url.to_owned()).collect());
-        self.hidden().push(own.clone());
+        self.hidden.lock().push(own.clone());
         let forgotten = in_memory();
         let mut indexes: Vec<_> = self.directories.iter().map(|directory| (directory, directory.index())).collect();
         // Increment only after invalidating memory, so that a caller who sees the new count finds no invalidated data
@@ -394,14 +395,9 @@ impl DiskCache {
         for (directory, index) in &mut indexes {
             directory.unwritten().extend(index.forget(urls, matches));
         }
-        let mut hidden = self.hidden();
+        let mut hidden = self.hidden.lock();
         hidden.iter().position(|urls| *urls == own).map(|at| hidden.swap_remove(at));
         forgotten
-    }
-
-    /// Locks the list of invalidations in progress. No other lock is taken while this lock is held.
-    fn hidden(&self) -> MutexGuard<'_, Vec<Option<HashSet<String>>>> {
-        self.hidden.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether any invalidation is not yet known to be on the device.

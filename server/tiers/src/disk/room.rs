@@ -7,8 +7,9 @@
 //! Tests: `ci/tests/test_disk.py`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::files::Files;
 use super::{MAX_SEGMENT_BYTES, MIN_SEGMENTS};
@@ -46,12 +47,12 @@ impl Room {
     }
 
     pub(super) fn note_full(&self, used_bytes: u64) {
-        *self.full.lock().unwrap_or_else(PoisonError::into_inner) = Some((used_bytes, Instant::now()));
+        *self.full.lock() = Some((used_bytes, Instant::now()));
     }
 
     /// Queries the device's free space, and updates the capacity. `used_bytes` is the size of the directory's files.
     pub(super) fn measure(&self, files: &Files, used_bytes: u64) {
-        let full = self.full.lock().unwrap_or_else(PoisonError::into_inner).filter(|(_, at)| at.elapsed() < FULL_FOR);
+        let full = self.full.lock().filter(|(_, at)| at.elapsed() < FULL_FOR);
         let reported = files.free_bytes().map_or(u64::MAX, |free_bytes| free_bytes.saturating_add(used_bytes));
         let room_bytes = reported.min(full.map_or(u64::MAX, |(bytes, _)| bytes));
         let configured_bytes = self.configured_bytes;

@@ -421,7 +421,7 @@ async fn a_disk_that_hangs_is_left_alone() {
     let cache = open_with(directory.path(), move |operation| {
         if operation == Operation::Read && hanging.load(Ordering::Relaxed) {
             // Block until the test drops the sender.
-            let _ = released.lock().unwrap().recv();
+            let _ = released.lock().recv();
         }
         Ok(())
     })
@@ -533,7 +533,7 @@ async fn a_disk_that_hangs_keeps_nobody_waiting() {
     let (release, hang) = mpsc::channel::<()>();
     let hang = Mutex::new(hang);
     let mut files = Files::new(directory.path().join(DIRECTORY));
-    files.fault = Some(Arc::new(move |_| hang.lock().unwrap().recv().or(Ok(()))));
+    files.fault = Some(Arc::new(move |_| hang.lock().recv().or(Ok(()))));
     let opened = open_within(Duration::from_millis(10), files, CAPACITY, &budget(), &memory(), &metrics());
     assert_eq!(opened.err().map(|error| error.kind), Some(ErrorKind::Unavailable));
     // Let the timed-out attempt finish opening the directory. It must then release the directory's lock, so that a new attempt

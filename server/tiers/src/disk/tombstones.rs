@@ -10,8 +10,9 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -97,13 +98,13 @@ fn parse(line: &[u8]) -> Option<Tombstone> {
 impl TombstoneFile {
     /// Closes the file after it was removed, so that the next write creates it again.
     pub(super) fn close(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.0.lock().take();
     }
 
     /// Appends tombstones, and returns once they are on the device. May also compact the file, dropping the tombstones
     /// that cover no record numbered `first_record` or higher.
     pub(super) fn append(&self, files: &Files, tombstones: Vec<Tombstone>, first_record: u64) -> io::Result<()> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.lock();
         let open = match open.take().filter(|open| open.end <= open.compacted_at) {
             Some(as_it_is) => open.insert(as_it_is),
             // If the rewrite fails, the next call retries it before appending anything.

@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Mutex, PoisonError};
 
 use bytesize::ByteSize;
 use flightcache_proto::Error;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -95,7 +95,7 @@ impl WriteBudget {
     /// Takes `bytes` from every bucket unless a bucket is empty, and returns whether the write may proceed. A bucket
     /// may go negative.
     pub(super) fn take(&self, bytes: u64) -> bool {
-        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.0.lock();
         buckets.iter_mut().for_each(Bucket::fill);
         let is_enough = buckets.iter().all(|bucket| bucket.left > 0.0);
         if is_enough {
@@ -107,7 +107,7 @@ impl WriteBudget {
     /// Takes `bytes` for a write that proceeds regardless of the limit. Later writes must wait until the buckets have
     /// refilled.
     pub(super) fn take_anyway(&self, bytes: u64) {
-        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.0.lock();
         buckets.iter_mut().for_each(|bucket| bucket.left -= bytes as f64);
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! Tests: `server/tiers/src/memory/tests/budget.rs`, `server/tests/it/memory.rs`, `ci/tests/test_memory.py`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Bytes of memory in use, broken down by what holds them.
@@ -70,13 +71,9 @@ impl Budget {
         Arc::new(Self { state: Mutex::new(state), capacity: AtomicU64::new(capacity), released: Notify::new() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BudgetState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the bytes that are currently in use.
     pub(super) fn usage(&self) -> Usage {
-        self.lock().usage
+        self.state.lock().usage
     }
 
     /// Returns the maximum number of resident bytes.
@@ -86,38 +83,38 @@ impl Budget {
 
     /// Returns the bytes of capacity that remain for entries after the memory that cannot be evicted, such as the disk's index.
     pub(super) fn entries_capacity(&self) -> u64 {
-        let state = self.lock();
+        let state = self.state.lock();
         state.capacity.saturating_sub(state.fixed)
     }
 
     /// Returns the capacity in bytes, minus the bytes of pinned entries.
     pub(super) fn unpinned_capacity(&self) -> u64 {
-        let state = self.lock();
+        let state = self.state.lock();
         state.capacity.saturating_sub(state.pinned)
     }
 
     /// Returns whether eviction can make room for an entry of `weight` bytes.
     pub(super) fn may_admit(&self, weight: u64) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         weight <= state.capacity.saturating_sub(state.fixed + state.pinned)
     }
 
     pub(super) fn pinned(&self) -> u64 {
-        self.lock().pinned
+        self.state.lock().pinned
     }
 
     pub(super) fn pin_capacity(&self) -> u64 {
-        self.lock().pin_capacity()
+        self.state.lock().pin_capacity()
     }
 
     pub(super) fn set_pin_share(&self, share: f64) {
-        self.lock().pin_share = share;
+        self.state.lock().pin_share = share;
     }
 
     /// Counts resident bytes as pinned, unless that would exceed the limit on pinned bytes. Returns whether they were
     /// counted.
     pub(super) fn try_pin(&self, bytes: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let fits = state.pinned.saturating_add(bytes) <= state.pin_capacity();
         if fits {
             state.pinned += bytes;
@@ -126,24 +123,24 @@ impl Budget {
     }
 
     pub(super) fn unpin(&self, bytes: u64) {
-        self.lock().pinned -= bytes;
+        self.state.lock().pinned -= bytes;
         self.released.notify_waiters();
     }
 
     /// Returns the size of the reserve: the bytes beyond the capacity that loads and readers may use.
     pub(super) fn reserve_bytes(&self) -> u64 {
-        self.lock().reserve
+        self.state.lock().reserve
     }
 
     /// Returns the maximum bytes that entries, loads and readers may use together: capacity plus reserve, minus fixed
     /// charges.
     pub(super) fn limit(&self) -> u64 {
-        let state = self.lock();
+        let state = self.state.lock();
         state.limit().saturating_sub(state.fixed)
     }
 
     pub(super) fn set_capacity(&self, capacity: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.capacity = capacity;
         self.capacity.store(capacity, Ordering::Relaxed);
         drop(state);
@@ -154,7 +151,7 @@ impl Budget {
     /// use outside the cache.
     pub(super) fn reserved_to_streaming(&self, reserved: u64, weight: u64) {
         {
-            let usage = &mut self.lock().usage;
+            let usage = &mut self.state.lock().usage;
             usage.in_flight -= reserved;
             usage.streaming += weight;
         }
@@ -164,7 +161,7 @@ impl Budget {
     /// Atomically counts `weight` bytes as cached instead of as held only by readers, and does the reverse for
     /// `replaced_weight` bytes. Returns `false` and changes nothing if the cached bytes would exceed the capacity.
     pub(super) fn streaming_to_resident(&self, weight: u64, replaced_weight: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let resident = (state.usage.resident - replaced_weight).saturating_add(weight);
         let fits = resident <= state.capacity;
         if fits {
@@ -175,14 +172,14 @@ impl Budget {
     }
 
     pub(super) fn resident_to_streaming(&self, weight: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.usage.resident -= weight;
         state.usage.streaming += weight;
     }
 
     pub(super) fn release(&self, weight: u64, resident: bool) {
         {
-            let usage = &mut self.lock().usage;
+            let usage = &mut self.state.lock().usage;
             if resident {
                 usage.resident -= weight;
             } else {
@@ -194,14 +191,14 @@ impl Budget {
 
     /// Adds resident bytes that cannot be evicted, even if they exceed the capacity.
     pub(super) fn add_fixed(&self, bytes: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.usage.resident += bytes;
         state.fixed += bytes;
     }
 
     pub(super) fn release_fixed(&self, bytes: u64) {
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.usage.resident -= bytes;
             state.fixed -= bytes;
         }
@@ -210,12 +207,12 @@ impl Budget {
 
     /// Counts `bytes` as memory that readers use outside the cache, even if that exceeds the limit.
     pub(super) fn add_streaming(&self, bytes: u64) {
-        self.lock().usage.streaming += bytes;
+        self.state.lock().usage.streaming += bytes;
     }
 
     /// Reserves `bytes` if they fit without eviction. Returns whether they were reserved.
     pub(super) fn try_reserve(&self, bytes: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let fits = state.usage.total().saturating_add(bytes) <= state.limit();
         if fits {
             state.usage.in_flight += bytes;
@@ -224,13 +221,13 @@ impl Budget {
     }
 
     pub(super) fn unreserve(&self, bytes: u64) {
-        self.lock().usage.in_flight -= bytes;
+        self.state.lock().usage.in_flight -= bytes;
         self.released.notify_waiters();
     }
 
     /// Returns whether there are entries to evict, and `bytes` would fit once all of them were evicted.
     pub(super) fn eviction_may_help(&self, bytes: u64) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let staying = state.fixed + state.pinned;
         let held = state.usage.in_flight + state.usage.streaming + staying;
         state.usage.resident > staying && held.saturating_add(bytes) <= state.limit()
@@ -238,12 +235,12 @@ impl Budget {
 
     /// Returns whether the bytes in use exceed the capacity plus the reserve.
     pub(super) fn is_over(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.usage.total() > state.limit()
     }
 
     pub(super) fn residents_are_over(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         state.usage.resident > state.capacity
     }
 }

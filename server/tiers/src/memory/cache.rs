@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use flightcache_proto::ObjectId;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::admission::Judge;
 use super::entry::{Entry, Pinned};
@@ -355,7 +356,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
 
     fn with_partition_at<T>(&self, at: usize, work: impl FnOnce(&mut Partition<K, V, E>) -> T) -> T {
         let (partition, oldest) = &self.partitions[at];
-        let mut partition: MutexGuard<'_, _> = partition.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut partition: MutexGuard<'_, _> = partition.lock();
         let result = work(&mut partition);
         partition.publish(oldest);
         result

@@ -1,8 +1,10 @@
 //! The memory that all caches share, and eviction across those caches when it is full.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::RwLock;
 
 use super::budget::{Budget, Usage};
 use super::lease::{Lease, LeaseRegistry};
@@ -73,7 +75,7 @@ impl Memory {
     }
 
     pub(super) fn add(&self, cache: Weak<dyn Evict>) {
-        let mut caches = self.caches.write().unwrap_or_else(PoisonError::into_inner);
+        let mut caches = self.caches.write();
         caches.retain(|cache| cache.strong_count() > 0);
         caches.push(cache);
     }
@@ -123,7 +125,7 @@ impl Memory {
     }
 
     pub(super) fn caches(&self) -> Vec<Arc<dyn Evict>> {
-        self.caches.read().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
+        self.caches.read().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Returns the entry of `segment` that would be evicted first among all caches, and its cache. Takes no partition's

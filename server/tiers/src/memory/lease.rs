@@ -2,9 +2,10 @@
 //!
 //! Tests: `server/tiers/src/memory/tests/budget.rs`, `server/tests/it/paused_readers.rs`.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Idle time after which a reader counts as paused, so that its lease can be revoked for tasks that wait for memory.
@@ -31,11 +32,11 @@ trait Revoke: Send + Sync {
 
 impl<T: Send> Revoke for LeaseCell<T> {
     fn since(&self) -> Option<Instant> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(_, since)| *since)
+        self.0.lock().as_ref().map(|(_, since)| *since)
     }
 
     fn revoke(&self, until: Instant) -> bool {
-        let revoked = self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(_, since)| *since <= until);
+        let revoked = self.0.lock().take_if(|(_, since)| *since <= until);
         // The value is dropped after the lock has been released.
         revoked.is_some()
     }
@@ -45,13 +46,13 @@ impl<T> Lease<T> {
     /// Stores a reader's state until the reader requests its next batch. The state may be dropped in the meantime if memory
     /// runs short.
     pub fn put(&self, value: T) {
-        let old = self.cell.0.lock().unwrap_or_else(PoisonError::into_inner).replace((value, Instant::now()));
+        let old = self.cell.0.lock().replace((value, Instant::now()));
         drop(old);
     }
 
     /// Takes the stored value. Returns `None` if the lease is empty or was revoked.
     pub fn take(&self) -> Option<T> {
-        self.cell.0.lock().unwrap_or_else(PoisonError::into_inner).take().map(|(value, _)| value)
+        self.cell.0.lock().take().map(|(value, _)| value)
     }
 }
 
@@ -78,7 +79,7 @@ impl LeaseRegistry {
     /// Creates and registers an empty lease.
     pub(super) fn lease<T: Send + 'static>(&self) -> Lease<T> {
         let cell = Arc::new(LeaseCell(Mutex::new(None)));
-        let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut list = self.list.lock();
         if list.leases.len() >= list.crowded {
             list.leases.retain(|lease| lease.strong_count() > 0);
             list.crowded = 64.max(2 * list.leases.len());
@@ -91,7 +92,7 @@ impl LeaseRegistry {
     /// order spares readers that are merely slow, as long as the older leases free enough memory.
     pub(super) fn revoke_paused(&self) -> bool {
         let leases: Vec<_> = {
-            let list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
+            let list = self.list.lock();
             list.leases.iter().filter_map(Weak::upgrade).collect()
         };
         let Some(until) = Instant::now().checked_sub(PAUSE) else { return false };

@@ -3,8 +3,9 @@
 //! A walk holds one partition's lock at a time, and a large cache has [more partitions](Memory::partitions). A long
 //! walk runs outside the async worker threads. A [`Survey`] limits the CPU time that repeated walks take.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::cache::{Cache, CacheKey};
 use super::evict::Memory;
@@ -55,7 +56,7 @@ impl<T: Clone> Survey<T> {
         walk: impl FnOnce() -> T,
     ) -> T {
         let is_long = cache.len() > LONG_WALK_ENTRIES;
-        let last = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = || self.0.lock();
         let started = Instant::now();
         if let Some(last) = last().as_mut().filter(|_| is_long) {
             if started < last.due {

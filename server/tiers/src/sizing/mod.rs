@@ -21,9 +21,10 @@ mod disk;
 mod tests;
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub use self::disk::DiskModel;
@@ -124,14 +125,14 @@ impl Sizing {
 
     /// Resets the simulated caches. Call this after the real cache's memory capacity has changed.
     pub fn restart(&self, memory: &Memory) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         *state = SizingState::new(memory, state.disk_bytes);
     }
 
     /// Replays a request's accesses to column chunks on the simulated caches. `other_bytes` is the memory that the real cache
     /// spends on entries which are not simulated.
     pub fn record(&self, request: u64, uses: &[ChunkUse], other_bytes: u64) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let capacity_bytes = state.capacity_bytes;
         let bytes: f64 = uses.iter().filter_map(|used| used.scaled(capacity_bytes)).map(|used| used.store_bytes as f64).sum();
         state.offered_bytes += bytes;
@@ -158,7 +159,7 @@ impl Sizing {
     /// Estimates how many more bytes caches of other sizes would have read from the object store than the real cache did. The
     /// estimate covers the time since the simulation was started or reset.
     pub fn extra_misses(&self) -> ExtraMisses {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         let whole = |extra: [f64; 6]| extra.map(|bytes| bytes * state.offered_bytes / state.taken_bytes.max(1.0));
         ExtraMisses { memory: whole(state.extra.memory), disk: whole(state.extra.disk) }
     }

@@ -40,7 +40,7 @@ async fn a_sample_predicts_whole_caches_even_if_the_models_rest() {
     for (request, used) in uses().filter(|(_, used)| used.is_sampled(256 * MIB)) {
         sizing.record(request, &[used], 0);
     }
-    let state = sizing.state.lock().unwrap();
+    let state = sizing.state.lock();
     assert!(state.taken_bytes < state.offered_bytes && state.memories[5].len() <= 8 * UNITS as usize);
     drop(state);
     let real = missed(256 * MIB) as f64;

@@ -1,7 +1,7 @@
 //! The physical operator through which the copies of a repeated subplan share one result.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::common::{DataFusionError, Result};
@@ -15,6 +15,7 @@ use flightcache_piece::{compact, held_bytes};
 use futures::future::{BoxFuture, Shared};
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 
 /// When a repeated subplan could also be recomputed, its buffered result may use at most `1 / POOL_SHARE` of the memory pool.
 const POOL_SHARE: usize = 4;
@@ -135,7 +136,7 @@ impl ExecutionPlan for RepeatedExec {
             let rows = rows.await.map_err(DataFusionError::Shared)?;
             let kept = match &*rows {
                 Rows::Whole { batches, .. } => Some(stream::iter(batches.clone()).map(Ok).boxed()),
-                Rows::TooLarge(kept) => kept.lock().unwrap_or_else(PoisonError::into_inner).take_if(|_| is_first),
+                Rows::TooLarge(kept) => kept.lock().take_if(|_| is_first),
             };
             let mut batches = if let Some(kept) = kept { kept } else { execute_stream(input, context)?.boxed() };
             while let Some(batch) = batches.try_next().await? {

@@ -5,7 +5,7 @@ mod exec;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use datafusion::catalog::Session;
 use datafusion::common::Result;
@@ -17,6 +17,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_macros::async_impl;
+use parking_lot::Mutex;
 
 pub use self::exec::RepeatedExec;
 use self::exec::SharedRows;
@@ -70,7 +71,7 @@ impl ExtensionPlanner for RepeatedPlanner {
         _: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         Ok(node.as_any().downcast_ref::<Repeated>().zip(inputs.first()).map(|(Repeated { name, must_share, .. }, input)| {
-            let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.0.lock();
             let rows = Arc::clone(known.entry(name.clone()).or_insert_with(|| Arc::new(SharedRows::new(*must_share))));
             Arc::new(RepeatedExec::new(name.clone(), Arc::clone(input), rows)) as _
         }))

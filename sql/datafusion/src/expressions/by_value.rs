@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
@@ -19,6 +19,7 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use flightcache_frontend::markers::Marker;
 use flightcache_grouping::ValueCache;
+use parking_lot::Mutex;
 
 use super::checked::Operation;
 
@@ -177,7 +178,7 @@ impl PhysicalExpr for ByValue {
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         let values = self.operand.evaluate(batch)?.into_array_of_size(batch.num_rows())?;
         if values.len() >= MIN_ROWS {
-            let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+            let idle = || self.idle.lock();
             let mut cache = idle().pop().unwrap_or_default();
             // The rows themselves decide on an error, because `AND` and `OR` skip operands depending on the whole batch.
             if let Ok(results) = cache.evaluate(&values, &|values| self.compute(values)) {

@@ -1,7 +1,7 @@
 //! The `Cache` trait, through which tables are described and read.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::common::DataFusionError;
@@ -12,6 +12,7 @@ use flightcache_proto::{Error, ErrorKind, Result, ScanStats, Share};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 
 use super::history::ScanHistory;
 use crate::metadata::snapshot::TableSnapshot;
@@ -126,10 +127,10 @@ impl SharedScanStats {
     }
 
     pub fn set(&self, stats: ScanStats) {
-        *self.stats.lock().unwrap_or_else(PoisonError::into_inner) = stats;
+        *self.stats.lock() = stats;
     }
 
     pub fn get(&self) -> ScanStats {
-        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.stats.lock()
     }
 }

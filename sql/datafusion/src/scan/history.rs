@@ -1,6 +1,6 @@
 //! Records how many bytes scans have returned for each row that they read.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Number of slots in the history of scan output sizes. A new entry replaces any earlier entry that hashes to the same slot.
 const SLOTS: usize = 4 << 10;
@@ -29,7 +29,7 @@ impl Default for ScanHistory {
 
 impl ScanHistory {
     fn slot(&self, shape: u64) -> MutexGuard<'_, ScanShapeTotals> {
-        self.0[shape as usize % SLOTS].lock().unwrap_or_else(PoisonError::into_inner)
+        self.0[shape as usize % SLOTS].lock()
     }
 
     /// Records a request that was read to its end.

@@ -1,7 +1,7 @@
 //! Wraps a stream of record batches in a plan that can be executed once.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -12,6 +12,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use parking_lot::Mutex;
 
 /// Returns a plan that yields `rows`. Executing the plan a second time fails.
 pub fn single_pass(schema: &SchemaRef, rows: BoxStream<'static, Result<RecordBatch>>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -36,7 +37,7 @@ impl PartitionStream for SinglePassRows {
     }
 
     fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let rows = self.rows.lock().take();
         let twice = || futures::stream::once(async { internal_err!("rows are read once, and cannot be read again") }).boxed();
         Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), rows.unwrap_or_else(twice)))
     }

@@ -8,7 +8,7 @@ mod statement_snapshots;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -29,6 +29,7 @@ use flightcache_frontend::to_datafusion;
 use flightcache_macros::async_impl;
 use flightcache_proto::action::SortedBy;
 use flightcache_proto::{Error, ErrorKind};
+use parking_lot::Mutex;
 
 use self::file_columns::as_cached;
 pub(crate) use self::file_columns::{is_cached, with_file_names, with_function_columns};
@@ -106,7 +107,7 @@ impl CachedTable {
     pub async fn load_statistics(table: &dyn TableProvider, columns: Option<&Vec<usize>>) -> Result<()> {
         let Some(table) = as_cached(table) else { return Ok(()) };
         let known = table.known().with_columns(table.or_all(columns)).await?;
-        *table.known.lock().unwrap_or_else(PoisonError::into_inner) = known;
+        *table.known.lock() = known;
         Ok(())
     }
 
@@ -193,7 +194,7 @@ impl CachedTable {
         // pins a table version must not outlive its plans. Inside the server, an existing snapshot is still valid for the
         // statement, and replacing it would discard its loaded statistics.
         if filters.is_empty() && now.pinned.is_none() && (now.source.is_none() || self.known().is_undescribed) {
-            *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
+            *self.known.lock() = Arc::clone(&now);
         }
         Ok(now)
     }
@@ -262,7 +263,7 @@ impl CachedTable {
     }
 
     fn known(&self) -> Arc<TableSnapshot> {
-        Arc::clone(&self.known.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.known.lock())
     }
 }
 

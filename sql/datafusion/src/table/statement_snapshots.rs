@@ -5,10 +5,11 @@
 //! agree, and the first scan's plan still exists and has not begun to run.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use datafusion::catalog::Session;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::metadata::snapshot::TableSnapshot;
 
@@ -43,7 +44,7 @@ impl StatementSnapshots {
     }
 
     fn planning(&self) -> MutexGuard<'_, Vec<FirstScan>> {
-        let mut scans = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scans = self.0.lock();
         scans.retain(|scan| {
             let is_waiting = scan.snapshot.upgrade().is_some_and(|snapshot| !snapshot.is_read.load(Ordering::Relaxed));
             is_waiting && (scan.statement.1.is_some() || scan.planned_at.elapsed() < MAX_PLANNING)

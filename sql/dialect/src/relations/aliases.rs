@@ -108,7 +108,9 @@ impl Planning<'_> {
         let mut outer_columns = HashSet::new();
         for name in items.iter().filter(|item| item.is_aliased).filter_map(Item::name) {
             let found = self.context.sql_expr_to_logical_expr(Expr::Identifier(quoted(&name)), &DFSchema::empty())?;
-            if matches!(found, PlanExpr::OuterReferenceColumn(..)) || self.planner.enclosing().iter().any(|of| of.name == name) {
+            if matches!(found, PlanExpr::OuterReferenceColumn(..))
+                || self.planner.enclosing.lock().iter().any(|of| of.name == name)
+            {
                 outer_columns.insert(name);
             }
         }

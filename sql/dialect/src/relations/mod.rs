@@ -22,8 +22,8 @@ mod ties;
 mod unnest;
 mod wildcards;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use datafusion::common::{Column, Result, internal_datafusion_err, internal_err, plan_datafusion_err};
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
@@ -32,6 +32,7 @@ use datafusion::sql::sqlparser::ast::{
     Expr as SqlExpr, Ident, Join, JoinConstraint, JoinOperator, OrderBy, OrderByKind, OrderByOptions, Query, SetExpr, TableAlias,
     TableFactor, TableWithJoins,
 };
+use parking_lot::Mutex;
 
 pub(crate) use self::aliases::names_an_alias;
 pub(crate) use self::from::{has_own_joins, has_using};
@@ -123,14 +124,6 @@ impl DeferredPlanner {
             copied_terms: AtomicUsize::new(0),
         }
     }
-
-    fn enclosing(&self) -> MutexGuard<'_, Vec<VisibleColumn>> {
-        self.enclosing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn finished(&self) -> MutexGuard<'_, Vec<Option<LogicalPlan>>> {
-        self.finished.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl RelationPlanner for DeferredPlanner {
@@ -148,7 +141,7 @@ impl RelationPlanner for DeferredPlanner {
                 (Planning { planner: self, context, hidden: Vec::new() }.operation(operation, operands)?, alias)
             }
             TableFactor::TableFunction { expr: SqlExpr::Nested(at), alias } => {
-                let plan = as_number(&at).and_then(|at| self.finished().get_mut(at)?.take());
+                let plan = as_number(&at).and_then(|at| self.finished.lock().get_mut(at)?.take());
                 (plan.ok_or_else(|| internal_datafusion_err!("there is no finished plan {at}"))?, alias)
             }
             other => return Ok(RelationPlanning::Original(Box::new(other))),
@@ -222,7 +215,7 @@ impl Planning<'_> {
     /// Returns the columns merged by `USING` that are in scope in a `SELECT` with the input columns `own`. This includes the
     /// merged columns of enclosing queries, unless `own` shadows them.
     fn merged_in_scope(&self, own: &[VisibleColumn]) -> Vec<VisibleColumn> {
-        let mut merged = self.planner.enclosing().clone();
+        let mut merged = self.planner.enclosing.lock().clone();
         if !merged.is_empty() || own.iter().any(|column| column.is_merged) {
             let columns = VisibleColumns::new(own);
             merged.retain(|outer| columns.find(&Ident::new(&outer.name)).is_empty());
@@ -234,15 +227,15 @@ impl Planning<'_> {
     /// Calls `plan` with `merged`, the columns of `USING` joins, visible to correlated subqueries. Restores the previous scope
     /// afterwards.
     fn seeing<T>(&mut self, merged: Vec<VisibleColumn>, plan: impl FnOnce(&mut Self) -> T) -> T {
-        let before = std::mem::replace(&mut *self.planner.enclosing(), merged);
+        let before = std::mem::replace(&mut *self.planner.enclosing.lock(), merged);
         let planned = plan(self);
-        *self.planner.enclosing() = before;
+        *self.planner.enclosing.lock() = before;
         planned
     }
 
     /// Stores a finished plan, and returns a placeholder table that refers to it. The placeholder can be planned only once.
     fn as_table(&self, plan: LogicalPlan, alias: Option<TableAlias>) -> TableFactor {
-        let mut finished = self.planner.finished();
+        let mut finished = self.planner.finished.lock();
         finished.push(Some(plan));
         TableFactor::TableFunction { expr: SqlExpr::Nested(Box::new(number(finished.len() - 1))), alias }
     }

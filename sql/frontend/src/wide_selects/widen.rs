@@ -2,8 +2,8 @@
 //! user, because the statement is then planned again without markers.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::datatypes::{Field, FieldRef};
 use datafusion::common::display::{PlanType, ToStringifiedPlan as _};
@@ -14,6 +14,7 @@ use datafusion::logical_expr::utils::{expand_qualified_wildcard, expand_wildcard
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias};
 use datafusion::sql::sqlparser::ast::TableFactor;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use parking_lot::Mutex;
 
 use super::narrow::{PlainItem, Run, narrow};
 use super::{MARKER, POSITION};
@@ -40,7 +41,7 @@ impl RelationPlanner for Widener {
             _ => return Ok(RelationPlanning::Original(Box::new(relation))),
         };
         if let TableFactor::Derived { lateral: false, subquery, .. } = &mut relation {
-            narrow(subquery, &mut self.runs());
+            narrow(subquery, &mut self.runs.lock());
         }
         self.is_reentered.store(true, Ordering::Relaxed);
         let plan = self.query(context.plan(relation)?)?;
@@ -53,13 +54,13 @@ impl Widener {
         Self { runs: Mutex::new(runs), is_reentered: AtomicBool::new(false) }
     }
 
-    fn runs(&self) -> MutexGuard<'_, Vec<Run>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether a select item with the alias `name` has been replaced with a placeholder constant.
     pub(super) fn hides_alias(&self, name: &str) -> bool {
-        self.runs().iter().flatten().any(|item| matches!(item, PlainItem::Column { alias: Some(alias), .. } if alias == name))
+        self.runs
+            .lock()
+            .iter()
+            .flatten()
+            .any(|item| matches!(item, PlainItem::Column { alias: Some(alias), .. } if alias == name))
     }
 
     /// Replaces the placeholder constants in a statement's plan with their columns. Fails if a marker is left anywhere in the
@@ -145,7 +146,7 @@ impl Widener {
         let fields = projection.schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field)));
         let mut planned = projection.expr.into_iter().zip(fields);
         let mut selected = Vec::new();
-        let runs = self.runs();
+        let runs = self.runs.lock();
         for (expr, field) in planned.by_ref().take(items) {
             match marker_number(&expr).and_then(|number| runs.get(number)) {
                 Some(run) => run.iter().try_for_each(|item| from.select(item, &mut selected))?,

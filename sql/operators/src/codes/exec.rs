@@ -2,7 +2,7 @@
 //! that they share.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use arrow::array::{ArrayRef, AsArray as _, RecordBatch, UInt32Array, new_null_array};
 use arrow::datatypes::{DataType, Field, Schema, UInt32Type};
@@ -14,6 +14,7 @@ use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSe
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::StreamExt as _;
+use parking_lot::RwLock;
 
 use super::values::NumberedRows;
 use crate::task::batch_of;
@@ -47,7 +48,7 @@ impl Dictionary {
     }
 
     fn encode(&self, columns: &[ArrayRef], context: &TaskContext) -> Result<ArrayRef> {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         let numbers = table.add(columns)?;
         let reservation =
             self.reservation.get_or_init(|| MemoryConsumer::new("HashJoinInput[codes]").register(context.memory_pool()));
@@ -61,7 +62,7 @@ impl Dictionary {
 
     fn decode(&self, codes: &ArrayRef) -> Result<Vec<ArrayRef>> {
         let numbers: Vec<u32> = codes.as_primitive::<UInt32Type>().iter().map(Option::unwrap_or_default).collect();
-        self.table.read().unwrap_or_else(PoisonError::into_inner).take(&numbers)
+        self.table.read().take(&numbers)
     }
 }
 

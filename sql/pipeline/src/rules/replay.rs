@@ -5,7 +5,7 @@
 //! one again, and then continues the same stream.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use arrow::array::RecordBatch;
@@ -16,6 +16,7 @@ use datafusion::physical_plan::joins::NestedLoopJoinExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, replace_children_if_necessary};
 use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -68,7 +69,7 @@ impl ExecutionPlan for ReplayExec {
     flightcache_dialect::single_input_operator!("ReplayExec", |_, input| Self::plan(input));
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = self.progress.lock();
         let rows = match std::mem::replace(&mut *progress, Progress::Gone) {
             Progress::Unread => {
                 *progress = Progress::Reading(Vec::new(), self.input.execute(partition, context)?);
@@ -83,7 +84,7 @@ impl ExecutionPlan for ReplayExec {
 
 fn recorded(progress: Arc<Mutex<Progress>>) -> impl futures::Stream<Item = Result<RecordBatch>> {
     stream::poll_fn(move |context| {
-        let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut progress = progress.lock();
         let Progress::Reading(read, rest) = &mut *progress else { return Poll::Ready(None) };
         let next = ready!(rest.poll_next_unpin(context));
         match &next {

@@ -1,10 +1,11 @@
 //! An LRU cache of whole objects, keyed by name and bounded in bytes.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 /// The objects that one node holds, and those that it is loading.
@@ -33,7 +34,7 @@ impl Cache {
     /// own.
     pub(super) async fn get<E>(&self, key: &str, load: impl AsyncFnOnce() -> Result<Bytes, E>) -> Result<(Bytes, bool), E> {
         let loading = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if let Some(object) = state.objects.get(key) {
                 return Ok((object.clone(), true));
             }
@@ -51,13 +52,13 @@ impl Cache {
 
     /// Evicts all objects.
     pub(super) fn clear(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.objects.clear();
         state.bytes = 0;
     }
 
     fn keep(&self, key: &str, object: &Bytes) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.loading.remove(key);
         let bytes = object.len() as u64;
         if bytes > self.capacity_bytes {
@@ -72,10 +73,6 @@ impl Cache {
         {
             state.bytes -= evicted.len() as u64;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FileCacheState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

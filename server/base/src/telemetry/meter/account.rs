@@ -2,10 +2,11 @@
 //! is kept in a task-local variable.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use flightcache_guard::exempt;
 use flightcache_proto::action::Totals;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::ScanMeter;
 use crate::telemetry::ledger::Bill;
@@ -41,7 +42,7 @@ impl Default for Account {
 
 impl Account {
     pub(super) fn unsettled(&self) -> MutexGuard<'_, StoreUse> {
-        self.unsettled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unsettled.lock()
     }
 }
 

@@ -49,8 +49,8 @@ impl ScanMeter {
     /// Adds to the store reads that the request would have made without a cache.
     pub fn add_demand(&self, reads: StoreReads, traced: impl IntoIterator<Item = Arc<dyn Any + Send + Sync>>) {
         exempt(|| {
-            let table = self.whole.as_ref().and_then(|_| self.charges().tables.first().cloned());
-            let demand = &mut self.of_request().charges().demand;
+            let table = self.whole.as_ref().and_then(|_| self.charges.lock().tables.first().cloned());
+            let demand = &mut self.of_request().charges.lock().demand;
             *demand.by_table.entry(table).or_default() += reads;
             demand.traced.extend(traced.into_iter().take(MAX_TRACED - demand.traced.len()));
         });
@@ -58,13 +58,13 @@ impl ScanMeter {
 
     /// Returns the store reads that the whole request would have made so far without a cache.
     pub fn demand(&self) -> RequestDemand {
-        exempt(|| self.of_request().charges().demand.clone())
+        exempt(|| self.of_request().charges.lock().demand.clone())
     }
 
     /// Resets the count of store reads needed without a cache. Called at the start of a statement, so that the statement's
     /// cached result does not include the reads of earlier statements in the same request.
     pub fn clear_demand(&self) {
-        exempt(|| self.charges().demand = RequestDemand::default());
+        exempt(|| self.charges.lock().demand = RequestDemand::default());
     }
 
     /// Counts reads that would be needed without a cache, of which the cache supplied `saved_bytes`.

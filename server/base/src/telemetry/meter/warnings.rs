@@ -27,7 +27,7 @@ impl ScanMeter {
     /// A subject is, for example, a table's URL.
     pub fn warn(&self, code: &str, subject: &str, message: &str) {
         exempt(|| {
-            let warnings = &mut self.of_request().charges().warnings;
+            let warnings = &mut self.of_request().charges.lock().warnings;
             let warning = (subject.to_owned(), Warning::new(code, message));
             if let Some(known) = warnings.iter_mut().find(|(about, known)| about == subject && known.code == code) {
                 *known = warning;
@@ -53,7 +53,7 @@ impl ScanMeter {
         let is_concealed = self.is_concealed();
         exempt(|| {
             let mut shown = Vec::new();
-            for (_, warning) in &self.of_request().charges().warnings {
+            for (_, warning) in &self.of_request().charges.lock().warnings {
                 let warning = if is_concealed { concealed(&warning.code) } else { warning.clone() };
                 shown.extend((!shown.contains(&warning)).then_some(warning));
             }

@@ -1,12 +1,13 @@
 //! Collects the trace lines of one request, one for each row group that it reads.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 
 use arrow::datatypes::SchemaRef;
+use parking_lot::Mutex;
 
-use super::{Recorder, lock};
+use super::Recorder;
 
 /// Approximate memory size of a line in bytes, excluding its URL and columns.
 const LINE_BYTES: usize = 160;
@@ -114,7 +115,7 @@ impl RequestRecord {
 
     /// Starts the record of a row group that may be read. Its line is written only if a column is looked up.
     pub fn row_group(self: &Arc<Self>, place: &TracedRowGroup<'_>) -> Arc<RowGroupRecord> {
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         let number = lines.handed_on + lines.waiting.len() as u64;
         lines.waiting.push_back(TraceLine {
             // The time is taken under the lock, so that the times of a request's lines never decrease.
@@ -133,9 +134,9 @@ impl RequestRecord {
 
 impl Drop for RequestRecord {
     fn drop(&mut self) {
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         self.recorder.hand_on(lines.take_all());
-        lock(&self.recorder.live).remove(&lines.number);
+        self.recorder.live.lock().remove(&lines.number);
     }
 }
 
@@ -173,13 +174,13 @@ impl RowGroupRecord {
     }
 
     fn update(&self, change: impl FnOnce(&mut TraceLine)) {
-        lock(&self.request.lines).get(self.number).map(change);
+        self.request.lines.lock().get(self.number).map(change);
     }
 }
 
 impl Drop for RowGroupRecord {
     fn drop(&mut self) {
-        let mut lines = lock(&self.request.lines);
+        let mut lines = self.request.lines.lock();
         let Some(line) = lines.get(self.number) else { return };
         line.is_finished = true;
         let bytes = line.bytes();

@@ -26,7 +26,7 @@ impl Write for TestOutput {
             // Once the sender is dropped, all writes proceed.
             let _ = gate.recv();
         }
-        let mut written = lock(&self.disk.written);
+        let mut written = self.disk.written.lock();
         let room = self.disk.size.map_or(usize::MAX, |size| size - written.len());
         if room == 0 {
             return Err(io::ErrorKind::StorageFull.into());
@@ -43,7 +43,7 @@ impl Write for TestOutput {
 
 impl Output for TestOutput {
     fn cut(&mut self, bytes: u64) -> io::Result<()> {
-        lock(&self.disk.written).truncate(bytes as usize);
+        self.disk.written.lock().truncate(bytes as usize);
         Ok(())
     }
 }
@@ -60,12 +60,12 @@ impl Disk {
     }
 
     fn lines(&self) -> Vec<Access> {
-        let text = String::from_utf8(lock(&self.written).clone()).unwrap();
+        let text = String::from_utf8(self.written.lock().clone()).unwrap();
         text.lines().map(|line| Access::from_line(line).unwrap()).collect()
     }
 
     fn trace(&self) -> Trace {
-        Trace::read(&lock(&self.written)[..]).unwrap()
+        Trace::read(&self.written.lock()[..]).unwrap()
     }
 
     fn requests(&self) -> Vec<u64> {
@@ -254,7 +254,7 @@ async fn closing_writes_what_goes_on_and_nothing_after() {
     recorder.close().await;
     assert_eq!(disk.lines().iter().map(|line| (line.request, line.rows)).collect::<Vec<_>>(), [(1, 1)]);
     assert_eq!(dropped.get(), 0);
-    assert!(lock(&recorder.live).is_empty());
+    assert!(recorder.live.lock().is_empty());
 }
 
 #[tokio::test]

@@ -4,9 +4,9 @@
 //! again.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use flightcache_proto::ObjectId;
+use parking_lot::Mutex;
 
 use crate::chunks::tiers::ChunkKey;
 
@@ -19,16 +19,12 @@ const MAX_CHUNKS: usize = 16 << 10;
 pub(crate) struct PartCosts(Mutex<HashMap<ChunkKey, u64>>);
 
 impl PartCosts {
-    fn lock(&self) -> MutexGuard<'_, HashMap<ChunkKey, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(in crate::chunks) fn get(&self, key: &ChunkKey) -> Option<u64> {
-        self.lock().get(key).copied()
+        self.0.lock().get(key).copied()
     }
 
     pub(super) fn add(&self, key: ChunkKey, bytes: u64) {
-        let mut costs = self.lock();
+        let mut costs = self.0.lock();
         if costs.len() > MAX_CHUNKS {
             let mut numbers = 0_usize..;
             costs.retain(|_, _| numbers.next().is_some_and(|number| number % 2 == 0));
@@ -38,12 +34,12 @@ impl PartCosts {
 
     /// Clears the costs of a chunk, because it is being loaded whole.
     pub(in crate::chunks) fn reset(&self, key: &ChunkKey) {
-        let mut costs = self.lock();
+        let mut costs = self.0.lock();
         costs.remove(key);
         costs.remove(&ChunkKey { is_preview: true, ..key.clone() });
     }
 
     pub(in crate::chunks) fn invalidate_if(&self, matches: impl Fn(&ObjectId) -> bool) {
-        self.lock().retain(|key, _| !matches(&key.object));
+        self.0.lock().retain(|key, _| !matches(&key.object));
     }
 }

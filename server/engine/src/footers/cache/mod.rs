@@ -19,7 +19,7 @@ mod stale;
 use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -30,6 +30,7 @@ use flightcache_table::TableIdentity;
 use flightcache_tiers::disk::{DiskCache, RecordKey, RecordPart, WriteReason};
 use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Permit, Pinned, Survey};
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -108,7 +109,7 @@ struct ResidentFooter {
 
 impl ResidentFooter {
     fn confirmed_at(&self) -> Instant {
-        *self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.confirmed_at.lock()
     }
 
     /// Returns whether this footer satisfies `freshness` for a request that arrived at `arrived_at`.
@@ -127,7 +128,7 @@ impl ResidentFooter {
     }
 
     fn confirm(&self, at: Instant) {
-        let mut confirmed_at = self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut confirmed_at = self.confirmed_at.lock();
         *confirmed_at = at.max(*confirmed_at);
     }
 }
@@ -276,7 +277,7 @@ impl FooterCache {
         // Record which table the file belongs to. Rewrite the footer on disk only if it had no table yet, or was just
         // revalidated. Otherwise, tables that share a file would keep rewriting its footer.
         if footer.table.swap(id, Ordering::Relaxed) == 0 || !is_confirmed {
-            let _state = self.lock();
+            let _state = self.state.lock();
             if self.resident_of(object.url()).is_some_and(|(resident, _)| Arc::ptr_eq(&resident, &footer)) {
                 self.write_to_disk(&footer, WriteReason::Improved);
             }
@@ -401,7 +402,7 @@ impl FooterCache {
         // needlessly check the footer with the store again.
         let table = table.filter(|table| confirmed_at >= table.known_since).map(|table| table.id & !1);
         let is_improved = table.is_some_and(|id| footer.table.swap(id, Ordering::Relaxed) != id);
-        let _state = self.lock();
+        let _state = self.state.lock();
         let is_invalidated = self.dropped_at(&id.url).is_some_and(|at| at >= load.began_at);
         permit.complete(resident, weight_bytes, None);
         self.invalidations.fetch_add(u64::from(had_footer), Ordering::Release);
@@ -421,7 +422,7 @@ impl FooterCache {
         {
             return Ok((ConfirmedFooter { footer, confirmed_at }, None));
         }
-        let hint = self.lock().hints.get(SizeHint::directory_of(object.url())).copied();
+        let hint = self.state.lock().hints.get(SizeHint::directory_of(object.url())).copied();
         let hint_bytes = hint.unwrap_or_default().suffix_bytes(*size);
         if let Some(mut peer_read) = peer_read.take() {
             let (table, along) = self.ask_owner(object, &mut peer_read, hint_bytes, meter).await?;
@@ -472,7 +473,7 @@ impl FooterCache {
     /// Writes an object's resident footer to disk, unless it is already there.
     pub(crate) fn write_reused(&self, url: &str) {
         // The lock keeps the footer from being invalidated in the meantime.
-        let _state = self.lock();
+        let _state = self.state.lock();
         if let Some((footer, _)) = self.resident_of(url) {
             self.write_to_disk(&footer, WriteReason::Reused);
         }
@@ -500,7 +501,7 @@ impl FooterCache {
                 )));
             }
         };
-        let dropped = self.lock().dropped_versions.pop(object.url());
+        let dropped = self.state.lock().dropped_versions.pop(object.url());
         if version.or(dropped.as_ref()).is_some_and(|before| Some(before) != footer.version()) {
             self.report_overwritten(object.url(), footer.version());
         }
@@ -510,12 +511,12 @@ impl FooterCache {
 
     /// Presumes that `object` is small enough to be read whole, unless other objects of its directory have been read.
     pub(crate) fn presume_small(&self, object: &ObjectRef) {
-        self.lock().hints.get_or_insert_ref(SizeHint::directory_of(object.url()), || SizeHint::SMALL);
+        self.state.lock().hints.get_or_insert_ref(SizeHint::directory_of(object.url()), || SizeHint::SMALL);
     }
 
     fn update_hint(&self, footer: &PackedFooter) {
         let directory = SizeHint::directory_of(footer.object.url());
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // Fetch the footer size estimate again, so that updates by concurrent reads are not lost.
         let hint = state.hints.peek(directory).copied().unwrap_or_default().after(footer.tail_bytes(), footer.size);
         state.hints.put(directory.to_owned(), hint);
@@ -541,7 +542,7 @@ impl FooterCache {
             .peek(&id.url)
             .is_some_and(|known| known.footer.id.as_deref() == Some(id) && known.footer.is_of_peer == is_of_peer);
         if is_this || is_of_peer {
-            self.lock().paused.put(id.url.to_string(), Instant::now());
+            self.state.lock().paused.put(id.url.to_string(), Instant::now());
         }
         if is_this {
             self.invalidate(&id.url);
@@ -572,7 +573,7 @@ impl FooterCache {
     }
 
     pub fn invalidate_urls(&self, urls: &HashSet<&str>) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         for &url in urls {
             self.changes.record(url, Demand::Drop);
             if let Some(version) = self.resident.peek(&url.into()).and_then(|known| known.footer.version().cloned()) {
@@ -594,7 +595,7 @@ impl FooterCache {
     /// Removes the footers whose URLs match, and returns how many were removed. The caller must first record the invalidation
     /// of these URLs in the change log.
     pub(crate) fn remove_if(&self, matches: impl Fn(&str) -> bool) -> u64 {
-        let _state = self.lock();
+        let _state = self.state.lock();
         let (removed, _) = self.resident.remove_if(|url| matches(url));
         self.invalidations.fetch_add(1, Ordering::Release);
         removed
@@ -636,9 +637,5 @@ impl FooterCache {
     /// Returns when an object was last invalidated. A footer that a disk or a peer cached before then must not be trusted.
     fn dropped_at(&self, url: &str) -> Option<Instant> {
         Observed::Version.dropped_at(&self.changes, url)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FooterCacheState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -83,7 +83,7 @@ impl FooterCache {
         meter: &Arc<ScanMeter>,
     ) -> Result<(u64, Option<ReadAlong>)> {
         let root = object.source().root();
-        let is_paused = |key: &str| self.lock().paused.peek(key).is_some_and(|at| at.elapsed() < PAUSE);
+        let is_paused = |key: &str| self.state.lock().paused.peek(key).is_some_and(|at| at.elapsed() < PAUSE);
         if is_paused(object.url()) {
             // A peer recently sent a footer that did not match this object's data. Other peers would send the same footer, so
             // read it from the store.
@@ -112,7 +112,7 @@ impl FooterCache {
             Ok(Some(Err(_))) => {}
             Err(_) => read.answer = ready(None).boxed(),
         }
-        self.lock().paused.put(root.to_owned(), Instant::now());
+        self.state.lock().paused.put(root.to_owned(), Instant::now());
         Ok((0, None))
     }
 

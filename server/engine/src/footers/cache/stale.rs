@@ -82,20 +82,20 @@ impl FooterCache {
         let source = footer.object.source();
         let is_needed = source.revalidation().is_on() || source.freshness() == Freshness::Immutable;
         if let Some(id) = footer.id.as_ref().filter(|_| is_needed && self.disk.is_enabled()) {
-            self.lock().confirmed.put(Arc::clone(&id.url), (id.version.clone(), at));
+            self.state.lock().confirmed.put(Arc::clone(&id.url), (id.version.clone(), at));
         }
     }
 
     /// Returns when the store last confirmed `version` as the current version of an object, if this process remembers that.
     pub(crate) fn confirmed_at(&self, url: &str, version: &Version) -> Option<Instant> {
         let resident = self.resident_of(url).filter(|(footer, _)| footer.version() == Some(version)).map(|(_, at)| at);
-        resident.max(self.lock().confirmed.peek(url).filter(|(confirmed, _)| confirmed == version).map(|(_, at)| *at))
+        resident.max(self.state.lock().confirmed.peek(url).filter(|(confirmed, _)| confirmed == version).map(|(_, at)| *at))
     }
 
     /// Returns the time at which this process last validated a footer that is cached on disk. Returns `None` if that time is
     /// unknown, or too long ago for the request `asked`.
     pub(super) fn last_confirmed(&self, footer: &PackedFooter, asked: Option<&PeerFooterRead>) -> Option<Instant> {
-        let (version, at) = self.lock().confirmed.peek(footer.object.url())?.clone();
+        let (version, at) = self.state.lock().confirmed.peek(footer.object.url())?.clone();
         (footer.version() == Some(&version) && asked?.query.accepts(&version, at)).then_some(at)
     }
 }

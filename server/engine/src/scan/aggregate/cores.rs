@@ -5,9 +5,10 @@
 //! group.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use flightcache_proto::Error;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(super) static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
@@ -27,7 +28,7 @@ pub(super) struct CoreShare {
 impl CoreShares {
     /// Registers a response, which shares `cores` with the other responses of the same `key` until the result is dropped.
     pub(super) fn join(&self, key: u64, cores: usize) -> CoreShare {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, responses| responses.strong_count() > 0);
         let responses = all.get(&key).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(key, Arc::downgrade(&responses));

@@ -8,8 +8,8 @@
 //! lease, which lets the cache reclaim their memory if the consumer pauses.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use arrow::array::{ArrayRef, RecordBatch};
@@ -20,6 +20,7 @@ use flightcache_piece::{Chunk, Selection, held_bytes};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::ColumnSource;
 use flightcache_tiers::memory::Lease;
+use parking_lot::Mutex;
 
 use super::cores::{CORES, CoreShare};
 use super::failed;
@@ -126,12 +127,12 @@ impl Run {
     }
 
     pub(super) fn take_idle(&self) -> Option<Table> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop()
+        self.idle.lock().pop()
     }
 
     /// Adds `table` to the idle tables, or returns it if there is already an idle table for each core.
     fn give_back(&self, table: Table) -> Option<Table> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         if idle.len() >= *CORES {
             return Some(table);
         }

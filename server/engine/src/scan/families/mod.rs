@@ -18,8 +18,9 @@ mod rollup;
 mod widen;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use self::rollup::Rollup;
@@ -53,7 +54,7 @@ impl Layouts {
     }
 
     fn of(&self, plan: &ScanPlan) -> MutexGuard<'_, VecDeque<Arc<Published>>> {
-        self.0[table_hash(plan) as usize % TABLES].lock().unwrap_or_else(PoisonError::into_inner)
+        self.0[table_hash(plan) as usize % TABLES].lock()
     }
 
     /// Remembers the group keys and functions of a row group's partial aggregate, so that similar statements can find its

@@ -9,9 +9,10 @@
 //! - if a remaining conjunct varies too, an earlier statement has wanted the same wider states. A constant may recur by chance;
 //! - no attempt at these states has found too many groups, and the statement's states leave room for other results.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::table_hash;
@@ -111,7 +112,7 @@ impl Family {
     /// same groupings.
     pub(in crate::scan) fn note_failures(&self, results: &ResultCache) {
         if self.excess_bypasses.load(Ordering::Relaxed) >= MAX_EXCESS_BYPASSES {
-            for (hash, _) in self.wider.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            for (hash, _) in self.wider.lock().iter() {
                 results.sightings().note(failure(*hash));
             }
         }
@@ -138,7 +139,7 @@ impl Family {
                 may_recur_by_chance |= self.conjuncts.get(at)?.varies;
             }
         }
-        let mut wider = self.wider.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wider = self.wider.lock();
         if let Some((_, known)) = wider.iter().find(|(other, _)| *other == hash) {
             return Some((known.clone()?, columns));
         }

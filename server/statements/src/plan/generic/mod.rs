@@ -12,8 +12,8 @@
 mod split;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 
 use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result, ScalarValue};
@@ -24,6 +24,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::{CachedTable, GenericPlan, OnlyScan, to_datafusion};
 use flightcache_guard::exempt;
+use parking_lot::Mutex;
 
 use self::split::Split;
 use super::PlannedStatement;
@@ -31,7 +32,6 @@ use super::analysed::{plan_bytes, with_sources};
 use super::cache::PlanCache;
 use super::sessions::{Spilling, StatementState};
 use super::walk::{for_each_expr, for_each_part};
-use crate::lock;
 
 /// Maximum number of rows or partial aggregates that a scan may return for its execution to count as *small*. Small executions
 /// can use a cached single-threaded plan, because one thread processes this many rows in milliseconds.
@@ -115,7 +115,7 @@ impl RunReport {
     pub(crate) fn finish(self, scan: &OnlyScan, meter: &ScanMeter) {
         let output_rows = scan.output_rows();
         exempt(|| {
-            let history = &mut lock(&self.entry).history;
+            let history = &mut self.entry.lock().history;
             history.add(self.file_bytes, output_rows);
             history.row_groups = meter.row_groups.load(Ordering::Relaxed).max(history.row_groups / 2);
             history.reads_states = scan.reads_states();
@@ -136,7 +136,7 @@ impl PlannedStatement {
         let Some(split) = Split::of(plan) else { return Ok((None, None)) };
         let Some(table) = split.table.downcast_ref::<CachedTable>() else { return Ok((None, None)) };
         let shared = self.entry(&split)?;
-        let Entry { history, plan: mut generic, is_refused } = exempt(|| lock(&shared).clone());
+        let Entry { history, plan: mut generic, is_refused } = exempt(|| shared.lock().clone());
         let report = Some(RunReport { entry: Arc::clone(&shared), file_bytes: 0 });
         let Some(filters) = (!is_refused && history.expects_small_run(0)).then(|| split.filters(state)).flatten() else {
             return Ok((None, report));
@@ -150,7 +150,7 @@ impl PlannedStatement {
             }
             let planned = planned.as_ref().and_then(GenericPlan::of);
             generic = planned.filter(|generic| generic.reads_states() || !history.reads_states).map(Arc::new);
-            exempt(|| *lock(&shared) = Entry { history, plan: generic.clone(), is_refused: generic.is_none() });
+            exempt(|| *shared.lock() = Entry { history, plan: generic.clone(), is_refused: generic.is_none() });
         }
         let Some(generic) = generic else { return Ok((None, report)) };
         let partitions =

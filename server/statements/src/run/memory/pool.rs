@@ -7,13 +7,12 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use datafusion::common::{Result, human_readable_size, resources_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
 use flightcache_guard::{Declared, Guard, exempt};
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// Once only `1 / FAIR_PART` of the memory pool is free, each operator is limited to an equal share, so that operators which
 /// start late still get memory.
@@ -125,7 +124,7 @@ impl MemoryPool for StatementPool {
             let limited = share.and_then(|share| Some((Arc::clone(&share.user), share.memory_bytes?)));
             (consumer.id(), ConsumerJob { declared: guard.declared(), limited })
         });
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
         exempt(|| usage.jobs.extend(job));
         usage.change(consumer, |budget| {
             budget.consumers += 1;
@@ -134,7 +133,7 @@ impl MemoryPool for StatementPool {
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
         usage.change(consumer, |budget| {
             budget.consumers -= 1;
             budget.spilling_consumers -= usize::from(consumer.can_spill());
@@ -144,16 +143,16 @@ impl MemoryPool for StatementPool {
     }
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
-        lock(&self.usage).grow(reservation.consumer(), additional);
+        self.usage.lock().grow(reservation.consumer(), additional);
     }
 
     fn shrink(&self, reservation: &MemoryReservation, bytes: usize) {
         let consumer = reservation.consumer();
-        lock(&self.usage).change(consumer, |budget| *budget.bytes_of(consumer) -= bytes).inspect(|job| job.shrink(bytes));
+        self.usage.lock().change(consumer, |budget| *budget.bytes_of(consumer) -= bytes).inspect(|job| job.shrink(bytes));
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
         let of_all = (usage.all.available_bytes(self.limit_bytes, reservation), self.limit_bytes, "");
         let limited = usage.jobs.get(&reservation.consumer().id()).and_then(|job| job.limited.as_ref());
         let of_user = limited.and_then(|(user, limit)| {
@@ -177,7 +176,7 @@ impl MemoryPool for StatementPool {
     }
 
     fn reserved(&self) -> usize {
-        lock(&self.usage).all.total_bytes()
+        self.usage.lock().all.total_bytes()
     }
 
     /// Returns the limit that applies to the calling statement. Operators size their buffers and batches by this limit.

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
 use datafusion::common::Result;
@@ -17,10 +17,10 @@ use flightcache_guard::exempt;
 use flightcache_operators::own;
 use flightcache_piece::held_bytes;
 use futures::TryStreamExt as _;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::lock;
 use crate::stages::Plan;
 
 /// The keys of one join on one node. They are freed when they have been read, or with the plans of both tasks.
@@ -45,7 +45,7 @@ pub(crate) struct NodeKeys(Mutex<HashMap<Uuid, Weak<Keys>>>);
 impl NodeKeys {
     pub(crate) fn get(&self, id: Uuid) -> Arc<Keys> {
         exempt(|| {
-            let mut all = lock(&self.0);
+            let mut all = self.0.lock();
             all.retain(|_, keys| keys.strong_count() > 0);
             let keys = all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| Keys::new(id));
             all.insert(id, Arc::downgrade(&keys));

@@ -3,7 +3,7 @@
 //! The kernel's default engine is not used, because it would fetch any URL that looks presigned, and ignore buckets. The kernel's
 //! calls block, so they run on a blocking thread. If the caller is cancelled, the kernel's next read fails, which ends the call.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use delta_kernel::actions::{Metadata, Protocol};
@@ -24,6 +24,7 @@ use delta_kernel::{
 use flightcache_object::ListedName;
 use flightcache_proto::{Error, ErrorKind, Result, thrift};
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ParquetRecordBatchReaderBuilder};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -137,24 +138,24 @@ impl LogEngine {
     /// Returns a listing of the log that covers all names after `after`. Reuses the last listing if it does, and lists the store
     /// otherwise.
     pub(super) fn list_after(&self, after: &str) -> Result<Arc<LogListing>> {
-        if self.progress().listing.as_ref().is_none_or(|listing| listing.after.as_str() > after) {
+        if self.progress.lock().listing.as_ref().is_none_or(|listing| listing.after.as_str() > after) {
             self.use_listing(self.wait(LogListing::of_store(&self.reader, after.to_owned())).map_err(|error| self.error(error))?);
         }
         Ok(self.listing())
     }
 
     pub(super) fn use_listing(&self, listing: Arc<LogListing>) {
-        self.progress().listing = Some(listing);
+        self.progress.lock().listing = Some(listing);
     }
 
     /// Returns the error of the first failed read, if there was one.
     pub(super) fn check(&self) -> Result<()> {
-        self.progress().failure.clone().map_or(Ok(()), Err)
+        self.progress.lock().failure.clone().map_or(Ok(()), Err)
     }
 
     /// Returns the most recent listing of the log.
     pub(super) fn listing(&self) -> Arc<LogListing> {
-        self.progress().listing.clone().unwrap_or_default()
+        self.progress.lock().listing.clone().unwrap_or_default()
     }
 
     /// Converts a kernel error to this crate's error. If a read has failed, returns that read's error instead.
@@ -179,15 +180,11 @@ impl LogEngine {
         }
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wait<T>(&self, read: impl Future<Output = Result<T>>) -> KernelResult<T> {
         match self.runtime.block_on(self.abandoned.run_until_cancelled(read)).ok_or(KernelError::Cancelled)? {
             Ok(value) => Ok(value),
             Err(error) if error.kind == ErrorKind::NotFound => Err(KernelError::FileNotFound(error.message)),
-            Err(error) => Err(KernelError::generic(&self.progress().failure.get_or_insert(error).message)),
+            Err(error) => Err(KernelError::generic(&self.progress.lock().failure.get_or_insert(error).message)),
         }
     }
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::Field;
 use flightcache_tiers::memory::Pinned;
 use lru::LruCache;
+use parking_lot::Mutex;
 
 use super::chosen::{Chosen, FileRules};
 use super::listed::{Listed, ListedFiles};
@@ -77,23 +78,23 @@ impl CachedFiles {
     /// Returns the result of [`FileRules::choose`], which is cached in the entry.
     pub(super) fn chosen(&self, layout: &FileRules) -> Arc<Chosen> {
         let key = (layout.id(), layout.sampled.as_ref().map_or(0, |(id, _)| *id));
-        if let Some(chosen) = lock(&self.entry.choices).get(&key) {
+        if let Some(chosen) = self.entry.choices.lock().get(&key) {
             return Arc::clone(chosen);
         }
         let chosen = Arc::new(layout.choose(self));
-        lock(&self.entry.choices).put(key, Arc::clone(&chosen));
+        self.entry.choices.lock().put(key, Arc::clone(&chosen));
         chosen
     }
 
     /// Returns the result of [`may_match`], which is cached in the entry unless the filter depends on the current time.
     pub(super) fn selected(&self, columns: &[Field], filter: &dyn PartitionFilter) -> BooleanBuffer {
         let key = (filter.hash(), columns.to_vec());
-        if let Some(files) = lock(&self.entry.selections).get(&key) {
+        if let Some(files) = self.entry.selections.lock().get(&key) {
             return files.clone();
         }
         let FileMatches { files, depends_on_time } = may_match(self, columns, filter);
         if !depends_on_time {
-            lock(&self.entry.selections).put(key, files.clone());
+            self.entry.selections.lock().put(key, files.clone());
         }
         files
     }
@@ -105,8 +106,4 @@ impl std::ops::Deref for CachedFiles {
     fn deref(&self) -> &ListedFiles {
         &self.files
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,7 +9,6 @@ use flightcache_proto::{ErrorKind, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use super::entry::lock;
 use super::extensions::{has_parquet_extension, names_raw_files};
 use super::foreign::{has_no_rows, is_other_format, refusal};
 use super::keys;
@@ -111,7 +110,7 @@ pub(crate) async fn read_file(
             listing_id: listed.id,
         }))
     };
-    if size == 0 || !listed.facts.are_named && is_other_format(file.object.url()) || lock(&listed.entry.not_parquet).contains(&at)
+    if size == 0 || !listed.facts.are_named && is_other_format(file.object.url()) || listed.entry.not_parquet.lock().contains(&at)
     {
         return refused(file);
     }
@@ -131,7 +130,7 @@ pub(crate) async fn read_file(
                 && !has_parquet_extension(file.object.url())
                 && !footers.begins_as_parquet(&file).await? =>
         {
-            lock(&listed.entry.not_parquet).insert(at);
+            listed.entry.not_parquet.lock().insert(at);
             refused(file)
         }
         None | Some(ErrorKind::Corrupt | ErrorKind::Denied | ErrorKind::Unsupported) => {

@@ -12,7 +12,7 @@ use flightcache_tiers::memory::Pinned;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 
-use super::entry::{ListingEntry, lock};
+use super::entry::ListingEntry;
 use super::listed::SMALL_TABLE_FILES;
 use super::sample::{Corrections, Sample, levels, sizes, tells_more};
 use super::tree::{Branch, Tree, Walk};
@@ -50,7 +50,7 @@ impl LargeTable {
         meter: &Arc<ScanMeter>,
     ) -> Result<Option<Self>> {
         let patterns = levels.layout.id();
-        let mut sample = lock(&entry.samples).peek(&patterns).cloned().flatten();
+        let mut sample = entry.samples.lock().peek(&patterns).cloned().flatten();
         let folders = sample.as_ref().map_or(&[][..], |earlier| &earlier.folders[..]);
         let listed = try_join_all(folders.iter().map(|(path, _)| levels.listing(path, Walk::default(), meter))).await?;
         let has_changed = listed.iter().zip(folders).any(|(listed, (_, id))| listed.id != *id);
@@ -58,7 +58,7 @@ impl LargeTable {
             // Draw the new sample from an empty set of listings, so that the folders listed for the old sample do not affect
             // it.
             sample = Box::pin(draw(&levels.with_sizes(Arc::default()), meter)).await?.map(Arc::new);
-            lock(&entry.samples).put(patterns, sample.clone());
+            entry.samples.lock().put(patterns, sample.clone());
         }
         Ok(sample.filter(|drawn| is_sure || !has_changed || drawn.sizes[0].files > SMALL_TABLE_FILES).map(|drawn| {
             let mut tree = levels.with_sizes(Arc::clone(&drawn.sizes));

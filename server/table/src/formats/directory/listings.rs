@@ -4,8 +4,8 @@
 //! a table, and to any listing with as many files as a large table. The smaller folder listings of a large table are not
 //! refreshed, because that would double the number of list requests.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -15,6 +15,7 @@ use flightcache_object::{
 use flightcache_proto::{Error, Result};
 use flightcache_tiers::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, Pinned};
 use futures::FutureExt as _;
+use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use super::entry::{CachedFiles, ListingEntry};
@@ -160,7 +161,7 @@ impl ListingCache {
         meter: &Arc<ScanMeter>,
     ) -> Result<Listed> {
         let key = ListingKey::of(&target);
-        let peers = self.peers.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let peers = self.peers.read().clone();
         if let Some(peers) = peers {
             let is_fresh = self.freshness(&key, bound);
             // Send the times of the last known changes along, because the node that caches this listing may not have heard of
@@ -283,7 +284,7 @@ impl Directories {
     /// Makes this node fetch each directory listing from the cluster node that is responsible for it, through `peers`. A later
     /// call replaces `peers`.
     pub fn share_listings(&self, peers: Arc<dyn ListingPeers>) {
-        *self.listings.peers.write().unwrap_or_else(PoisonError::into_inner) = Some(peers);
+        *self.listings.peers.write() = Some(peers);
     }
 
     /// Responds to a peer's request for a listing, from the cache or the store. The peer has checked its caller's rights.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed};
 
 use super::chosen::{Chosen, FileRules, warn};
-use super::entry::{CachedFiles, ListingEntry, lock};
+use super::entry::{CachedFiles, ListingEntry};
 use super::foreign::has_no_rows;
 use super::keys::{COPY, NOT_PARQUET, no_files};
 use super::large::LargeTable;
@@ -219,7 +219,7 @@ impl ListedDirectory {
         let mut left_out = LeftOut::new();
         for listed in self.tree().listings() {
             let not_parquet =
-                lock(&listed.entry.not_parquet).iter().filter(|&&at| has_no_rows(listed.listing.path_in_source(at))).count();
+                listed.entry.not_parquet.lock().iter().filter(|&&at| has_no_rows(listed.listing.path_in_source(at))).count();
             let copies = (listed.listing.object_count() - listed.chosen(&self.tree().layout).files) as u64;
             let counts = listed.facts.left_out.iter().map(|(reason, count)| (reason.as_str(), *count));
             for (reason, count) in counts.chain([(NOT_PARQUET, not_parquet as u64), (COPY, copies)]).filter(|it| it.1 > 0) {

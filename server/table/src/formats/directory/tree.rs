@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use arrow::buffer::BooleanBuffer;
 use flightcache_base::telemetry::meter::ScanMeter;
@@ -17,9 +17,10 @@ use flightcache_object::{MAX_OBJECTS, PAGE_KEYS, Pattern, unreadable_key};
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 
 use super::chosen::{Chosen, FileRules};
-use super::entry::{CachedFiles, lock};
+use super::entry::CachedFiles;
 use super::listed::{Bound, Extent, FILE_BYTES, Listable, max_flat_files, no_room};
 use super::listings::ListingCache;
 use super::sample::{FolderSize, depth};
@@ -112,17 +113,17 @@ impl Tree {
 
     /// Uses `listed` for the folder at `path`, unless the tree already has a listing of that folder. Returns the listing in use.
     pub(super) fn add(&self, path: &str, listed: CachedFiles) -> CachedFiles {
-        lock(&self.listed).entry(path.to_owned()).or_insert(listed).clone()
+        self.listed.lock().entry(path.to_owned()).or_insert(listed).clone()
     }
 
     /// Returns the listings used so far, sorted by folder.
     pub(super) fn listings(&self) -> Vec<CachedFiles> {
-        lock(&self.listed).values().cloned().collect()
+        self.listed.lock().values().cloned().collect()
     }
 
     /// Returns the listing of the innermost listed folder that contains `path`.
     pub(super) fn listing_around(&self, path: &str) -> Option<CachedFiles> {
-        let listed = lock(&self.listed);
+        let listed = self.listed.lock();
         let mut folders = path.rmatch_indices('/').map(|(at, _)| &path[..=at]).chain([self.table.path_in_source()]);
         folders.find_map(|folder| listed.get(folder)).cloned()
     }
@@ -234,7 +235,7 @@ impl Tree {
 
     /// Returns this request's listing of the folder at `path`, and lists the folder first if necessary.
     pub(super) async fn listing(&self, path: &str, walk: Walk<'_>, meter: &Arc<ScanMeter>) -> Result<CachedFiles> {
-        if let Some(listed) = lock(&self.listed).get(path) {
+        if let Some(listed) = self.listed.lock().get(path) {
             return Ok(listed.clone());
         }
         let found = Box::pin(self.list_cheapest(path, walk, meter)).await?;

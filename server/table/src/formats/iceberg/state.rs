@@ -1,7 +1,7 @@
 //! One snapshot of an Iceberg table with one of its schemas.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::common::ScalarValue;
@@ -11,6 +11,7 @@ use flightcache_proto::table::TableSummary;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::deletes::DeleteIndex;
@@ -141,7 +142,7 @@ impl IcebergState {
     fn manifests<'a>(&'a self, places: Vec<usize>, reader: &'a MetadataReader) -> BoxStream<'a, Result<Cached<Manifest>>> {
         let read = move |at: usize| async move {
             let manifest = Manifest::get(reader, &self.metadata, &self.data[at]).await?;
-            self.read().manifests.insert(at, Arc::downgrade(&manifest.shared()));
+            self.read.lock().manifests.insert(at, Arc::downgrade(&manifest.shared()));
             Ok(manifest)
         };
         futures::stream::iter(places).map(read).buffered(MANIFESTS_AT_A_TIME).boxed()
@@ -236,10 +237,6 @@ impl IcebergState {
         file.deleted = Some(Arc::new(deletes));
         Ok((file, rows))
     }
-
-    fn read(&self) -> MutexGuard<'_, ReadManifests> {
-        self.read.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Computes [`IcebergState::identities`]. Fields of unsupported types are skipped.
@@ -305,7 +302,7 @@ impl TableState for IcebergState {
     ) -> BoxFuture<'a, Result<Vec<DataFile>>> {
         async move {
             let mut missing: HashSet<&str> = urls.iter().copied().collect();
-            let mut read: Vec<usize> = urls.iter().map_while(|url| self.read().find(url)).collect();
+            let mut read: Vec<usize> = urls.iter().map_while(|url| self.read.lock().find(url)).collect();
             read.sort_unstable();
             read.dedup();
             let mut files: HashMap<_, _> = self.find_in(read, &mut missing, reader).await?.into_iter().collect();

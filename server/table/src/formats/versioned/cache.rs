@@ -7,12 +7,13 @@
 use std::any::Any;
 use std::num::NonZeroUsize;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::{Error, Result};
 use flightcache_tiers::memory::{Cache, LoadGroup, Lookup, Memory, Pinned};
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::TableState;
@@ -166,29 +167,29 @@ impl MetadataCache {
 
     /// Returns the format in which the directory at `location` was last read, unless that format has expired.
     pub(crate) fn format_at(&self, location: &str) -> Option<Format> {
-        self.known().get(location)?.fresh_format().map(|(format, _)| format)
+        self.known.lock().get(location)?.fresh_format().map(|(format, _)| format)
     }
 
     /// Returns the format in which the directory at `location` was last read, even if that format has expired.
     pub(crate) fn last_format_at(&self, location: &str) -> Option<Format> {
-        self.known().peek(location)?.format.map(|(format, _)| format)
+        self.known.lock().peek(location)?.format.map(|(format, _)| format)
     }
 
     /// Invalidates the cached format of `location`, unless it equals `shown`, the format that the store's latest listing showed.
     pub(crate) fn invalidate_format_unless(&self, location: &str, shown: Option<Format>) {
-        if let Some(table) = self.known().peek_mut(location) {
+        if let Some(table) = self.known.lock().peek_mut(location) {
             table.format = table.format.filter(|(format, _)| Some(*format) == shown);
         }
     }
 
     pub(crate) fn has_table_at(&self, location: &str) -> bool {
-        self.known().contains(location)
+        self.known.lock().contains(location)
     }
 
     /// Records the unique id (`identity`) of the table at `location`, and also its format if `is_of_directory` is set. Returns
     /// whether another id was recorded before, which means that the table was recreated.
     pub(crate) fn note(&self, location: &str, format: Format, identity: u64, is_of_directory: bool) -> bool {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let table = known.get_or_insert_mut(location.to_owned(), KnownTable::default);
         table.format = table.fresh_format().or(is_of_directory.then(|| (format, Instant::now()))).or(table.format);
         let before = table.identities[format as usize].replace(identity);
@@ -200,24 +201,20 @@ impl MetadataCache {
 
     /// Returns when this node first saw the table at `location`, or `None` if the known table there has another identity.
     pub(super) fn known_since(&self, location: &str, format: Format, identity: u64) -> Option<Instant> {
-        self.known().peek(location).filter(|table| table.identities[format as usize] == Some(identity))?.known_since
+        self.known.lock().peek(location).filter(|table| table.identities[format as usize] == Some(identity))?.known_since
     }
 
     /// Notes that a location no longer has a table.
     pub(crate) fn note_dropped(&self, location: &str) {
-        self.known().pop(location);
+        self.known.lock().pop(location);
     }
 
     /// Evicts all metadata that was read from the URLs for which `matches` returns true.
     pub(crate) fn evict_if(&self, matches: impl Fn(&str) -> bool) {
-        for (_, table) in self.known().iter_mut().filter(|(location, _)| matches(location)) {
+        for (_, table) in self.known.lock().iter_mut().filter(|(location, _)| matches(location)) {
             table.format = None;
         }
         self.resident.remove_if(|key| key.split_once(SEPARATOR).is_some_and(|(url, _)| matches(url)));
-    }
-
-    fn known(&self) -> MutexGuard<'_, LruCache<String, KnownTable>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -34,6 +34,7 @@ const MAX_LISTED: usize = 200_000;
 const NEWEST_STATE: &str = "newest state";
 
 /// The state that all metadata reads of one request share.
+#[derive(Clone)]
 pub(crate) struct ReadContext {
     pub(crate) sources: SourceRegistry,
     pub(crate) limits: FetchLimits,

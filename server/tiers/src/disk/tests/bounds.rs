@@ -69,7 +69,7 @@ async fn a_disk_that_hangs_keeps_a_small_part_of_the_memory_and_is_switched_off(
     let cache = open_with(directory.path(), move |operation| {
         if operation == Operation::Write {
             // Block until the test drops the sender.
-            let _ = hang.lock().unwrap().recv();
+            let _ = hang.lock().recv();
         }
         Ok(())
     })

@@ -65,7 +65,7 @@ async fn what_was_taken_for_damaged_while_its_segment_was_finished_is_forgotten_
         if operation == Operation::Sync {
             finishing.store(true, Ordering::Relaxed);
             // Block until the test drops the sender.
-            let _ = released.lock().unwrap().recv();
+            let _ = released.lock().recv();
         }
         Ok(())
     })

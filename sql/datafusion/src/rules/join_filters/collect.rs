@@ -9,7 +9,7 @@
 //! 3. A partition that fails, panics or is dropped releases the scans, which then read without the filter.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use arrow::array::RecordBatch;
@@ -30,6 +30,7 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::Shared;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 
 use crate::scan::join_keys::{JoinFilter, KeysBuilder};
 
@@ -59,10 +60,6 @@ pub(super) struct CollectKeysExec {
     /// The streams of the first execution, each kept until its partition is executed. The lock is held while the input's streams
     /// are created.
     streams: Mutex<Vec<Option<Batches>>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl CollectKeysExec {
@@ -156,7 +153,7 @@ impl PartitionShare {
     }
 
     fn note(&mut self, next: Option<&Result<RecordBatch>>) {
-        let mut collection = lock(&self.collection);
+        let mut collection = self.collection.lock();
         match next {
             Some(Ok(batch)) => collection.add(batch),
             Some(Err(_)) => collection.abandon(),
@@ -171,7 +168,7 @@ impl PartitionShare {
 impl Drop for PartitionShare {
     fn drop(&mut self) {
         if !self.has_ended {
-            lock(&self.collection).abandon();
+            self.collection.lock().abandon();
         }
     }
 }
@@ -200,7 +197,7 @@ fn driven(
         Ok::<_, DataFusionError>(())
     });
     let begin = async move {
-        lock(&start).take();
+        start.lock().take();
         queued.map(|(batch, _held)| Ok(batch))
     };
     // The queue also closes when the task fails or panics.
@@ -257,8 +254,8 @@ impl ExecutionPlan for CollectKeysExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let mut streams = lock(&self.streams);
-        let keys = lock(&self.keys).take();
+        let mut streams = self.streams.lock();
+        let keys = self.keys.lock().take();
         if let Some(keys) = keys {
             *streams = self.start(keys, &context)?;
         }

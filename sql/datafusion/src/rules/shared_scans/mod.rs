@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::common::runtime::SpawnedTask;
@@ -26,6 +26,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Exe
 use flightcache_proto::action::TableObject;
 use futures::future::{BoxFuture, Shared, try_join_all};
 use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::scan::opener::row_groups_of;
@@ -122,7 +123,7 @@ impl Queue {
             for start in (0..batch.num_rows()).step_by(step) {
                 let room = Arc::clone(&self.room).acquire_owned().await.ok();
                 let slice = batch.slice(start, step.min(batch.num_rows() - start));
-                self.slices.lock().unwrap_or_else(PoisonError::into_inner).push_back((slice, room));
+                self.slices.lock().push_back((slice, room));
                 self.unclaimed.add_permits(1);
             }
             sent_rows += batch.num_rows();
@@ -139,7 +140,7 @@ impl Reader {
             ended = self.tasks.clone() => ended.map_err(DataFusionError::Shared)?,
             Ok(claim) = self.queue.unclaimed.acquire() => claim.forget(),
         }
-        let next = self.queue.slices.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+        let next = self.queue.slices.lock().pop_front();
         Ok(next.map(|(slice, _room)| slice))
     }
 }
@@ -173,7 +174,7 @@ impl ExecutionPlan for SharedScanExec {
     flightcache_dialect::single_input_operator!("SharedScanExec", |old, input| Arc::new(Self::new(input, old.busy.clone())));
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readers = self.readers.lock();
         let reader = if let Some(reader) = readers.get_mut(partition).and_then(Option::take) {
             reader
         } else {

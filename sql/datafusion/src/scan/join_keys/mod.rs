@@ -6,11 +6,12 @@ mod keys;
 mod scan;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Shared;
+use parking_lot::Mutex;
 
 pub(crate) use self::keys::{Keys, KeysBuilder, Members, is_supported, plain};
 pub(crate) use self::scan::{ScanFilter, conditions_for};
@@ -34,11 +35,11 @@ impl JoinFilter {
     }
 
     pub(crate) fn keys(&self) -> Option<Arc<Keys>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.keys.lock().clone()
     }
 
     pub(crate) fn set_keys(&self, keys: Option<Keys>) {
-        *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = keys.map(Arc::new);
+        *self.keys.lock() = keys.map(Arc::new);
     }
 
     /// Waits for the end of the build side.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::datasource::listing::PartitionedFile;
@@ -12,6 +12,7 @@ use flightcache_proto::action::{TableInfo, TableObject};
 use flightcache_proto::{Error, ErrorKind};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 
 use crate::metadata::snapshot::TableSnapshot;
 use crate::scan::cache::Cache;
@@ -53,13 +54,13 @@ impl RoutedFiles {
     pub(super) async fn resolve(&self, file: &PartitionedFile) -> Result<Arc<ResolvedFile>> {
         let url = file_url(&self.store, file);
         let resolved = {
-            let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut resolved = self.resolved.lock();
             let ask = || ask(Arc::clone(&self.cache), url.clone(), file.clone()).boxed().shared();
             resolved.entry(url.clone()).or_insert_with(ask).clone()
         };
         resolved.await.map_err(|error| {
             // Do not keep the error, so that another execution of the plan retries the lookup.
-            self.resolved.lock().unwrap_or_else(PoisonError::into_inner).remove(&url);
+            self.resolved.lock().remove(&url);
             to_datafusion(error)
         })
     }

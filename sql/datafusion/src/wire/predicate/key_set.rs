@@ -5,13 +5,14 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use arrow::array::BooleanArray;
 use arrow::datatypes::DataType;
 use datafusion::common::{Column, Result, exec_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
 use flightcache_piece::KeySet;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Identifies a key set in this process. It is random, so that no external request can name another statement's keys.
 type Reference = [u8; 16];
@@ -21,7 +22,7 @@ type Reference = [u8; 16];
 static REFERRED_TO: LazyLock<Mutex<HashMap<Reference, Arc<KeySet>>>> = LazyLock::new(Mutex::default);
 
 fn references() -> MutexGuard<'static, HashMap<Reference, Arc<KeySet>>> {
-    REFERRED_TO.lock().unwrap_or_else(PoisonError::into_inner)
+    REFERRED_TO.lock()
 }
 
 /// Returns the set that a reference names, if it was made in this process and its statement still runs.

@@ -1,6 +1,6 @@
 //! An in-memory cache that applies optional filters (hints) to only some row groups, as a real server may.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use arrow::array::{ArrayRef, DictionaryArray, Int32Array, Int64Array, RecordBatch, StringArray, UInt16Array};
 use arrow::datatypes::Int32Type;
@@ -14,6 +14,7 @@ use flightcache_proto::{Error, Result, Share};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 
 use crate::metadata::statistics;
 use crate::scan::cache::{Cache, SharedScanStats};
@@ -91,7 +92,7 @@ impl std::fmt::Debug for TestCache {
 
 impl TestCache {
     pub(super) fn rows_returned(&self, table: &str) -> usize {
-        self.returned.lock().unwrap().iter().filter(|(name, _)| name == table).map(|(_, rows)| rows).sum()
+        self.returned.lock().iter().filter(|(name, _)| name == table).map(|(_, rows)| rows).sum()
     }
 }
 
@@ -125,7 +126,7 @@ impl Cache for TestCache {
         let mut batches = Vec::new();
         for object in &share.objects {
             let (table, number) = object.url.split_once('/').unwrap();
-            self.requests.lock().unwrap().push((table.to_owned(), predicate.clone()));
+            self.requests.lock().push((table.to_owned(), predicate.clone()));
             if self.broken == Some(table) {
                 return futures::stream::iter([Err(Error::internal("broken"))]).boxed();
             }
@@ -142,7 +143,7 @@ impl Cache for TestCache {
                 }
                 let names = share.scan.columns.as_ref().unwrap();
                 let wanted: Vec<_> = names.iter().map(|name| batch.schema().index_of(name).unwrap()).collect();
-                self.returned.lock().unwrap().push((table.to_owned(), batch.num_rows()));
+                self.returned.lock().push((table.to_owned(), batch.num_rows()));
                 batches.push(Ok(batch.project(&wanted).unwrap()));
             }
         }

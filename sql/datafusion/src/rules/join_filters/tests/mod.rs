@@ -144,7 +144,7 @@ async fn each_server_gets_the_form_that_it_reads_in_one_request() {
     for (version, is_in_process) in [(FIRST_VERSION, false), (2, false), (2, true)] {
         let cache = Arc::new(TestCache { version, is_in_process, ..TestCache::default() });
         check(&cache, 1, JOIN).await;
-        let requests = cache.requests.lock().unwrap();
+        let requests = cache.requests.lock();
         let sent: Vec<_> = requests.iter().filter(|(table, _)| table == "many").map(|(_, sent)| sent.as_ref().unwrap()).collect();
         assert_eq!(sent.len(), 2, "one for each object");
         assert_eq!(sent[0].version, FIRST_VERSION);
@@ -192,7 +192,7 @@ async fn a_cancelled_statement_leaves_no_task_and_no_memory() {
         let cache = Arc::new(TestCache { stalled: Some("few"), ..TestCache::default() });
         let context = session(&cache, partitions).await;
         let mut rows = context.sql(WAITS).await.unwrap().execute_stream().await.unwrap();
-        while cache.requests.lock().unwrap().is_empty() {
+        while cache.requests.lock().is_empty() {
             assert!(rows.next().now_or_never().is_none());
             tokio::task::yield_now().await;
         }
