@@ -6,7 +6,7 @@ use std::time::Duration;
 use flightcache_base::caller::{Caller, Need};
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{ChangeLog, Demand, Observed, SourceRegistry, Subject, Validity};
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -14,9 +14,10 @@ use tokio::time::Instant;
 use super::latest::Latest;
 use super::walk::Contents;
 use super::{CatalogListing, LOG_SCHEME, MAX_LISTING_TTL, Scope, in_task, listing, unknown_table};
-use crate::definition::CatalogTableName;
-use crate::formats::LakeDirectory;
-use crate::formats::{FoundTable, Lake, NamedTable, When};
+use crate::definition::{CatalogTableName, PinnedAt, PinnedState, TimeTravel};
+use crate::formats::{
+    Format, FoundTable, Lake, LakeDirectory, MetadataReader, NamedTable, ReadContext, VersionedTable, When, ducklake,
+};
 
 pub(crate) struct DuckLakeCatalog {
     pub(super) lake: Arc<Lake>,
@@ -28,24 +29,85 @@ pub(crate) struct DuckLakeCatalog {
 }
 
 impl DuckLakeCatalog {
-    /// Finds a table, within the freshness bound of the source that holds it. Also returns the rights with which it is read. A
-    /// table that the caller may not read gives the same error as an unknown name.
-    pub(crate) async fn find(
+    /// Opens the table that had the name at the requested snapshot. With `now`, the catalog is checked for changes first.
+    pub(crate) async fn open(
+        &self,
+        name: &CatalogTableName,
+        context: &ReadContext,
+        travel: &TimeTravel,
+        now: bool,
+    ) -> Result<VersionedTable> {
+        if now {
+            self.expire(name);
+        }
+        let when = if *travel == TimeTravel::Latest { When::Now } else { When::Ever };
+        let mut found = self.find(name, when, context.arrived_at, &context.meter).await?;
+        let mut reader = self.reader(name, &found.table, context)?;
+        let as_of = ducklake::snapshot_of(&reader, &found, travel).await?;
+        if as_of > Some(found.directory.newest_snapshot()) && found.asked_at < context.arrived_at {
+            return Err(Error::new(ErrorKind::Changed, format!("{name}: the snapshot is newer than the cached catalog")));
+        }
+        // If no table had the name at that snapshot, the table that has it now is read under its former name.
+        if let Some(table) = as_of.and_then(|snapshot| found.directory.find(name, When::At(snapshot))) {
+            reader = self.reader(name, &table, context)?;
+            found.table = table;
+        }
+        ducklake::open(reader, &found, as_of).await
+    }
+
+    /// Makes the next look-up of a table check the catalog for changes.
+    pub(crate) fn expire(&self, name: &CatalogTableName) {
+        self.changes.record(&name.url_in_log(), Demand::Poll);
+    }
+
+    /// Finds the table that a ticket names. The location and the rights come from the catalog, because the ticket is untrusted.
+    pub(crate) async fn find_pinned(
+        &self,
+        name: &CatalogTableName,
+        pinned: &PinnedState,
+        context: &ReadContext,
+    ) -> Result<(FoundTable, MetadataReader)> {
+        let PinnedAt::DuckLake { table, .. } = pinned.at else {
+            return Err(Error::invalid(format!("ticket: {name} is not the table at {}", pinned.location)));
+        };
+        let found = self.find(name, When::Of(table), context.arrived_at, &context.meter).await?;
+        self.reader(name, &found.table, context).map(|reader| (found, reader))
+    }
+
+    /// Returns where a table lies, and the rights with which it is read.
+    pub(super) async fn locate(
         &self,
         name: &CatalogTableName,
         when: When,
         caller: &Caller,
-        arrived_at: Instant,
-        meter: &ScanMeter,
-    ) -> Result<(FoundTable, Scope)> {
-        let (directory, asked_at) = self.directory_for(name, when, arrived_at, meter).await?;
-        let table = directory.find(name, when).ok_or_else(|| unknown_table(name))?;
-        let scope = self.scope(name, &table, caller)?;
-        Ok((FoundTable { lake: Arc::clone(&self.lake), directory, asked_at, table }, scope))
+        at: Instant,
+    ) -> Result<(String, Scope)> {
+        let found = self.find(name, when, at, &ScanMeter::preliminary()).await?;
+        Ok((found.table.location.clone(), self.scope(name, &found.table, caller)?))
     }
 
-    /// Checks the caller's rights on a table that was requested as `name`, and that the table lies in a source.
-    pub(crate) fn scope(&self, name: &CatalogTableName, table: &NamedTable, caller: &Caller) -> Result<Scope> {
+    /// Finds a table, within the freshness bound of the source that holds it. The caller's rights are not checked yet.
+    async fn find(&self, name: &CatalogTableName, when: When, arrived_at: Instant, meter: &ScanMeter) -> Result<FoundTable> {
+        let (directory, asked_at) = self.directory_for(name, when, arrived_at, meter).await?;
+        let table = directory.find(name, when).ok_or_else(|| unknown_table(name))?;
+        Ok(FoundTable { lake: Arc::clone(&self.lake), directory, asked_at, table })
+    }
+
+    fn reader(&self, name: &CatalogTableName, table: &NamedTable, context: &ReadContext) -> Result<MetadataReader> {
+        let Scope { sources, caller } = self.scope(name, table, &context.caller)?;
+        // The identity is the same for all tables, because they may share a folder, and their files have unique names.
+        context.cache.note(&table.location, Format::DuckLake, 0, false);
+        MetadataReader::new(
+            &Arc::new(ReadContext { sources, caller, ..context.clone() }),
+            Format::DuckLake,
+            &table.location,
+            false,
+        )
+    }
+
+    /// Checks the caller's rights on a table that was requested as `name`, and that the table lies in a source. A table
+    /// that the caller may not read gives the same error as an unknown name.
+    fn scope(&self, name: &CatalogTableName, table: &NamedTable, caller: &Caller) -> Result<Scope> {
         let location = &table.location;
         let is_granted = table.name.is_granted_to(caller);
         let reader = if is_granted { caller.reading(location) } else { caller.clone() };

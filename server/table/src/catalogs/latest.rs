@@ -1,8 +1,7 @@
 //! Caches the latest result of one kind of request to a catalog, and shares it between concurrent callers.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use flightcache_proto::{ErrorKind, Result};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Caches the latest result of a request, and deduplicates concurrent requests. Requests run one at a time, and are numbered as
@@ -49,14 +48,10 @@ impl<T> Default for Latest<T> {
 }
 
 impl<T: Clone> Latest<T> {
-    fn state(&self) -> MutexGuard<'_, LatestResultState<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the last value and the time of its request, regardless of its age. Returns `None` if the catalog has since
     /// responded with an error.
     pub(super) fn cached(&self) -> Option<(T, Instant)> {
-        let state = self.state();
+        let state = self.state.lock();
         let last = state.responded()?;
         Some((last.result.clone().ok()?, last.asked_at))
     }
@@ -67,7 +62,7 @@ impl<T: Clone> Latest<T> {
         is_fresh: impl Fn(&T, Instant) -> bool,
         fetch: impl Future<Output = Result<T>>,
     ) -> Result<(T, Instant)> {
-        let begun_before = self.state().begun;
+        let begun_before = self.state.lock().begun;
         if let Some(result) = self.usable(begun_before, &is_fresh) {
             return result;
         }
@@ -76,21 +71,21 @@ impl<T: Clone> Latest<T> {
             return result;
         }
         let number = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.begun += 1;
             state.begun
         };
         let asked_at = Instant::now();
         let result = fetch.await;
         let is_outage = result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.last.replace(Fetched { number, asked_at, result: result.clone() });
         state.before_outage = state.before_outage.take().or(before).filter(|_| is_outage);
         Ok((result?, asked_at))
     }
 
     fn usable(&self, begun_before: u64, is_fresh: &impl Fn(&T, Instant) -> bool) -> Option<Result<(T, Instant)>> {
-        let state = self.state();
+        let state = self.state.lock();
         let last = state.last.as_ref()?;
         let is_usable = last.number > begun_before || last.result.as_ref().is_ok_and(|value| is_fresh(value, last.asked_at));
         is_usable.then(|| last.result.clone().map(|value| (value, last.asked_at)))

@@ -33,7 +33,7 @@ mod walk;
 
 use std::collections::{BTreeMap, HashSet};
 use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flightcache_base::caller::{Caller, Need};
@@ -43,6 +43,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join, join_all};
 use lru::LruCache;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::ducklake::DuckLakeCatalog;
@@ -212,6 +213,12 @@ impl Catalogs {
         self.ducklakes().iter().find(|catalog| catalog.lake.name.eq_ignore_ascii_case(name))
     }
 
+    /// Returns the catalog and the name of a table, if `url` names a table of a `DuckLake`.
+    pub(crate) fn in_ducklake(&self, url: &str) -> Option<(&DuckLakeCatalog, CatalogTableName)> {
+        let name = self.parse(url)?;
+        Some((self.ducklake(&name.catalog)?, name))
+    }
+
     fn all_names(&self) -> impl Iterator<Item = &String> {
         self.all().iter().map(|catalog| &catalog.name).chain(self.ducklakes().iter().map(|catalog| &catalog.lake.name))
     }
@@ -252,13 +259,10 @@ impl Catalogs {
         caller: &Caller,
         arrived_at: Instant,
     ) -> Result<(String, Scope)> {
-        let meter = ScanMeter::preliminary();
         if let Some(catalog) = self.ducklake(&name.catalog) {
-            let (found, scope) =
-                catalog.find(name, if is_past { When::Ever } else { When::Now }, caller, arrived_at, &meter).boxed().await?;
-            return Ok((found.table.location.clone(), scope));
+            return catalog.locate(name, if is_past { When::Ever } else { When::Now }, caller, arrived_at).boxed().await;
         }
-        Ok(match self.load_for(name, caller, Instant::now(), &meter).await? {
+        Ok(match self.load_for(name, caller, Instant::now(), &ScanMeter::preliminary()).await? {
             (CatalogTable::Iceberg { location, .. } | CatalogTable::Delta { location }, _, scope) => (location, scope),
             (CatalogTable::Parquet(declared), _, scope) => (declared.url().to_owned(), scope),
         })
@@ -307,7 +311,7 @@ impl Catalogs {
 
     /// Returns whether a table was already requested from its catalog. If so, any vended credentials renew themselves.
     pub(crate) fn was_loaded(&self, name: &CatalogTableName) -> bool {
-        self.all().iter().any(|catalog| catalog.name == name.catalog && catalog.tables().contains(name))
+        self.all().iter().any(|catalog| catalog.name == name.catalog && catalog.tables.lock().contains(name))
     }
 
     /// Returns what the caller may read in each catalog. If a catalog fails, or takes longer than `wait`, its last listing
@@ -323,7 +327,8 @@ impl Catalogs {
     /// requested from the catalog again on their next use.
     pub fn invalidate(&self, is_outdated: impl Fn(&str) -> bool) {
         for catalog in self.all() {
-            let loaded: Vec<_> = catalog.tables().iter().filter_map(|(_, latest)| latest.cached()?.0?.location.clone()).collect();
+            let loaded: Vec<_> =
+                catalog.tables.lock().iter().filter_map(|(_, latest)| latest.cached()?.0?.location.clone()).collect();
             let contents = catalog.contents.cached();
             let listed = contents.iter().flat_map(|(contents, _)| &contents.tables).map(|(_, location)| location);
             loaded.iter().chain(listed).filter(|it| is_outdated(it)).for_each(|location| self.1.record(location, Demand::Relist));
@@ -368,10 +373,6 @@ impl Catalog {
         })
     }
 
-    fn tables(&self) -> MutexGuard<'_, LruCache<CatalogTableName, Arc<Latest<Loaded>>>> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_all_readable(&self, caller: &Caller) -> bool {
         let reads_anywhere = self.store_options.is_none() || caller.may_read("s3://");
         reads_anywhere && self.sources.iter().all(|source| caller.may_read(source.root()))
@@ -383,7 +384,7 @@ impl Catalog {
         arrived_at: Instant,
         meter: &ScanMeter,
     ) -> Result<(Loaded, Instant)> {
-        let latest = Arc::clone(self.tables().get_or_insert_ref(name, Arc::default));
+        let latest = Arc::clone(self.tables.lock().get_or_insert_ref(name, Arc::default));
         let changes = Arc::clone(&self.changes);
         let name_changed_at = changes.covering(&name.url_in_log(), Demand::ALL);
         let validity = move |found: &Found| {
@@ -450,7 +451,7 @@ impl Catalog {
             }
             (Some(options), _) => options,
         };
-        let known = || self.outside.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.outside.lock();
         if let Some(sources) = known().get(location) {
             return Ok(sources.clone());
         }
@@ -502,7 +503,7 @@ async fn listing(
     let mut listing = CatalogListing { catalog: catalog.to_owned(), namespaces: Vec::new(), tables: Vec::new(), failure: None };
     let late = |_| Err(Error::new(ErrorKind::Unavailable, format!("no listing within {wait:?}")));
     let contents = tokio::time::timeout(wait, contents).await.unwrap_or_else(late);
-    let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = last.lock();
     let contents = match contents {
         Ok(contents) => Arc::clone(last.insert(contents)),
         Err(error) => {

@@ -37,7 +37,7 @@ impl Protocol for Memory {
     async fn load(self: Arc<Self>, namespace: &[String], table: &str, _is_read: bool) -> Result<Option<Entry>> {
         self.loads.fetch_add(1, Ordering::Relaxed);
         tokio::task::yield_now().await;
-        if let Some(kind) = *self.failure.lock().unwrap() {
+        if let Some(kind) = *self.failure.lock() {
             return Err(Error::new(kind, "refused"));
         }
         let name = CatalogTableName { catalog: "prod".to_owned(), namespace: namespace.to_vec(), table: table.to_owned() };
@@ -105,7 +105,7 @@ async fn a_table_outlasts_its_catalog_until_it_is_refused_invalidated_or_too_old
     let (catalogs, memory) = catalogs(&[(names[0], "s3://live/0/"), (names[1], "s3://live/1/"), (names[2], "s3://live/2/")]);
     let is_stale = async |name: &str, failure: Option<ErrorKind>| {
         tokio::time::advance(Duration::from_mins(1)).await;
-        *memory.failure.lock().unwrap() = failure;
+        *memory.failure.lock() = failure;
         let meter = ScanMeter::default();
         let loaded = catalogs.load_for(&catalogs.parse(name).unwrap(), &Caller::everybody(), Instant::now(), &meter).await;
         loaded.map(|_| meter.snapshot().stale).map_err(|error| error.kind)

@@ -17,5 +17,5 @@ pub(crate) use self::directory::{
     Directory, Ends, FolderKind, Found, ListedDirectory, has_no_extension, has_parquet_extension, is_ducklake_file, is_hidden,
     is_usual_copy, of_files,
 };
-pub(crate) use self::ducklake::{FoundTable, Lake, LakeDirectory, NamedTable, When, snapshot_at};
+pub(crate) use self::ducklake::{FoundTable, Lake, LakeDirectory, NamedTable, When};
 pub(crate) use self::versioned::{Format, MetadataCache, MetadataReader, ReadContext, VersionedTable, is_metadata_file};

@@ -2,11 +2,12 @@
 
 use flightcache_base::caller::Caller;
 use flightcache_proto::{Error, ErrorKind, Result, Version};
+use tokio::time::Instant;
 
 use super::Tables;
 use super::table::{Table, TableFiles};
 use crate::definition::{PinnedAt, PinnedState, TableDefinition};
-use crate::formats::Directory;
+use crate::formats::{Directory, ducklake};
 use crate::snapshot::{DataFile, FileOrigin, FooterReader};
 
 /// One listing of a directory, one version of an object, or one state of an Iceberg or Delta table.
@@ -53,16 +54,41 @@ impl KeptTable {
             }
             KeptFiles::Versioned(pinned) => {
                 let opened = tables.open_pinned(&definition, pinned, caller, footers).await;
-                TableFiles::Versioned(match (opened, &pinned.at, tables.ducklake_request(&definition, caller, footers)) {
+                TableFiles::Versioned(match (opened, &pinned.at, tables.catalogs.in_ducklake(definition.url())) {
                     // Maintenance has moved the snapshot's rows to other files.
-                    (Err(error), &PinnedAt::DuckLake { snapshot, .. }, Some(request)) if error.kind == ErrorKind::Changed => {
-                        Box::pin(request.open_snapshot_of(pinned, snapshot)).await?
+                    (Err(error), &PinnedAt::DuckLake { snapshot, .. }, Some((catalog, name)))
+                        if error.kind == ErrorKind::Changed =>
+                    {
+                        catalog.expire(&name);
+                        let context = tables.context(&definition, tables.scope(caller), footers)?;
+                        let (found, reader) = Box::pin(catalog.find_pinned(&name, pinned, &context)).await?;
+                        Box::pin(ducklake::open(reader, &found, Some(snapshot))).await?
                     }
                     (opened, ..) => opened?,
                 })
             }
         };
         Ok(Table { definition, files })
+    }
+}
+
+impl Tables {
+    /// Returns whether `table` follows a table of a `DuckLake` whose catalog was last checked before `since`. Maintenance may then
+    /// have replaced the files that a plan reads. Performs no I/O.
+    pub fn is_unconfirmed(&self, table: &TableDefinition, since: Instant) -> bool {
+        table.pinned().is_none() && self.catalogs.in_ducklake(table.url()).is_some_and(|(it, _)| !it.is_checked_since(since))
+    }
+
+    /// Checks the catalog of such a table, and fails with `Changed` unless it still has the state `pinned`, apart from inserts.
+    pub async fn confirm(&self, table: &TableDefinition, pinned: &str, since: Instant, footers: &dyn FooterReader) -> Result<()> {
+        let pinned = TableDefinition::parse(pinned)?;
+        let (Some((catalog, name)), Some(pinned)) = (self.catalogs.in_ducklake(table.url()), pinned.pinned()) else {
+            return Ok(());
+        };
+        catalog.check_since(since).await?;
+        let context = self.context(table, self.scope(&Caller::everybody()), footers)?;
+        let (found, reader) = catalog.find_pinned(&name, pinned, &context).await?;
+        ducklake::confirm(&reader, &found, pinned, table.as_of().is_some()).await
     }
 }
 

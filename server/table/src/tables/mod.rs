@@ -1,6 +1,5 @@
 //! Resolves names and URLs with the caller's rights, and opens the tables that they refer to.
 
-mod ducklake;
 mod explain;
 mod kept;
 mod open;

@@ -11,11 +11,14 @@ use tokio::time::Instant;
 use super::Tables;
 use super::runs::open_run;
 use super::table::{Table, TableFiles};
-use crate::catalogs::{CatalogTable, Scope};
-use crate::definition::{PinnedAt, PinnedState, TableDefinition, TimeTravel};
+use crate::catalogs::{CatalogTable, DuckLakeCatalog, Scope};
+use crate::definition::{CatalogTableName, PinnedAt, PinnedState, TableDefinition, TimeTravel};
 use crate::formats::Directory;
-use crate::formats::{Format, Found, MetadataReader, ReadContext, VersionedTable, delta, iceberg, is_metadata_file};
+use crate::formats::{Format, Found, MetadataReader, ReadContext, VersionedTable, delta, ducklake, iceberg, is_metadata_file};
 use crate::snapshot::FooterReader;
+
+/// Maximum number of times that opening a table starts again because its metadata has changed meanwhile.
+const MAX_RETRIES: usize = 3;
 
 /// Where the metadata of a table is found.
 enum Metadata<'a> {
@@ -26,6 +29,8 @@ enum Metadata<'a> {
     File(&'a ObjectRef),
     /// In the Iceberg metadata file at `url`, which a catalog returned for a request sent at `asked_at`.
     OfCatalog { location: &'a str, url: &'a str, asked_at: Instant },
+    /// In the database of a `DuckLake`.
+    InDatabase(&'a DuckLakeCatalog, &'a CatalogTableName),
 }
 
 impl Tables {
@@ -53,9 +58,8 @@ impl Tables {
         }
         let Some(name) = self.catalogs.parse(definition.url()) else { return self.open_url(definition, caller, footers).await };
         let definition = definition.at(&name.to_string());
-        if let Some(request) = self.ducklake_request(&definition, caller, footers) {
-            let files = TableFiles::Versioned(request.open().boxed().await?);
-            return Ok(Table { definition, files });
+        if let Some(catalog) = self.catalogs.ducklake(&name.catalog) {
+            return self.open_versioned(&definition, &Metadata::InDatabase(catalog, &name), self.scope(caller), footers).await;
         }
         let fresh_since = footers.arrived_at();
         let mut arrived_at = Some(fresh_since);
@@ -145,20 +149,24 @@ impl Tables {
                     Format::DuckLake => Ok(None),
                 }
             }
+            Metadata::InDatabase(catalog, name) => catalog.open(name, &context, &travel, now).boxed().await.map(Some),
             Metadata::File(object) => iceberg::open_file(&context, object, None, &travel).await.map(Some),
             Metadata::OfCatalog { location, url, asked_at } => {
                 let object = MetadataReader::new(&context, Format::Iceberg, location, now)?.object(url)?;
                 iceberg::open_file(&context, &object, Some(asked_at), &travel).await.map(Some)
             }
         };
-        let opened = match (open(false).await, metadata) {
-            // The cached pointer to the table's newest metadata may predate the requested version, or refer to metadata that has
-            // since been deleted. Look it up again, and retry.
-            (Err(error), Metadata::InDirectory { .. }) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Changed) => {
-                open(true).await
+        let mut opened = open(false).await;
+        // The cached pointer to the table's newest metadata may predate the requested version, or refer to metadata that has since
+        // been deleted. Look it up again, and retry.
+        for retry in 0..MAX_RETRIES {
+            match (metadata, opened.as_ref().map_err(|error| error.kind)) {
+                (Metadata::InDirectory { .. }, Err(ErrorKind::NotFound | ErrorKind::Changed)) if retry == 0 => {}
+                (Metadata::InDatabase(..), Err(ErrorKind::Changed)) => {}
+                _ => break,
             }
-            (opened, _) => opened,
-        };
+            opened = open(true).await;
+        }
         let location = metadata.location().unwrap_or_default();
         let Some(table) = opened? else {
             self.metadata.note_dropped(location);
@@ -171,7 +179,8 @@ impl Tables {
         // Iceberg table still has the original's location.
         let is_of_directory =
             matches!(metadata, Metadata::InDirectory { location: directory, is_listed: true, .. } if directory == location);
-        if self.metadata.note(location, header.pinned.format(), header.identity, is_of_directory) {
+        let format = header.pinned.format();
+        if format != Format::DuckLake && self.metadata.note(location, format, header.identity, is_of_directory) {
             // The table was recreated, and its new files may have the same names and sizes as the old files.
             context.files.invalidate_files(location);
         }
@@ -186,8 +195,10 @@ impl Tables {
         caller: &Caller,
         footers: &dyn FooterReader,
     ) -> Result<VersionedTable> {
-        if let Some(request) = self.ducklake_request(definition, caller, footers) {
-            return request.open_pinned(pinned).boxed().await;
+        if let Some((catalog, name)) = self.catalogs.in_ducklake(definition.url()) {
+            let context = self.context(definition, self.scope(caller), footers)?;
+            let (found, reader) = catalog.find_pinned(&name, pinned, &context).boxed().await?;
+            return ducklake::open_pinned(reader, &found, pinned).boxed().await;
         }
         let name = self.catalogs.parse(definition.url());
         let is_named_so = match &pinned.at {
@@ -269,7 +280,7 @@ impl Metadata<'_> {
     fn location(&self) -> Option<&str> {
         match self {
             Self::InDirectory { location, .. } | Self::OfCatalog { location, .. } => Some(location),
-            Self::File(_) => None,
+            Self::File(_) | Self::InDatabase(..) => None,
         }
     }
 }

@@ -30,16 +30,16 @@ mod values;
 
 use std::sync::Arc;
 
+use flightcache_base::telemetry::log::excerpt;
 use flightcache_object::Demand;
 use flightcache_proto::{Error, ErrorKind, Result};
 use tokio::time::Instant;
 
 pub(crate) use self::directory::{LakeDirectory, NamedTable, When};
 pub(crate) use self::lake::Lake;
-pub(crate) use self::snapshots::snapshot_at;
 use self::state::{LakeState, StateKey};
 use super::versioned::{Cached, Format, MetadataReader, VersionedTable};
-use crate::definition::{PinnedAt, PinnedState};
+use crate::definition::{PinnedAt, PinnedState, TimeTravel};
 
 const FORMAT: Format = Format::DuckLake;
 
@@ -51,6 +51,18 @@ pub(crate) struct FoundTable {
     /// When the database last confirmed the directory.
     pub(crate) asked_at: Instant,
     pub(crate) table: Arc<NamedTable>,
+}
+
+/// Returns the number of the snapshot that `travel` selects, or `None` for the newest one.
+pub(crate) async fn snapshot_of(reader: &MetadataReader, found: &FoundTable, travel: &TimeTravel) -> Result<Option<i64>> {
+    match travel {
+        TimeTravel::Latest => Ok(None),
+        TimeTravel::Version(text) => text.trim().parse().map(Some).map_err(|_| {
+            let name = &found.table.name;
+            Error::invalid(format!("{name}: the version of a DuckLake is a snapshot's number, not {:?}", excerpt(text)))
+        }),
+        TimeTravel::Timestamp(time_us) => snapshots::snapshot_at(reader, found, *time_us).await.map(Some),
+    }
 }
 
 /// Opens a table at the snapshot `as_of`, or at the newest one. Fails with `Changed` if the catalog must be checked again.

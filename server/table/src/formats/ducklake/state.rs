@@ -1,7 +1,7 @@
 //! One table at one snapshot. A cached state is brought up to date with as few rows of the catalog as its changes allow.
 
 use std::hash::{Hash as _, Hasher as _};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use flightcache_datafusion::schema::check_widths;
 use flightcache_object::{Observed, Subject, Validity};
@@ -9,6 +9,7 @@ use flightcache_proto::table::TableSummary;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -125,7 +126,7 @@ impl LakeState {
 
     /// Returns when this state was last known to be right, which a directory with the same head confirms.
     fn confirmed_by(&self, found: &FoundTable) -> Instant {
-        let mut confirmed_at = self.confirmed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut confirmed_at = self.confirmed_at.lock();
         if self.head == found.directory.head {
             *confirmed_at = found.asked_at.max(*confirmed_at);
         }
