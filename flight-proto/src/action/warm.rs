@@ -18,7 +18,7 @@ const MAX_EVERY: Duration = Duration::from_hours(24);
 
 /// A rule that keeps a table cached. The cluster loads new files, and releases files that have left the table or no longer match
 /// the filter.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WarmRule {
     /// Names the rule in lists and metrics. If it is empty, the rule is named like its table.

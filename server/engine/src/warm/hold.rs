@@ -9,7 +9,7 @@
 //! listing is outdated.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::action::WarmFigures;
@@ -17,6 +17,7 @@ use flightcache_proto::{ErrorKind, NodeState, Result, SlotMap};
 use flightcache_tiers::disk::RecordKey;
 use flightcache_tiers::memory::Charge;
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -62,12 +63,8 @@ impl Holding {
         Arc::new(Self { state: Mutex::new(state), wake: Notify::new(), created_at: now })
     }
 
-    fn state(&self) -> MutexGuard<'_, HolderState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn update(&self, turn: Turn) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.loaded = state.loaded.filter(|_| state.turn.rule == turn.rule);
         state.turn = turn;
         state.received_at = Instant::now();
@@ -76,13 +73,13 @@ impl Holding {
 
     /// Returns the latest listing result from the warm rule's leader, with its age brought up to date.
     pub(super) fn turn(&self) -> Turn {
-        let state = self.state();
+        let state = self.state.lock();
         Turn { age_ms: age_ms((state.turn.age_ms, state.received_at)), ..state.turn.clone() }
     }
 
     /// Returns whether the rule's leader has been silent for too long.
     pub(super) fn is_abandoned(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.received_at.elapsed() > GRACE + state.turn.rule.every * if state.turn.is_configured { 3 } else { 0 }
     }
 
@@ -92,7 +89,7 @@ impl Holding {
 
     /// Returns the rule's statistics on this node. This inspects every chunk, so call it on a blocking thread.
     pub(super) fn figures(&self, store: &Store) -> WarmFigures {
-        let state = self.state();
+        let state = self.state.lock();
         let items = Arc::clone(&state.items);
         let is_pinned = state.turn.rule.pin;
         let behind_ms = state.loaded.map(age_ms);
@@ -124,16 +121,8 @@ pub(super) struct Holder {
 }
 
 impl Holder {
-    pub(super) fn new(warmer: &Arc<Warmer>, holding: &Arc<Holding>, throttle: &Arc<Throttle>) -> Self {
-        Self {
-            warmer: Arc::clone(warmer),
-            holding: Arc::clone(holding),
-            throttle: Arc::clone(throttle),
-            pins: HashMap::new(),
-            charge: None,
-            placed: None,
-            opened: None,
-        }
+    pub(super) fn new(warmer: Arc<Warmer>, holding: Arc<Holding>, throttle: Arc<Throttle>) -> Self {
+        Self { warmer, holding, throttle, pins: HashMap::new(), charge: None, placed: None, opened: None }
     }
 
     pub(super) async fn run(mut self) {
@@ -150,7 +139,7 @@ impl Holder {
             let turn = self.holding.turn();
             let began = Instant::now();
             if let Some(result) = self.pass(&turn, now).await.transpose() {
-                let mut state = self.holding.state();
+                let mut state = self.holding.state.lock();
                 let error = result.err().map(|error| error.message);
                 if let Some(error) = error.as_ref().filter(|_| state.error != error) {
                     flightcache_base::log!(warn, rule = turn.rule.name, error, "a warm rule's files cannot be loaded");
@@ -179,7 +168,7 @@ impl Holder {
         let (items, quota_bytes) = self.place(turn).await;
         let Some(listing) = &turn.listing else { return Ok(Some(())) };
         let is_current = || {
-            let is_same = self.holding.state().turn.listing.as_ref().map(|listing| listing.id) == id;
+            let is_same = self.holding.state.lock().turn.listing.as_ref().map(|listing| listing.id) == id;
             is_same && self.warmer.cluster().slot_map().epoch() == epoch
         };
         let meter = self.warmer.meter();
@@ -242,10 +231,10 @@ impl Holder {
             items = placement::items(listing, &cluster.slot_map(), cluster.node_id(), &store, &self.warmer.parts.footers).await;
         }
         let need_bytes = total_bytes(&items);
-        let has_other_need = std::mem::replace(&mut self.holding.state().need_bytes, need_bytes) != need_bytes;
+        let has_other_need = std::mem::replace(&mut self.holding.state.lock().need_bytes, need_bytes) != need_bytes;
         let mut rivals: Vec<Arc<Holding>> = self.warmer.all_holdings().into_values().collect();
-        rivals.retain(|rival| !Arc::ptr_eq(rival, &self.holding) && rival.state().turn.rule.pin == turn.rule.pin);
-        let needs: Vec<u64> = rivals.iter().map(|rival| rival.state().need_bytes).collect();
+        rivals.retain(|rival| !Arc::ptr_eq(rival, &self.holding) && rival.state.lock().turn.rule.pin == turn.rule.pin);
+        let needs: Vec<u64> = rivals.iter().map(|rival| rival.state.lock().need_bytes).collect();
         let quota = |tier: Tier| placement::quota(self.room_bytes(tier, turn.rule.pin), needs.clone());
         let quota_bytes = quota(Tier::Memory);
         placement::fill(&mut items, Tier::Memory, quota_bytes);
@@ -263,7 +252,7 @@ impl Holder {
         self.charge = None;
         self.charge = Some(store.memory().charge_resident(self.pins.len() as u64 * PIN_BYTES));
         let items = Arc::new(items);
-        let before = std::mem::replace(&mut self.holding.state().items, Arc::clone(&items));
+        let before = std::mem::replace(&mut self.holding.state.lock().items, Arc::clone(&items));
         if let Some(listing) = turn.listing.as_ref().filter(|listing| self.placed != Some(listing.id)) {
             for key in placement::dropped_keys(&before, listing) {
                 store.tiers.evict_unpinned(&key);

@@ -4,12 +4,11 @@
 //! have the same configuration file. The leader always sends the whole listing to every node, so a lost message is made up for
 //! by the next one. Two nodes may lead at once while their slot maps differ.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::action::{self, WarmRule};
 use flightcache_proto::{ErrorKind, Part, Slot, SlotMap};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 use super::listing::Turn;
 use super::{PeerMessage, Warmer};
@@ -21,52 +20,23 @@ const RESEND: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_mins(1);
 
 impl Warmer {
-    /// Periodically lists a warm rule's table and sends the result to all nodes, whenever this node is the rule's leader. Runs
-    /// until the rule is removed.
-    pub(super) async fn lead(self: Arc<Self>, name: String) {
-        let mut configured = self.configured.subscribe();
-        let mut created = self.names().version();
+    /// Periodically lists a warm rule's table and sends the result to all nodes, whenever this node is the rule's leader.
+    pub(super) async fn lead(&self, rule: &WarmRule, is_configured: bool) {
+        let processes =
+            |map: &SlotMap| map.nodes().iter().map(|it| (it.id.clone(), it.incarnation, it.state)).collect::<Vec<_>>();
         // When the table is listed next; `None` while another node leads.
         let mut due: Option<Instant> = None;
-        while let Some(known) = self.rule(&name) {
-            let (rule, is_configured) = &known;
+        loop {
             let map = self.cluster().all_zones_map();
-            let turn = async {
-                let wake_at = if self.is_leader(&name, &map).await {
-                    let due = due.get_or_insert_with(Instant::now);
-                    if self.take_turn(rule, *is_configured, due).await { *due } else { (*due).min(Instant::now() + RESEND) }
-                } else {
-                    due = None;
-                    Instant::now() + rule.every
-                };
-                let runs = |map: &SlotMap| {
-                    map.nodes().iter().map(|node| (node.id.clone(), node.incarnation, node.state)).collect::<Vec<_>>()
-                };
-                let before = runs(&map);
-                tokio::select! {
-                    () = sleep_until(wake_at) => {}
-                    _ = self.cluster().until(|map| runs(map) != before) => {}
-                }
+            let wake_at = if self.is_leader(&rule.name, &map).await {
+                let due = due.get_or_insert_with(Instant::now);
+                if self.take_turn(rule, is_configured, due).await { *due } else { (*due).min(Instant::now() + RESEND) }
+            } else {
+                due = None;
+                Instant::now() + rule.every
             };
-            let changed = async {
-                while self.rule(&name).as_ref() == Some(&known) {
-                    tokio::select! {
-                        // These cannot fail, because `self` keeps the senders alive.
-                        _ = configured.changed() => {}
-                        _ = created.changed() => {}
-                    }
-                }
-            };
-            let has_changed = tokio::select! {
-                () = Box::pin(turn) => false,
-                () = changed => true,
-            };
-            due = due.map(|due| if has_changed { Instant::now() } else { due });
-        }
-        if due.is_some() {
-            self.release(&name);
-            // A node that misses this message releases the rule after its grace period.
-            self.parts.peers.act_on_all(action::WARMING, &PeerMessage::Release(name).body(), STALL).await;
+            let before = processes(&map);
+            let _due = timeout_at(wake_at, self.cluster().until(|map| processes(map) != before)).await;
         }
     }
 

@@ -1,18 +1,15 @@
 //! Warm rules. A rule selects part of a table, and the cluster keeps that part cached as the table changes.
-//! `prefetch/` needs no rule: it repeats recent scans on new files, under the same loop and rate.
+//! `prefetch/` needs no rule: it repeats recent scans on new files. `scheduler.rs` runs the work of both.
 //!
 //! ```text
 //!  rule --lead.rs, on one node--> listing.rs: files, newest first --to every node--> hold.rs --placement.rs--> chunks/: load, pin, encode
 //!                                                                                       \--> status.rs: actions and metrics
 //! ```
 //!
-//! - **Tasks.** A node has one task for each rule that it knows, which lists the table if the node is the rule's leader. It has
-//!   another task for each rule that a leader has sent, which keeps this node's part cached. [`Warmer::run`] owns all tasks,
-//!   and restarts any that panics.
-//! - **Cancellation.** Each task owns its pins, so they are released when the task ends.
+//! - **Cancellation.** Each job owns its pins, so they are released when the scheduler aborts it.
 //! - **Locks.** `holdings` and each holding's `state` guard their fields only, and are never held together or across an await.
 //!
-//! Reading order: `listing`, `lead`, `placement`, `hold`, `load`, `status`. docs/decisions/0038-warm-rules.md has the reasons.
+//! Reading order: `scheduler`, `listing`, `lead`, `placement`, `hold`, `load`, `status`. docs/decisions/0038-warm-rules.md has the reasons.
 
 mod hold;
 mod lead;
@@ -22,11 +19,11 @@ mod once;
 mod placement;
 mod prefetch;
 mod recency;
+mod scheduler;
 mod status;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use flightcache_base::caller::{Caller, CallerKind, Role, Weight};
 use flightcache_base::telemetry::ledger::Ledger;
@@ -35,11 +32,11 @@ use flightcache_cluster::Cluster;
 use flightcache_proto::action::{MAX_WARM_RULES, WarmRule};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::TableRegistry;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, Semaphore, watch};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::{Notify, Semaphore};
 
-use self::hold::{Holder, Holding};
+use self::hold::Holding;
 use self::listing::Turn;
 use self::prefetch::Message;
 pub use self::prefetch::Occurrence;
@@ -47,13 +44,6 @@ pub(crate) use self::prefetch::Prefetcher;
 use crate::peers::PeerReads;
 use crate::rate::Rate;
 use crate::read_path::ReadPath;
-
-/// Maximum number of row groups and footers that all rules of a node load concurrently.
-const LOADS: usize = 8;
-/// Interval between checks for tasks that have ended, and for rules whose leader is silent.
-const SUPERVISION: Duration = Duration::from_secs(1);
-/// Maximum time that loads wait for the disks' indexes after a start. Data that is not indexed by then is read from the store.
-const RESTORE_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Limits on the resources that warm rules may use on a node.
 #[derive(Clone, Copy, Debug)]
@@ -103,9 +93,10 @@ pub struct Warmer {
     ledger: Arc<Ledger>,
     pub(crate) prefetcher: Arc<Prefetcher>,
     /// The rules of the configuration file, by name. They take precedence over rules of the same name that users created.
-    configured: watch::Sender<BTreeMap<String, WarmRule>>,
+    configured: Mutex<BTreeMap<String, WarmRule>>,
     holdings: Mutex<BTreeMap<String, Arc<Holding>>>,
-    holdings_changed: Notify,
+    /// Wakes the scheduler after a change of `configured` or `holdings`.
+    changed: Notify,
 }
 
 /// Returns the internal caller that loads data for cache warming rules. It does not carry the permissions of a rule's creator,
@@ -126,9 +117,9 @@ impl Warmer {
             reads: Arc::clone(reads),
             ledger: Arc::clone(ledger),
             prefetcher: Prefetcher::new(parts, ledger),
-            configured: watch::Sender::default(),
+            configured: Mutex::default(),
             holdings: Mutex::default(),
-            holdings_changed: Notify::new(),
+            changed: Notify::new(),
         })
     }
 
@@ -140,60 +131,8 @@ impl Warmer {
 
     /// Replaces the rules of the configuration file. `rules` must already be validated, and have distinct names.
     pub fn configure(&self, rules: &[WarmRule]) {
-        self.configured.send_replace(rules.iter().map(|rule| (rule.name.clone(), rule.clone())).collect());
-    }
-
-    /// Keeps the rules' tables cached, for as long as it is polled.
-    ///
-    /// It waits for `ready` first, because a node that has not yet found its cluster would consider itself the owner of all
-    /// slots.
-    pub async fn run(self: Arc<Self>, limits: WarmLimits, ready: impl Future<Output = ()>) {
-        self.parts.store.memory().set_pin_share(limits.pin_share);
-        let throttle = Arc::new(Throttle {
-            disk_pin_share: limits.disk_pin_share,
-            rate: Arc::new(Rate::new(Some(limits.bytes_per_second))),
-            loads: Semaphore::new(LOADS),
-        });
-        ready.await;
-        let _late = tokio::time::timeout(RESTORE_PATIENCE, self.parts.store.disk().restored()).await;
-        let mut configured = self.configured.subscribe();
-        let mut created = self.names().version();
-        let mut leaders: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
-        let mut holders: HashMap<String, (Arc<Holding>, AbortOnDropHandle<()>)> = HashMap::new();
-        let prefetch = || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self.prefetcher).run(Arc::clone(&throttle.rate))));
-        let mut prefetching = prefetch();
-        loop {
-            if prefetching.is_finished() {
-                prefetching = prefetch();
-            }
-            let known = self.rule_names();
-            leaders.retain(|_, task| !task.is_finished());
-            for name in &known {
-                let lead = || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).lead(name.clone())));
-                leaders.entry(name.clone()).or_insert_with(lead);
-            }
-            for (name, holding) in self.all_holdings() {
-                if !known.contains(&name) && holding.is_abandoned() {
-                    self.holdings().remove(&name);
-                }
-            }
-            let holdings = self.all_holdings();
-            holders
-                .retain(|name, (held, task)| !task.is_finished() && holdings.get(name).is_some_and(|now| Arc::ptr_eq(now, held)));
-            for (name, holding) in holdings {
-                holders.entry(name).or_insert_with(|| {
-                    let holder = Holder::new(&self, &holding, &throttle);
-                    (holding, AbortOnDropHandle::new(tokio::spawn(holder.run())))
-                });
-            }
-            tokio::select! {
-                // These cannot fail, because `self` keeps the senders alive.
-                _ = configured.changed() => {}
-                _ = created.changed() => {}
-                () = self.holdings_changed.notified() => {}
-                () = tokio::time::sleep(SUPERVISION) => {}
-            }
-        }
+        *self.configured.lock() = rules.iter().map(|rule| (rule.name.clone(), rule.clone())).collect();
+        self.changed.notify_one();
     }
 
     /// Responds to another node's `flightcache.warming`.
@@ -220,13 +159,13 @@ impl Warmer {
     }
 
     fn hold(&self, turn: Turn) -> Result<()> {
-        let mut holdings = self.holdings();
+        let mut holdings = self.holdings.lock();
         if let Some(holding) = holdings.get(&turn.rule.name).cloned() {
             drop(holdings);
             holding.update(turn);
         } else if holdings.len() < 2 * MAX_WARM_RULES {
             holdings.insert(turn.rule.name.clone(), Holding::new(turn));
-            self.holdings_changed.notify_one();
+            self.changed.notify_one();
         } else {
             return Err(Error::new(
                 ErrorKind::ResourceExhausted,
@@ -237,31 +176,27 @@ impl Warmer {
     }
 
     fn release(&self, name: &str) {
-        self.holdings().remove(name);
-        self.holdings_changed.notify_one();
+        self.holdings.lock().remove(name);
+        self.changed.notify_one();
     }
 
     /// Returns the rule `name` if this node knows it, and whether it comes from the configuration file.
     fn rule(&self, name: &str) -> Option<(WarmRule, bool)> {
-        let configured = self.configured.borrow().get(name).map(|rule| (rule.clone(), true));
+        let configured = self.configured.lock().get(name).map(|rule| (rule.clone(), true));
         configured.or_else(|| Some((self.names().warm_rule(name)?, false)))
     }
 
     fn rule_names(&self) -> BTreeSet<String> {
         let created = self.names().warm_rule_names();
-        self.configured.borrow().keys().cloned().chain(created).collect()
+        self.configured.lock().keys().cloned().chain(created).collect()
     }
 
     fn holding(&self, name: &str) -> Option<Arc<Holding>> {
-        self.holdings().get(name).cloned()
+        self.holdings.lock().get(name).cloned()
     }
 
     fn all_holdings(&self) -> BTreeMap<String, Arc<Holding>> {
-        self.holdings().clone()
-    }
-
-    fn holdings(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Holding>>> {
-        self.holdings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holdings.lock().clone()
     }
 
     fn names(&self) -> &Arc<TableRegistry> {

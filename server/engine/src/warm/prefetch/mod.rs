@@ -6,7 +6,7 @@
 //!  a refresh, a write, a new snapshot, check.rs --schedule.rs--> run.rs --scan/gate.rs--> the caches
 //! ```
 //!
-//! - **Tasks.** The warm rules' loop runs [`Prefetcher::run`]. A table has at most one task, which is aborted with that loop or
+//! - **Tasks.** The scheduler of `warm/` starts them. A table has at most one task, which is aborted with the scheduler or
 //!   when the table is forgotten. An error or a panic ends only that task, and the next change or check starts another.
 //! - **Locks.** `history` is never held across an await, and is taken before the locks of the ledger, the log of changes and the
 //!   seen states. `file` is held while the file is written, and is taken before `history`.
@@ -23,8 +23,8 @@ mod schedule;
 mod window;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use flightcache_base::caller::Caller;
@@ -35,6 +35,7 @@ use flightcache_datafusion::ScanOutline;
 use flightcache_object::Demand;
 use flightcache_proto::action::PrefetchStats;
 use flightcache_proto::{NodeState, Populate, ScanRequest};
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -51,10 +52,8 @@ use crate::rate::Rate;
 use crate::read_path::ReadPath;
 use crate::scan::Gate;
 
-/// Intervals between looks for changes, between messages to other nodes, and between writes of the file.
-const LOOK: Duration = Duration::from_millis(250);
-const EXCHANGE: Duration = Duration::from_secs(1);
-const STORE: Duration = Duration::from_secs(10);
+const PEER_SYNC_INTERVAL: Duration = Duration::from_secs(1);
+const STORE_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum time to wait for the data directory.
 const FILE_PATIENCE: Duration = Duration::from_secs(2);
 /// Maximum time for which a restarted node waits for the rest of its cluster. Without them, it would own their row groups too.
@@ -67,6 +66,7 @@ pub struct Prefetcher {
     parts: Arc<ReadPath>,
     ledger: Arc<Ledger>,
     is_on: AtomicBool,
+    has_joined: AtomicBool,
     history: Mutex<History>,
     file: Arc<tokio::sync::Mutex<Option<ScanFile>>>,
     /// Number of nodes when a table was last used.
@@ -89,6 +89,7 @@ impl Prefetcher {
             parts: Arc::clone(parts),
             ledger: Arc::clone(ledger),
             is_on: AtomicBool::new(false),
+            has_joined: AtomicBool::new(false),
             history: Mutex::new(History::new()),
             file: Arc::default(),
             nodes: AtomicUsize::new(0),
@@ -103,7 +104,7 @@ impl Prefetcher {
         let Ok((file, stored)) = spawn_blocking(move || ScanFile::open(&directory)).await else { return };
         *self.file.lock().await = Some(file);
         self.nodes.store(stored.nodes, Ordering::Relaxed);
-        let mut history = self.history();
+        let mut history = self.history.lock();
         history.remove(stored.removals);
         for (table, credit) in stored.tables.into_iter().filter(|_| is_on) {
             let used_ms = table.used_ms;
@@ -123,8 +124,8 @@ impl Prefetcher {
     /// Stops all work, and stores the scans.
     pub async fn close(&self) {
         self.is_on.store(false, Ordering::Relaxed);
-        self.history().tables.values_mut().for_each(|table| table.progress.task = None);
-        self.history().is_unstored = true;
+        self.history.lock().tables.values_mut().for_each(|table| table.progress.task = None);
+        self.history.lock().is_unstored = true;
         self.save().await;
     }
 
@@ -138,7 +139,7 @@ impl Prefetcher {
             return;
         }
         self.parts.scanner.note_activity();
-        let mut history = self.history();
+        let mut history = self.history.lock();
         history.observe(occurrences, self.now_ms());
         for occurrence in occurrences {
             if let Some(table) = history.tables.get_mut(&occurrence.scan.request.url) {
@@ -163,7 +164,7 @@ impl Prefetcher {
 
     /// Notes that a client has written to `url`.
     pub(crate) fn note_write(&self, url: &str) {
-        for table in self.history().tables.values_mut().filter(|table| overlap(url, &table.record.location)) {
+        for table in self.history.lock().tables.values_mut().filter(|table| overlap(url, &table.record.location)) {
             table.progress.note_change(Instant::now());
         }
     }
@@ -175,7 +176,7 @@ impl Prefetcher {
 
     /// Like `forget`, for the scans that were remembered before the time that each URL comes with.
     pub(crate) async fn remove(&self, removals: Removals) {
-        let cancelled = self.history().remove(removals);
+        let cancelled = self.history.lock().remove(removals);
         if cancelled.is_empty() {
             return;
         }
@@ -189,7 +190,7 @@ impl Prefetcher {
     /// Returns this node's statistics, unless prefetching is off, and updates the metrics that mirror them.
     pub fn stats(&self) -> Option<PrefetchStats> {
         let metrics = self.parts.store.metrics();
-        let mut history = self.history();
+        let mut history = self.history.lock();
         metrics.prefetch_used_row_groups.inc_by(std::mem::take(&mut history.used_row_groups));
         history.tables.values_mut().for_each(|table| self.look(table));
         let tables = || history.tables.values();
@@ -204,14 +205,12 @@ impl Prefetcher {
         })
     }
 
-    /// Prefetches, checks, shares and stores, for as long as it is polled.
-    pub(super) async fn run(self: Arc<Self>, rate: Arc<Rate>) {
-        let ended = CancellationToken::new();
-        let _running = ended.clone().drop_guard();
+    /// Learns the remembered scans of the other nodes, lets the work start, and then keeps exchanging them.
+    pub(super) async fn share(&self) {
         let mut informed = Informed::new();
         // A node that returns learns of the evictions that it has missed before it starts any work.
         self.exchange(&mut informed).await;
-        let working = async {
+        let joining = async {
             let nodes = self.nodes.load(Ordering::Relaxed);
             if nodes > 1 {
                 let whole =
@@ -219,29 +218,32 @@ impl Prefetcher {
                 let _smaller = timeout(CLUSTER_PATIENCE, whole).await;
                 self.exchange(&mut Informed::new()).await;
             }
-            while self.is_on() {
-                self.start_jobs(&rate, &ended);
-                sleep(LOOK).await;
-            }
+            self.has_joined.store(true, Ordering::Relaxed);
         };
         let sharing = async {
             while self.is_on() && self.cluster().gossip_addr().is_some() {
-                sleep(EXCHANGE).await;
+                sleep(PEER_SYNC_INTERVAL).await;
                 self.exchange(&mut informed).await;
             }
         };
-        let storing = async {
-            loop {
-                self.history().expire(self.now_ms());
-                self.save().await;
-                sleep(STORE).await;
-            }
-        };
-        tokio::join!(working, sharing, storing);
+        tokio::join!(joining, sharing, std::future::pending::<()>());
     }
 
-    fn start_jobs(self: &Arc<Self>, rate: &Arc<Rate>, ended: &CancellationToken) {
-        let mut history = self.history();
+    /// Periodically expires old scans, and stores the others.
+    pub(super) async fn store(&self) {
+        loop {
+            self.history.lock().expire(self.now_ms());
+            self.save().await;
+            sleep(STORE_INTERVAL).await;
+        }
+    }
+
+    /// Starts the prefetches and checks that are due. They are cancelled with `ended`.
+    pub(super) fn start_due_work(self: &Arc<Self>, rate: &Arc<Rate>, ended: &CancellationToken) {
+        if !self.is_on() || !self.has_joined.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut history = self.history.lock();
         history.tables.values_mut().for_each(|table| self.look(table));
         let (busy, mut idle): (Vec<_>, Vec<_>) = history.tables.values_mut().partition(|table| table.progress.task.is_some());
         idle.sort_by_key(|table| (table.progress.changed_at.is_none(), table.progress.changed_at));
@@ -324,7 +326,7 @@ impl Prefetcher {
         let write = async {
             let mut file = Arc::clone(&self.file).lock_owned().await;
             let stored = {
-                let mut history = self.history();
+                let mut history = self.history.lock();
                 (file.is_some() && std::mem::take(&mut history.is_unstored)).then_some(())?;
                 let tables = history.tables.values().map(|table| (table.record.clone(), self.credit(table))).collect();
                 // Only other nodes can bring a removed scan back.
@@ -345,16 +347,12 @@ impl Prefetcher {
 
     /// Calls `change` with a table, unless the table has been forgotten.
     fn update<T>(&self, table: &TableRecord, change: impl FnOnce(&mut Table) -> T) -> Option<T> {
-        self.history().tables.get_mut(&table.definition).map(change)
+        self.history.lock().tables.get_mut(&table.definition).map(change)
     }
 
     /// Returns the time in milliseconds since 1970. It advances at least as fast as Tokio's clock.
     fn now_ms(&self) -> u64 {
         wall_clock_ms().max(self.started.1 + self.started.0.elapsed().as_millis() as u64)
-    }
-
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn cluster(&self) -> &Arc<Cluster> {

@@ -64,7 +64,7 @@ impl Prefetcher {
         let all = &if peers.iter().all(|node| informed.contains(&process(node))) {
             Vec::new()
         } else {
-            let history = self.history();
+            let history = self.history.lock();
             let tables: Vec<_> = history.tables.values().map(|table| table.record.clone()).collect();
             [messages(Vec::new(), history.removals.clone(), &tables), news.clone()].concat()
         };
@@ -82,7 +82,7 @@ impl Prefetcher {
     }
 
     fn take_news(&self) -> Vec<Message> {
-        let mut history = self.history();
+        let mut history = self.history.lock();
         let mut tables = Vec::new();
         for table in history.tables.values_mut() {
             let progress = &mut table.progress;
@@ -138,7 +138,7 @@ impl Prefetcher {
         self.remove(removals).await;
         let mut response = Message { version, ..Message::default() };
         let changed = {
-            let mut history = self.history();
+            let mut history = self.history.lock();
             let missed = history.removals.iter().filter(|(url, _)| tables.iter().any(|table| overlap(url, &table.location)));
             response.removals = missed.map(|(url, at_ms)| (url.clone(), *at_ms)).collect();
             if self.is_on() {
