@@ -2,6 +2,7 @@
 
 mod calendar;
 mod field;
+mod small_zstd;
 mod two_readings;
 
 use std::ops::Range;
@@ -188,7 +189,11 @@ impl ParquetChunk {
             let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(vec![field])));
             ArrowReaderMetadata::try_new(Arc::clone(&metadata), options)
         };
+        let is_small_zstd = matches!(self.extent, Extent::All) && small_zstd::applies_to(metadata.row_group(0));
         let open = |metadata: ParquetResult<ArrowReaderMetadata>| {
+            if is_small_zstd {
+                return small_zstd::open(&pages, &metadata?, step_rows, selection.for_parquet(self.rows));
+            }
             let mut reader =
                 ParquetRecordBatchReaderBuilder::new_with_metadata(pages.clone(), metadata?).with_batch_size(step_rows);
             if let Some(selection) = selection.for_parquet(self.rows) {

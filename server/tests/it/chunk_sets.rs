@@ -184,6 +184,23 @@ async fn what_is_cut_picked_made_up_or_short_comes_as_arrow() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn small_row_groups_take_at_most_twice_their_bytes_in_the_file() {
+    let cache = start().await;
+    let codes: ArrayRef = Arc::new(Int64Array::from(numbers(100_000, |row| row * row % 101)));
+    let nested = StructArray::from(vec![(Arc::new(Field::new("code", DataType::Int64, false)), Arc::clone(&codes))]);
+    let table = RecordBatch::try_from_iter([("plain", Arc::clone(&codes)), ("nested", Arc::new(nested))]).unwrap();
+    let file = parquet(&table, 5_000);
+    let file_bytes_of_a_column = file.len() as u64 / 2;
+    cache.store.put("t.parquet", file).await;
+    for column in ["plain", "nested.code"].repeat(3) {
+        let (rows, stats) = read(&cache, URL, Some(&[column]), Transfer::Chunks).await.unwrap();
+        assert_eq!(rows.column(0), &codes);
+        assert!(stats.bytes <= 2 * file_bytes_of_a_column, "{column}: {} of {file_bytes_of_a_column}", stats.bytes);
+    }
+    cache.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_does_not_shrink_comes_as_arrow_once_it_is_decoded() {
     let cache = start().await;
     cache.store.put("t.parquet", file(0, 100_000, 100_000, 2)).await;

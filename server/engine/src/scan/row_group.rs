@@ -40,9 +40,10 @@ const STEP_ROWS: u64 = 8_192;
 /// Maximum estimated size of a batch in bytes. It is small because a reader that pauses keeps its batch.
 const MAX_STEP_BYTES: u64 = 4 << 20;
 const MAX_BATCH_ROWS: u64 = 128 * STEP_ROWS;
-/// Minimum decoded size in bytes for a row group to be sent as encoded column chunks. A smaller row group is just as fast to
-/// send as record batches.
-const MIN_SET_BYTES: u64 = 256 << 10;
+/// Minimum decoded size in bytes for a row group to be sent as encoded column chunks. Up to `SMALL_SET_BYTES`, record batches are
+/// just as fast, so the chunks must take at most half as many bytes.
+const MIN_SET_BYTES: u64 = 4 << 10;
+const SMALL_SET_BYTES: u64 = 256 << 10;
 /// Cached columns are sent in their encoded form only if that saves at least `1 / MIN_SAVED_SHARE` of their decoded Arrow size.
 const MIN_SAVED_SHARE: u64 = 8;
 /// Maximum size in bytes of Parquet pages that are sent undecoded even though they are hardly smaller than the decoded data.
@@ -403,7 +404,10 @@ fn chunk_set_benefit(chunks: &[PinnedChunk]) -> Option<ChunkSetBenefit> {
     let is_smaller = bytes <= plain_bytes - plain_bytes / MIN_SAVED_SHARE;
     let has_parquet = chunks.iter().any(|chunk| matches!(**chunk, Chunk::Parquet(_)));
     let benefit = if is_smaller { ChunkSetBenefit::FewerBytes } else { ChunkSetBenefit::ClientDecodes };
-    (plain_bytes >= MIN_SET_BYTES && (is_smaller || (has_parquet && bytes <= MAX_UNSHRUNK_BYTES))).then_some(benefit)
+    if plain_bytes < SMALL_SET_BYTES {
+        return (plain_bytes >= MIN_SET_BYTES && 2 * bytes <= plain_bytes).then_some(benefit);
+    }
+    (is_smaller || (has_parquet && bytes <= MAX_UNSHRUNK_BYTES)).then_some(benefit)
 }
 
 fn read_all(readers: &mut [(usize, ColumnReader)], next: &Selection, group: &RowGroupRef) -> Result<Vec<ArrayRef>> {
