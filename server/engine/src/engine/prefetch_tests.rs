@@ -185,6 +185,18 @@ async fn work_stops_after_it_went_unused_twice() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn work_stops_after_it_failed_twice_on_a_damaged_file() {
+    let served = Served::rich(MINUTE).await;
+    served.lake.put("t/1.parquet", b"PAR1 is all that this file has of Parquet".to_vec()).await;
+    for number in 0..4 {
+        served.add(number + 2).await;
+        served.refresh().await;
+        served.settle().await;
+        assert_eq!(served.lake.take_pages() > 0, number < 2, "{number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_abandoned_scan_stops_while_its_table_is_in_use() {
     let served = Served::rich(MINUTE).await;
     for _ in 0..3 {

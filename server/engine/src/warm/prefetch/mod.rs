@@ -34,7 +34,7 @@ use flightcache_cluster::Cluster;
 use flightcache_datafusion::ScanOutline;
 use flightcache_object::Demand;
 use flightcache_proto::action::PrefetchStats;
-use flightcache_proto::{NodeState, Populate, ScanRequest};
+use flightcache_proto::{ErrorKind, NodeState, Populate, ScanRequest};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -311,9 +311,12 @@ impl Prefetcher {
         };
         self.parts.store.metrics().prefetch_bytes.inc_by(meter.store_bytes.load(Ordering::Relaxed));
         let Err(error) = outcome else { return };
-        let was_failing = self.update(&table, |table| {
-            table.progress.checks.agreed = None;
-            std::mem::replace(&mut table.progress.is_failing, true)
+        // An outage or a further change ends by itself. After any other error, the prefetch counts as unused.
+        let is_wasted = job != Job::Check && !matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Changed);
+        let was_failing = self.update(&table, |Table { record, progress }| {
+            progress.unused += u32::from(is_wasted && record.used_ms == table.used_ms);
+            progress.checks.agreed = None;
+            std::mem::replace(&mut progress.is_failing, true)
         });
         if was_failing == Some(false) {
             // The error's message is not logged, because it may quote a user's filter.

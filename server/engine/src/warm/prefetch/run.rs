@@ -112,7 +112,7 @@ impl Prefetcher {
         self.update(table, |own| {
             let progress = &mut own.progress;
             let has_new_files = meter.snapshot().chunks_missed > 0 || state != done_state && !run.planned.is_subset(&run.done);
-            progress.unused += u32::from(has_new_files && own.record.used_ms == table.used_ms);
+            progress.unused += u32::from(has_new_files && outcome.is_ok() && own.record.used_ms == table.used_ms);
             for scan in own.record.scans.iter_mut().filter(|scan| has_new_files && scan.used_ms < began_ms) {
                 scan.unused += u32::from(!is_abandoned(scan.unused, began_ms - scan.used_ms));
             }
