@@ -165,8 +165,9 @@ async fn start(requests: &Arc<Requests>, caller: Caller, headers: &HeaderMap, bo
     };
     let timeout = timeout
         .filter(|timeout| !timeout.is_zero())
-        .ok_or_else(|| Error::invalid("timeout is seconds above 0, or a time such as \"500ms\""))?;
-    let limit = TimeLimit { timeout, ends_at: Instant::now() + timeout.min(sql.timeout()) };
+        .ok_or_else(|| Error::invalid("timeout is seconds above 0, or a time such as \"500ms\""))?
+        .min(sql.timeout());
+    let limit = TimeLimit { timeout, ends_at: Instant::now() + timeout };
     let caller = in_session(caller, request.time_zone.as_deref(), request.dialect.as_deref())?;
     let mut handle = Handle::of(&request.statement);
     if let Some(parameters) = parameters(&request.parameters)? {
