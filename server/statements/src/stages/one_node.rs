@@ -29,8 +29,11 @@ pub(super) fn needs_one_node(plan: &dyn ExecutionPlan, is_large: &dyn Fn(&Plan) 
     // The left side of these joins is broadcast, and a broadcast holds all its rows in memory.
     let is_product = plan.is::<NestedLoopJoinExec>() || plan.is::<CrossJoinExec>();
     let is_held = is_product && plan.children().first().is_some_and(|left| !is_one_row(&***left) && is_large(left));
+    // Encoding a plan loses its grouping sets if none of them has a key, as in `GROUP BY ()`.
+    let keys = plan.downcast_ref::<AggregateExec>().map(AggregateExec::group_expr);
     stays_sorted
         || is_held
+        || keys.is_some_and(|keys| keys.has_grouping_set() && keys.expr().is_empty())
         || has_private_options(plan)
         || plan.children().into_iter().any(|child| needs_one_node(&**child, is_large))
 }
