@@ -6,7 +6,8 @@
 //! [`PostgreSqlDialect`].
 
 use std::any::TypeId;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 
 use datafusion::common::Result;
 use datafusion::sql::parser::DFParserBuilder;
@@ -31,6 +32,9 @@ const MATCH: u8 = 65;
 /// The precedence of the colon in a slice, as in `list[1:2]`. The parser ends a subscript at any operator that does not bind
 /// tighter than the colon.
 const COLON: u8 = 62;
+/// The parser may attempt this many operands, and `ATTEMPTS_PER_TOKEN` more for each token that it has reached.
+const MAX_ATTEMPTS: usize = 20_000;
+const ATTEMPTS_PER_TOKEN: usize = 8;
 
 /// A parser dialect that wraps [`GenericDialect`] or [`PostgreSqlDialect`] and corrects its operator precedence. It parses the
 /// tokens that [`tokenize`] returns.
@@ -44,12 +48,31 @@ pub struct Grammar {
     is_in_comment: Cell<bool>,
     /// Whether the content of a `/*! … */` hint comment is tokenized as SQL, provided that the base dialect supports hints.
     has_hints: bool,
+    attempts: RefCell<Attempts>,
+}
+
+/// The parser's attempts at operands. If a keyword's own syntax fails, the parser tries the same tokens as a function call, so its
+/// work would double with each level of nesting.
+#[derive(Debug, Default)]
+struct Attempts {
+    count: usize,
+    furthest_token: usize,
+    /// The errors of the failed attempts, by the index of their first token.
+    failures: HashMap<usize, ParserError>,
+    /// Set while an operand is delegated to the parser, which offers it to this dialect again.
+    is_delegated: bool,
 }
 
 impl Grammar {
     /// Returns the grammar of our own dialect.
     pub fn own() -> Self {
-        Self { base: &GenericDialect, next_floor: Cell::new(0), is_in_comment: Cell::new(false), has_hints: true }
+        Self {
+            base: &GenericDialect,
+            next_floor: Cell::new(0),
+            is_in_comment: Cell::new(false),
+            has_hints: true,
+            attempts: RefCell::default(),
+        }
     }
 
     /// Returns the grammar of the `PostgreSQL` port.
@@ -171,6 +194,26 @@ impl Dialect for Grammar {
         None
     }
 
+    /// Fails at once for an operand that has failed before, and for any operand after too many attempts.
+    fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        let at = parser.index();
+        let mut attempts = self.attempts.borrow_mut();
+        if std::mem::take(&mut attempts.is_delegated) {
+            return None;
+        }
+        attempts.count += 1;
+        attempts.furthest_token = attempts.furthest_token.max(at);
+        if attempts.count > MAX_ATTEMPTS + ATTEMPTS_PER_TOKEN * attempts.furthest_token {
+            return Some(Err(ParserError::RecursionLimitExceeded));
+        }
+        if let Some(error) = attempts.failures.get(&at) {
+            return Some(Err(error.clone()));
+        }
+        attempts.is_delegated = true;
+        drop(attempts);
+        Some(parser.parse_prefix().inspect_err(|error| _ = self.attempts.borrow_mut().failures.insert(at, error.clone())))
+    }
+
     fn prec_unknown(&self) -> u8 {
         self.next_floor.take()
     }
@@ -206,6 +249,23 @@ impl Dialect for Grammar {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nested_keywords_are_attempted_a_bounded_number_of_times() {
+        for (before, innermost, after, depth, message) in [
+            ("cast(", "1", " AS INT)", 60, "ecursion"),
+            ("floor(", "1", ")", 60, "ecursion"),
+            ("not(", "true", ")", 60, "ecursion"),
+            ("cast(", "1 +", " AS INT)", 40, "Expected"),
+            ("case-", "", "", 40, "ecursion"),
+        ] {
+            let grammar = Grammar::own();
+            let tokens = tokenize(&format!("SELECT {}{innermost}{}", before.repeat(depth), after.repeat(depth))).unwrap();
+            let error = Parser::new(&grammar).with_tokens_with_locations(tokens).parse_statements().unwrap_err();
+            assert!(format!("{error:?}").contains(message), "{before}: {error}");
+            assert!(grammar.attempts.borrow().count < 2 * MAX_ATTEMPTS, "{before}");
+        }
+    }
 
     #[test]
     fn a_carriage_return_ends_a_comment_and_changes_no_other_token() {

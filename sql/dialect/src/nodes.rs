@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::ast::{
 use crate::walk::{SyntaxNode, visit_mut};
 
 /// Builds `SELECT * FROM table`.
-pub(crate) fn select_all(table: TableFactor) -> Select {
+pub fn select_all(table: TableFactor) -> Select {
     Select {
         select_token: AttachedToken::empty(),
         optimizer_hints: Vec::new(),
@@ -44,7 +44,7 @@ pub(crate) fn select_all(table: TableFactor) -> Select {
 }
 
 /// Wraps `body` in a query that has no other clauses, such as `WITH` or `ORDER BY`.
-pub(crate) fn query(body: SetExpr) -> Query {
+pub fn query(body: SetExpr) -> Query {
     Query {
         with: None,
         body: Box::new(body),
@@ -61,8 +61,12 @@ pub(crate) fn query(body: SetExpr) -> Query {
 
 /// Moves a query's body out, and leaves an invalid placeholder that the caller must replace.
 pub(crate) fn take_body(body: &mut SetExpr) -> SetExpr {
-    let empty = Values { explicit_row: false, value_keyword: false, rows: Vec::new() };
-    std::mem::replace(body, SetExpr::Values(empty))
+    std::mem::replace(body, no_rows())
+}
+
+/// Returns an invalid body, which stands in a query only until the real one is put there.
+pub fn no_rows() -> SetExpr {
+    SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() })
 }
 
 /// Takes an expression, and leaves `NULL`.
@@ -71,7 +75,7 @@ pub fn take_expr(expr: &mut Expr) -> Expr {
 }
 
 /// Wraps a query as a derived table, as in `FROM (query)`.
-pub(crate) fn derived(query: Query) -> TableFactor {
+pub fn derived(query: Query) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: Box::new(query), alias: None, sample: None }
 }
 
@@ -80,7 +84,7 @@ pub(crate) fn number(value: usize) -> Expr {
 }
 
 /// Returns the value of an unsigned integer literal, such as the position in `ORDER BY 2`.
-pub(crate) fn as_number(expr: &Expr) -> Option<usize> {
+pub fn as_number(expr: &Expr) -> Option<usize> {
     match expr {
         Expr::Value(value) => {
             if let Value::Number(digits, _) = &value.value {
@@ -138,7 +142,7 @@ pub fn normalized(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
 
-pub(crate) fn is_subquery(expr: &Expr) -> bool {
+pub fn is_subquery(expr: &Expr) -> bool {
     matches!(expr, Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } | Expr::AnyOp { .. } | Expr::AllOp { .. })
 }
 

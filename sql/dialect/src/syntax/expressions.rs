@@ -8,6 +8,9 @@ use datafusion::sql::sqlparser::ast::{
 use crate::nodes::take_expr;
 use crate::{refuse, refuse_any};
 
+/// Maximum number of terms that `OR` joins without parentheses.
+const MAX_CHAIN: usize = 16;
+
 pub(super) fn check(expr: &Expr) -> Result<()> {
     match expr {
         Expr::SimilarTo { negated: _, expr: _, pattern, escape_char } => {
@@ -120,4 +123,26 @@ fn is_instant(mut expr: &Expr) -> bool {
             _ => return false,
         };
     }
+}
+
+/// Puts the terms of a long `OR` chain into a balanced tree, in their order. The analyzer and the simplifier walk a chain once for each
+/// term. A chain of equalities stays, because the simplifier turns it into one `IN` list.
+pub(super) fn shorten_chain(expr: &mut Expr) {
+    let (mut length, mut has_other, mut rest) = (1, false, &*expr);
+    while let Expr::BinaryOp { left, op: BinaryOperator::Or, right } = rest {
+        let term = if let Expr::Nested(inner) = &**right { inner } else { right };
+        has_other |= !matches!(**term, Expr::BinaryOp { op: BinaryOperator::Eq, .. });
+        (length, rest) = (length + 1, left);
+    }
+    if length <= MAX_CHAIN || !has_other {
+        return;
+    }
+    let (mut terms, mut rest) = (Vec::new(), take_expr(expr));
+    while let Expr::BinaryOp { left, op: BinaryOperator::Or, right } = rest {
+        terms.push(*right);
+        rest = *left;
+    }
+    terms.push(rest);
+    terms.reverse();
+    *expr = super::rows::joined(terms, &BinaryOperator::Or);
 }

@@ -25,7 +25,9 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{Expr, Function, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitorMut};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Function, GroupByExpr, Query, Select, SetExpr, Statement as Sql, TableFactor, VisitorMut,
+};
 
 pub use self::json::{JSON_ROWS, json_table_function, unnest_json};
 pub use self::queries::IF_VOLATILE;
@@ -56,6 +58,7 @@ struct SelectScope {
     tables: Vec<Vec<String>>,
     /// Whether the joins of the `SELECT` may merge columns, as `USING` does.
     may_merge: bool,
+    is_grouped: bool,
 }
 
 struct Rewriter<'a> {
@@ -138,6 +141,7 @@ impl Rewriter<'_> {
                 windows: NamedWindows::new(&select.named_window)?,
                 has_outer_join: select.from.iter().any(tables::has_outer_join),
                 tables: fields::table_names(&select.from, &self.state.config_options().catalog),
+                is_grouped: matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if !keys.is_empty()),
                 may_merge: has_own_joins(&mut select.from),
             },
             None => SelectScope::default(),
@@ -202,6 +206,10 @@ impl VisitorMut for Rewriter<'_> {
             self.parameters.extend(lambda.params.iter().map(|parameter| normalized(&parameter.name)));
         }
         self.merging_selects += self.merging(is_subquery(expr));
+        // The start of a chain may be a grouping key.
+        if self.scopes.last().is_none_or(|scope| !scope.is_grouped) {
+            expressions::shorten_chain(expr);
+        }
         fields::quote(expr, &self.parameters, &self.scopes);
         match (expr, self.scopes.last()) {
             (Expr::Function(Function { over: Some(window), .. }), Some(scope)) => flow(scope.windows.write_out(window)),

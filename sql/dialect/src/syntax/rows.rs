@@ -42,7 +42,7 @@ fn fields(expr: &Expr) -> Option<Vec<&Expr>> {
 }
 
 /// Combines `terms` with `op` into a balanced tree, which is too shallow to overflow the stack.
-fn joined(mut terms: Vec<Expr>, op: &Op) -> Expr {
+pub(super) fn joined(mut terms: Vec<Expr>, op: &Op) -> Expr {
     if terms.len() == 1 {
         return terms.remove(0);
     }
@@ -79,6 +79,7 @@ impl Rewriter<'_> {
                     tuples_as_structs(expr);
                     return Ok(());
                 };
+                self.check_room(2 * row.len() * list.len())?;
                 let matches = list.iter().map(|item| self.compared(&row, &Op::Eq, item)).collect::<Result<_>>()?;
                 (joined(matches, &Op::Or), *negated)
             }
@@ -104,6 +105,7 @@ impl Rewriter<'_> {
     pub(super) fn keep_long_lists(&mut self, condition: &mut Expr) -> Result<()> {
         let mut terms = vec![condition];
         while let Some(term) = terms.pop() {
+            super::expressions::shorten_chain(term);
             if let Expr::InList { expr: row, list, negated: false } = &*term
                 && list.len() > MAX_SHORT_LIST
                 && let Expr::Tuple(row) = &**row
@@ -155,12 +157,16 @@ impl Rewriter<'_> {
         if let ControlFlow::Break(name) = volatile {
             return refuse(format_args!("{name}() in a comparison of rows (compute it in a subquery)"));
         }
-        if self.written_out > MAX_WRITTEN_OUT {
+        self.check_room(0).map(|()| field.clone())
+    }
+
+    fn check_room(&self, terms: usize) -> Result<()> {
+        if self.written_out + terms > MAX_WRITTEN_OUT {
             return plan_err!(
                 "the statement's comparisons of rows have more than {MAX_WRITTEN_OUT} terms. Join a table of the rows"
             );
         }
-        Ok(field.clone())
+        Ok(())
     }
 }
 
