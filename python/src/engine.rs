@@ -250,7 +250,7 @@ impl Engine {
             hint::for_table(error, |schema, table| hint::near_tables(schema, table, known.iter().map(|name| ("public", &**name))))
         })?;
         identifiers::hidden_alias_warnings(&state, text, &plan)?.iter().for_each(crate::runtime::queue_warning);
-        let mut plan = flightcache_pipeline::with_distinct_calls(plan, |_| false)?;
+        let mut plan = flightcache_pipeline::with_distinct_calls(flightcache_frontend::drop_unused_columns(plan)?, |_| false)?;
         SQLOptions::new().with_allow_dml(false).verify_plan(&plan)?;
         // For `CREATE TABLE AS`, run the query here and give `DataFusion` only the resulting rows. `DataFusion` would otherwise
         // optimise the query twice, and confuse the helper columns that the two passes add.

@@ -21,6 +21,7 @@ pub mod schema;
 pub mod stand_in;
 pub mod time_travel;
 mod type_arguments;
+mod type_size;
 mod wide_selects;
 
 pub use error::to_datafusion;
@@ -28,3 +29,5 @@ pub use flightcache_dialect::Text;
 pub use names::answer_schema;
 pub use placeholders::number_placeholders;
 pub use type_arguments::check_type_argument;
+pub use type_size::count_nested_fields;
+pub use wide_selects::drop_unused_columns;

@@ -25,9 +25,9 @@ use flightcache_dialect::parameters::{self, Bound};
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_dialect::{Headings, Text};
 use flightcache_engine::footers::sql_schema;
-use flightcache_frontend::answer_schema;
 use flightcache_frontend::identifiers::hidden_alias_warnings;
 use flightcache_frontend::literals::WrittenNumbers;
+use flightcache_frontend::{answer_schema, drop_unused_columns};
 use flightcache_proto::cause::Cause;
 use flightcache_proto::{Error, Result, Warning};
 
@@ -95,6 +95,7 @@ impl AnalysedStatement {
         let outer_names = files::outer_names(&plan);
         let is_private = scope.catalog.private_functions().is_some_and(|private| last_call(&plan, private).is_some());
         let aliases = files::aliases(&plan);
+        let plan = drop_unused_columns(plan).map_err(failed)?;
         let Bound { mut plan, parameters, inferred } = parameters::bind(plan, values.as_ref()).map_err(failed)?;
         if let Some(numbers) = numbers.filter(|_| !parameters.fields().is_empty()) {
             plan = numbers.settle_plan(plan, state).map_err(failed)?;

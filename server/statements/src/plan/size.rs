@@ -8,12 +8,11 @@
 
 use std::collections::HashMap;
 
-use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Column, Result, resources_err};
 use datafusion::logical_expr::utils::iter_conjunction;
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use flightcache_piece::children;
+use flightcache_frontend::count_nested_fields;
 
 const MAX_NODES: usize = 20_000;
 /// Maximum number of expressions in a plan.
@@ -25,9 +24,7 @@ const MAX_DEPTH: usize = 4_000;
 const MAX_INLINED_DEPTH: usize = 2_500;
 /// Maximum number of column references in an expression once it is inlined, as when a condition is pushed below a projection.
 const MAX_INLINED: u64 = 100_000;
-/// Maximum nesting depth of a column's type. Arrow's readers reject deeper schemas, and threads with small stacks encode schemas.
-const MAX_TYPE_DEPTH: usize = 60;
-/// Maximum number of nested fields in the columns of all nodes. Each `struct(x, x)` doubles the number.
+/// Maximum number of nested fields in the columns of all nodes.
 const MAX_NESTED_FIELDS: usize = 2_000_000;
 
 /// Refuses a plan that is too large.
@@ -73,7 +70,12 @@ impl Census {
         if self.nodes > MAX_NODES {
             return resources_err!("the statement's plan has more than {MAX_NODES} nodes");
         }
-        plan.schema().fields().iter().try_for_each(|field| self.data_type(field.data_type(), 1))?;
+        for field in plan.schema().fields() {
+            self.nested_fields += count_nested_fields(field.data_type())?;
+        }
+        if self.nested_fields > MAX_NESTED_FIELDS {
+            return resources_err!("the types of the statement's plan have more than {MAX_NESTED_FIELDS} fields");
+        }
         let mut depth = above + 1 + conditions(plan);
         let mut subqueries = Vec::new();
         plan.apply_subqueries(|subquery| {
@@ -104,25 +106,6 @@ impl Census {
             Ok(TreeNodeRecursion::Continue)
         })?;
         Ok(output(plan, &inputs, expressions))
-    }
-
-    fn data_type(&mut self, data_type: &DataType, depth: usize) -> Result<()> {
-        if depth > MAX_TYPE_DEPTH {
-            return resources_err!("a type of the statement has more than {MAX_TYPE_DEPTH} levels");
-        }
-        if self.nested_fields > MAX_NESTED_FIELDS {
-            return resources_err!("the types of the statement's plan have more than {MAX_NESTED_FIELDS} fields");
-        }
-        let mut within = |inner: &DataType| {
-            self.nested_fields += 1;
-            self.data_type(inner, depth + 1)
-        };
-        match data_type {
-            DataType::Dictionary(_, values) => within(values),
-            DataType::RunEndEncoded(_, values) => within(values.data_type()),
-            DataType::Union(fields, _) => fields.iter().try_for_each(|(_, field)| within(field.data_type())),
-            other => children(other).iter().try_for_each(|field| within(field.data_type())),
-        }
     }
 
     fn expression(&mut self, expr: &Expr, computed: &Computed) -> Result<Inlined> {

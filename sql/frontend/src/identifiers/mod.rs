@@ -8,6 +8,7 @@ mod attempt;
 mod grouping_keys;
 mod hidden_aliases;
 mod keywords;
+mod neighbors;
 mod paths;
 mod scopes;
 mod wide_dividends;
@@ -43,6 +44,9 @@ pub(crate) use self::wide_dividends::is_wide as is_wide_dividend;
 use crate::error::hint;
 use crate::literals::{keep_digits_of_statement, may_have_long_number};
 use crate::{conflicts, number_placeholders, schema, time_travel, to_datafusion};
+
+/// Number of rounds of planning after which the names around a misspelled one are corrected too.
+const MAX_SINGLE_ROUNDS: usize = 3;
 
 /// Rewrites the unquoted names in an expression to the letter case of the matching `columns`. If several columns match, a
 /// lower-case column wins, and then the column that is spelled exactly as written.
@@ -187,6 +191,7 @@ async fn plan_respelled(
         first => first.err().filter(|_| !has_keywords),
     };
     let mut trials = if has_keywords { Trials::begin(&mut tokens, &all_columns) } else { Trials::default() };
+    let mut rounds = 0;
     loop {
         let error = match plan_tokens(&state, tokens.clone()).await {
             Ok(plan) => return Ok((plan, tokens)),
@@ -212,6 +217,11 @@ async fn plan_respelled(
         }
         if !is_changed && ![&all_columns, &nested].iter().any(|names| respell_unique(&mut tokens, &error, names)) {
             return Err(first.unwrap_or(error));
+        }
+        rounds += 1;
+        if let Some(missing) = missing_columns(&error).next().filter(|_| rounds >= MAX_SINGLE_ROUNDS) {
+            let statement = parse(&state, tokens.clone())?;
+            neighbors::respell(&mut tokens, statement, missing, all_columns.iter().chain(&nested));
         }
         first = None;
     }

@@ -67,6 +67,21 @@ async fn answers_and_errors_are_those_of_the_planner() {
         &format!("SELECT {} FROM public.w ORDER BY d4", list("public.w.C# AS d#")),
         &format!("SELECT {} FROM w, n", list("c#")),
         &format!("SELECT {}, nothing FROM w", list("c#")),
+        "SELECT DISTINCT * FROM w ORDER BY 1 DESC",
+        "SELECT * FROM w UNION SELECT * FROM w UNION ALL (SELECT * FROM w ORDER BY c0 LIMIT 2) ORDER BY 1 LIMIT 5",
+        "SELECT * FROM w UNION ALL SELECT c0 FROM n",
+        &format!("SELECT {} FROM w ORDER BY c0", list("c# * 2 + c0")),
+        &format!("SELECT {} FROM w, n", list("c# + 1")),
+        &format!("SELECT {}, c1 + 1 FROM w", list("c# + 1")),
+        &format!("SELECT {}, count(*), 7 FROM w WHERE c1 > 2", list("sum(c#) FILTER (WHERE c0 > 1) + 1")),
+        &format!("SELECT {}, c1 FROM w", list("sum(c#)")),
+        &format!("SELECT {}, (SELECT max(x) FROM n) AS m FROM w", list("sum(c#)")),
+        &format!("SELECT {}, sum(c0) OVER () AS s FROM w", list("sum(c#)")),
+        &format!("SELECT c0 % 2, {} FROM w GROUP BY 1 HAVING min(c1) < 9 ORDER BY sum(c2), 1 + c0 % 2", list("max(c#) + c0 % 2")),
+        &format!("SELECT {}, c0 % 3 AS k FROM w GROUP BY k HAVING m3 > 0 ORDER BY m5, k", list("max(c#) AS m#")),
+        &format!("SELECT {}, c1 FROM w GROUP BY c0", list("max(c#)")),
+        &format!("SELECT c0, {} FROM w GROUP BY ROLLUP (c0) ORDER BY 1", list("max(c#)")),
+        &format!("SELECT sum(m1) FROM (SELECT * FROM (SELECT c0, {} FROM w GROUP BY c0))", list("max(c#) AS m#")),
     ] {
         let expected = answer(&session, state.statement_to_plan(parsed(&state, sql)).await).await;
         assert_eq!(answer(&session, statement_to_plan(&state, parsed(&state, sql)).await).await, expected, "{sql}");
@@ -90,5 +105,25 @@ async fn columns_that_are_passed_on_need_no_projection() {
     ] {
         let plan = statement_to_plan(&state, parsed(&state, sql)).await.expect(sql);
         assert!(!plan.exists(|node| Ok(matches!(node, LogicalPlan::Projection(_)))).unwrap(), "{sql}\n{plan}");
+    }
+}
+
+#[tokio::test]
+async fn subqueries_keep_only_the_columns_that_are_used() {
+    let session = session();
+    let state = session.state();
+    let renamed = format!("a AS (SELECT {} FROM w), b AS (SELECT {} FROM a)", list("c# AS a#"), list("a# AS b#"));
+    for (sql, widest) in [
+        (format!("WITH {renamed} SELECT sum(b7) FROM b WHERE b3 > 1"), 3),
+        (format!("WITH {renamed} SELECT x FROM b JOIN n ON b1 = x WHERE EXISTS (SELECT 1 FROM n WHERE c0 < b2) ORDER BY x"), 3),
+        (format!("WITH {renamed} SELECT count(*) FROM (SELECT DISTINCT * FROM b)"), MIN_COLUMNS),
+        ("WITH a AS (SELECT * FROM w WHERE c1 > 1) SELECT c2, rank() OVER (ORDER BY c3) FROM a ORDER BY 2".to_owned(), 4),
+    ] {
+        let plan = drop_unused_columns(statement_to_plan(&state, parsed(&state, &sql)).await.unwrap()).unwrap();
+        let is_wider =
+            |node: &LogicalPlan| matches!(node, LogicalPlan::SubqueryAlias(_)) && node.schema().fields().len() > widest;
+        assert!(!plan.exists(|node| Ok(is_wider(node))).unwrap(), "{plan}");
+        let expected = answer(&session, state.statement_to_plan(parsed(&state, &sql)).await).await;
+        assert_eq!(answer(&session, Ok(plan)).await, expected, "{sql}");
     }
 }

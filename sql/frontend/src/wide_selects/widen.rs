@@ -1,33 +1,29 @@
-//! Expands the placeholder constants (*markers*) of a shortened select list back into columns. Errors here never reach the
+//! Expands the placeholder constants (*markers*) of a shortened select list back into its items. Errors here never reach the
 //! user, because the statement is then planned again without markers.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use arrow::datatypes::{Field, FieldRef};
 use datafusion::common::display::{PlanType, ToStringifiedPlan as _};
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Column, DFSchema, DataFusionError, Result, TableReference, plan_datafusion_err};
+use datafusion::common::{Column, DFSchema, DataFusionError, Result, SchemaError};
+use datafusion::logical_expr::builder::validate_unique_names;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
-use datafusion::logical_expr::utils::{expand_qualified_wildcard, expand_wildcard};
-use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias};
-use datafusion::sql::sqlparser::ast::TableFactor;
+use datafusion::logical_expr::{
+    Distinct, Expr, ExprSchemable as _, Filter, LogicalPlan, LogicalPlanBuilder, Projection, SubqueryAlias,
+};
+use datafusion::sql::sqlparser::ast::{Query, SetExpr, SetQuantifier, TableFactor};
+use flightcache_dialect::nodes::{self, derived};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
-use parking_lot::Mutex;
 
-use super::narrow::{PlainItem, Run, narrow};
-use super::{MARKER, POSITION};
+use super::items::{Columns, Grouping, Source};
+use super::narrow::{Hidden, Run, left_of_union, narrow};
+use super::{ENCLOSED, MARKER, POSITION, unfit};
 
-/// An expression of a projection, with the qualifier and the field of its output column.
-type Selected = (Expr, (Option<TableReference>, FieldRef));
-
-/// Restores the select items that were replaced with marker constants, in the plans of one statement and its subqueries.
-#[derive(Debug)]
+/// Plans the subqueries in `FROM` with shortened select lists, and restores their items.
+#[derive(Debug, Default)]
 pub(super) struct Widener {
-    /// The select items that each placeholder constant replaces. One thread plans a statement, and the lock is never held while
-    /// `DataFusion`'s planner is called.
-    runs: Mutex<Vec<Run>>,
     /// Set when a relation is delegated to `DataFusion`, which then calls this planner again for the same relation. That call
     /// must decline it.
     is_reentered: AtomicBool,
@@ -37,70 +33,121 @@ impl RelationPlanner for Widener {
     fn plan_relation(&self, mut relation: TableFactor, context: &mut dyn RelationPlannerContext) -> Result<RelationPlanning> {
         let is_reentered = self.is_reentered.swap(false, Ordering::Relaxed);
         let alias = match &mut relation {
-            TableFactor::Derived { alias, .. } | TableFactor::Table { alias, .. } if !is_reentered => alias.take(),
+            TableFactor::Derived { alias, lateral: false, sample: None, .. } | TableFactor::Table { alias, .. }
+                if !is_reentered =>
+            {
+                alias.take()
+            }
             _ => return Ok(RelationPlanning::Original(Box::new(relation))),
         };
-        if let TableFactor::Derived { lateral: false, subquery, .. } = &mut relation {
-            narrow(subquery, &mut self.runs.lock());
-        }
-        self.is_reentered.store(true, Ordering::Relaxed);
-        let plan = self.query(context.plan(relation)?)?;
+        let plan = match relation {
+            TableFactor::Derived { subquery, .. } => self.query(*subquery, context)?,
+            table => disclosed(self.delegate(table, context)?)?,
+        };
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
     }
 }
 
 impl Widener {
-    pub(super) fn new(runs: Vec<Run>) -> Self {
-        Self { runs: Mutex::new(runs), is_reentered: AtomicBool::new(false) }
+    fn delegate(&self, relation: TableFactor, context: &mut dyn RelationPlannerContext) -> Result<LogicalPlan> {
+        self.is_reentered.store(true, Ordering::Relaxed);
+        context.plan(relation)
     }
 
-    /// Returns whether a select item with the alias `name` has been replaced with a placeholder constant.
-    pub(super) fn hides_alias(&self, name: &str) -> bool {
-        self.runs
-            .lock()
-            .iter()
-            .flatten()
-            .any(|item| matches!(item, PlainItem::Column { alias: Some(alias), .. } if alias == name))
-    }
-
-    /// Replaces the placeholder constants in a statement's plan with their columns. Fails if a marker is left anywhere in the
-    /// plan.
-    pub(super) fn statement(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        let plan = match plan {
-            LogicalPlan::Explain(mut explain) => {
-                explain.plan = Arc::new(self.query(Arc::unwrap_or_clone(explain.plan))?);
-                explain.stringified_plans = vec![explain.plan.to_stringified(PlanType::InitialLogicalPlan)];
-                LogicalPlan::Explain(explain)
-            }
-            LogicalPlan::Analyze(mut analyze) => {
-                analyze.input = Arc::new(self.query(Arc::unwrap_or_clone(analyze.input))?);
-                LogicalPlan::Analyze(analyze)
-            }
-            query => self.query(query)?,
-        };
-        let is_marker = |expr: &Expr| {
-            let name = expr.try_as_col().map(Column::name);
-            Ok(name.or_else(|| text(expr)).is_some_and(|text| text.starts_with(MARKER)))
-        };
-        plan.apply_with_subqueries_dyn(|node| {
-            node.apply_expressions_dyn(
-                |expr| if expr.exists_dyn(is_marker)? { Err(unfit()) } else { Ok(TreeNodeRecursion::Continue) },
-            )
-        })?;
-        Ok(plan)
-    }
-
-    /// Replaces the placeholder constants in one query's plan, which has the form `[Limit] [Projection] [Sort] Projection`. The
-    /// upper projection drops the sort keys that are not selected.
-    fn query(&self, plan: LogicalPlan) -> Result<LogicalPlan> {
-        if !plan.schema().fields().iter().any(|field| field.name().starts_with(MARKER)) {
-            return Ok(plan);
+    fn query(&self, mut query: Query, context: &mut dyn RelationPlannerContext) -> Result<LogicalPlan> {
+        let has_only_body = matches!(&query, Query { with: None, order_by: None, limit_clause: None, fetch: None, .. });
+        if has_only_body && query.pipe_operators.is_empty() && left_of_union(&query.body).is_some() {
+            return self.union(*query.body, context);
         }
+        if has_only_body
+            && query.pipe_operators.is_empty()
+            && let SetExpr::Query(inner) = *query.body
+        {
+            return self.query(*inner, context);
+        }
+        let runs = narrow(&mut query);
+        match self.delegate(derived(query), context) {
+            Ok(plan) if runs.is_empty() => Ok(plan),
+            Ok(plan) => Widening { runs, context }.query(plan),
+            Err(error) if error.iter().any(|error| misses_alias(error, &runs)) => Err(unfit()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn union(&self, mut body: SetExpr, context: &mut dyn RelationPlannerContext) -> Result<LogicalPlan> {
+        let mut later = Vec::new();
+        while left_of_union(&body).is_some() {
+            let SetExpr::SetOperation { left, right, set_quantifier, .. } = body else { return Err(unfit()) };
+            later.push((right, set_quantifier));
+            body = *left;
+        }
+        let mut union = LogicalPlanBuilder::from(self.query(nodes::query(body), context)?);
+        for (branch, quantifier) in later.into_iter().rev() {
+            let branch = self.query(nodes::query(*branch), context)?;
+            union = if quantifier == SetQuantifier::All { union.union(branch)? } else { union.union_distinct(branch)? };
+        }
+        // Another relation planner gives an untyped `NULL` the type of a later branch.
+        if union.schema().fields().iter().any(|field| field.data_type().is_null()) { Err(unfit()) } else { union.build() }
+    }
+}
+
+/// Returns whether the planner has failed on a name that is the alias of a hidden item.
+fn misses_alias(error: &DataFusionError, runs: &[Run]) -> bool {
+    let DataFusionError::SchemaError(error, _) = error.find_root() else { return false };
+    let SchemaError::FieldNotFound { field, .. } = &**error else { return false };
+    runs.iter().flatten().filter_map(Hidden::alias).any(|alias| *alias == field.name)
+}
+
+/// Removes the query that encloses a statement or a common table expression.
+fn disclosed(plan: LogicalPlan) -> Result<LogicalPlan> {
+    match plan {
+        _ if plan.schema().fields().first().is_none_or(|field| field.name() != ENCLOSED) => Ok(plan),
+        LogicalPlan::SubqueryAlias(named) => {
+            let input = disclosed(Arc::unwrap_or_clone(named.input))?;
+            SubqueryAlias::try_new(Arc::new(input), named.alias).map(LogicalPlan::SubqueryAlias)
+        }
+        LogicalPlan::Projection(enclosing) => Ok(Arc::unwrap_or_clone(enclosing.input)),
+        _ => Err(unfit()),
+    }
+}
+
+/// Returns the plan of an enclosed statement. Fails if a marker is left anywhere in the plan.
+pub(super) fn statement(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let plan = match plan {
+        LogicalPlan::Explain(mut explain) => {
+            explain.plan = Arc::new(disclosed(Arc::unwrap_or_clone(explain.plan))?);
+            explain.stringified_plans = vec![explain.plan.to_stringified(PlanType::InitialLogicalPlan)];
+            LogicalPlan::Explain(explain)
+        }
+        LogicalPlan::Analyze(mut analyze) => {
+            analyze.input = Arc::new(disclosed(Arc::unwrap_or_clone(analyze.input))?);
+            LogicalPlan::Analyze(analyze)
+        }
+        query => disclosed(query)?,
+    };
+    let is_marker = |expr: &Expr| {
+        let name = expr.try_as_col().map(Column::name);
+        Ok(name.or_else(|| text(expr)).is_some_and(|text| text.starts_with(MARKER)))
+    };
+    plan.apply_with_subqueries_dyn(|node| {
+        node.apply_expressions_dyn(
+            |expr| if expr.exists_dyn(is_marker)? { Err(unfit()) } else { Ok(TreeNodeRecursion::Continue) },
+        )
+    })?;
+    Ok(plan)
+}
+
+/// Restores the hidden items of one query.
+struct Widening<'a> {
+    runs: Vec<Run>,
+    context: &'a mut dyn RelationPlannerContext,
+}
+
+impl Widening<'_> {
+    /// Replaces the markers in a plan of the form `[Limit] [Projection] [Sort] [Distinct] Projection`. The upper projection drops
+    /// the sort keys that are not selected.
+    fn query(self, plan: LogicalPlan) -> Result<LogicalPlan> {
         match plan {
-            LogicalPlan::SubqueryAlias(named) => {
-                let input = self.query(Arc::unwrap_or_clone(named.input))?;
-                SubqueryAlias::try_new(Arc::new(input), named.alias).map(LogicalPlan::SubqueryAlias)
-            }
             LogicalPlan::Limit(mut limit) => {
                 limit.input = Arc::new(self.query(Arc::unwrap_or_clone(limit.input))?);
                 Ok(LogicalPlan::Limit(limit))
@@ -111,7 +158,7 @@ impl Widener {
                     return Err(unfit());
                 }
                 let (sorted, width) = self.sorted(Arc::unwrap_or_clone(upper.input), upper.expr.len())?;
-                let selected = (0..width).map(|at| column(sorted.schema(), at)).collect();
+                let selected = sorted.schema().columns().into_iter().take(width).map(Expr::Column).collect();
                 project(Arc::new(sorted), selected)
             }
             plan => {
@@ -121,17 +168,21 @@ impl Widener {
         }
     }
 
-    /// Replaces the placeholder constants in a plan of the form `[Sort] Projection`, whose first `items` expressions are the
-    /// select list. Also returns the number of columns that the list expands to.
-    fn sorted(&self, plan: LogicalPlan, items: usize) -> Result<(LogicalPlan, usize)> {
+    /// Replaces the markers in a plan of the form `[Sort] [Distinct] Projection`, whose first `items` expressions are the select
+    /// list. Also returns the number of columns that the list expands to.
+    fn sorted(self, plan: LogicalPlan, items: usize) -> Result<(LogicalPlan, usize)> {
         match plan {
             LogicalPlan::Projection(projection) => self.projection(projection, items),
+            LogicalPlan::Distinct(Distinct::All(input)) => {
+                let (input, width) = self.sorted(Arc::unwrap_or_clone(input), items)?;
+                Ok((LogicalPlan::Distinct(Distinct::All(Arc::new(input))), width))
+            }
             LogicalPlan::Sort(mut sort) => {
                 let (input, width) = self.sorted(Arc::unwrap_or_clone(sort.input), items)?;
                 for key in &mut sort.expr {
                     if let Some(position) = text(&key.expr).and_then(|text| text.strip_prefix(POSITION)) {
                         let position = position.parse::<usize>().ok().filter(|position| (1..=width).contains(position));
-                        key.expr = column(input.schema(), position.ok_or_else(unfit)? - 1).0;
+                        key.expr = Expr::Column(input.schema().qualified_field(position.ok_or_else(unfit)? - 1).into());
                     }
                 }
                 sort.input = Arc::new(input);
@@ -141,26 +192,58 @@ impl Widener {
         }
     }
 
-    fn projection(&self, projection: Projection, items: usize) -> Result<(LogicalPlan, usize)> {
-        let from = FromColumns::below(&projection.input)?;
-        let fields = projection.schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field)));
-        let mut planned = projection.expr.into_iter().zip(fields);
+    fn projection(mut self, Projection { expr, mut input, .. }: Projection, items: usize) -> Result<(LogicalPlan, usize)> {
+        let below = Arc::clone(&input);
+        let top = below_filters(&below);
+        let aggregate = if let LogicalPlan::Aggregate(aggregate) = top { Some(aggregate) } else { None };
+        let from = from_clause(aggregate.map_or(top, |aggregate| &aggregate.input))?;
+        let mut source =
+            Source { plan: from, columns: Columns::new(from.schema()), using: from.using_columns()?, context: self.context };
+        // Each expression comes with whether it was hidden.
         let mut selected = Vec::new();
-        let runs = self.runs.lock();
-        for (expr, field) in planned.by_ref().take(items) {
-            match marker_number(&expr).and_then(|number| runs.get(number)) {
-                Some(run) => run.iter().try_for_each(|item| from.select(item, &mut selected))?,
-                None => selected.push((expr, field)),
+        let mut planned = expr.into_iter();
+        for expr in planned.by_ref().take(items) {
+            let Some(run) = marker_number(&expr).and_then(|number| self.runs.get_mut(number)) else {
+                selected.push((expr, false));
+                continue;
+            };
+            for item in std::mem::take(run) {
+                selected.extend(source.select(item)?.into_iter().map(|expr| (expr, true)));
             }
         }
         let width = selected.len();
-        let columns: HashSet<&Column> = selected.iter().filter_map(|(expr, _)| expr.try_as_col()).collect();
-        let keys: Vec<_> = planned.filter(|(key, _)| key.try_as_col().is_none_or(|key| !columns.contains(key))).collect();
+        selected.extend(planned.map(|key| (key, false)));
+        let has_call = |expr: &Expr| expr.exists_dyn(|part| Ok(matches!(part, Expr::AggregateFunction(_)))).unwrap_or(true);
+        let mut grouping = aggregate.map(Grouping::of).transpose()?;
+        if grouping.is_none() && selected.iter().any(|(expr, _)| has_call(expr)) {
+            let is_constant = |expr: &Expr| matches!(expr.clone().unalias(), Expr::Literal(..));
+            if !std::ptr::eq(top, from) || selected.iter().any(|(expr, is_hidden)| !is_hidden && !is_constant(expr)) {
+                return Err(unfit());
+            }
+            grouping = Some(Grouping::default());
+        }
+        let rebased = selected.into_iter().map(|(expr, is_hidden)| match &mut grouping {
+            Some(grouping) if is_hidden => grouping.rebase(expr),
+            _ => Ok(expr),
+        });
+        let mut selected = rebased.collect::<Result<Vec<_>>>()?;
+        if let Some(grouping) = grouping {
+            let grouped = Arc::new(grouping.over(Arc::clone(aggregate.map_or(&below, |aggregate| &aggregate.input)))?);
+            input = match &*below {
+                LogicalPlan::Filter(having) if aggregate.is_some() => {
+                    Arc::new(LogicalPlan::Filter(Filter::try_new(having.predicate.clone(), grouped)?))
+                }
+                _ => grouped,
+            };
+        }
+        let mut keys = selected.split_off(width);
+        let columns: HashSet<&Column> = selected.iter().filter_map(Expr::try_as_col).collect();
+        keys.retain(|key| key.try_as_col().is_none_or(|key| !columns.contains(key)));
         selected.extend(keys);
         if width == 0 {
             return Err(unfit());
         }
-        Ok((project(Arc::clone(&projection.input), selected)?, width))
+        Ok((project(input, selected)?, width))
     }
 }
 
@@ -169,97 +252,42 @@ fn marker_number(expr: &Expr) -> Option<usize> {
     text(&alias.expr)?.strip_prefix(MARKER)?.parse().ok()
 }
 
-/// The columns of a `FROM` clause.
-struct FromColumns<'a> {
-    plan: &'a LogicalPlan,
-    /// The indexes of the columns, keyed by their names in lower case.
-    by_name: HashMap<String, Vec<usize>>,
+fn below_filters(mut plan: &LogicalPlan) -> &LogicalPlan {
+    while let LogicalPlan::Filter(filter) = plan {
+        plan = &filter.input;
+    }
+    plan
 }
 
-impl<'a> FromColumns<'a> {
-    /// Finds the columns of `FROM`, given the input of a select list's projection. Filters and windows are skipped.
-    fn below(mut plan: &'a LogicalPlan) -> Result<Self> {
-        loop {
-            plan = match plan {
-                LogicalPlan::Filter(filter) => &filter.input,
-                LogicalPlan::Window(window) => &window.input,
-                LogicalPlan::Aggregate(_) | LogicalPlan::Unnest(_) => return Err(unfit()),
-                _ => break,
-            };
-        }
-        let mut by_name = HashMap::<_, Vec<_>>::new();
-        for (at, field) in plan.schema().fields().iter().enumerate() {
-            by_name.entry(field.name().to_lowercase()).or_default().push(at);
-        }
-        Ok(Self { plan, by_name })
-    }
-
-    fn select(&self, item: &PlainItem, selected: &mut Vec<Selected>) -> Result<()> {
-        let schema = self.plan.schema();
-        match item {
-            PlainItem::Wildcard { table, options } => {
-                let columns = match table {
-                    None => expand_wildcard(schema, self.plan, Some(options))?,
-                    Some(table) => expand_qualified_wildcard(table, schema, Some(options))?,
-                };
-                for expr in &columns {
-                    let Column { relation, name, .. } = expr.try_as_col().ok_or_else(unfit)?;
-                    selected.push(column(schema, self.find(relation.as_ref(), name, true)?));
-                }
-            }
-            PlainItem::Column { table, name, is_quoted, alias } => {
-                let (expr, (table, field)) = column(schema, self.find(table.as_ref(), name, *is_quoted)?);
-                selected.push(match alias.as_ref().filter(|alias| *alias != field.name()) {
-                    Some(alias) => (expr.alias(alias), (None, Arc::new(Field::clone(&field).with_name(alias)))),
-                    None => (expr, (table, field)),
-                });
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the index of the only column called `name`. If there is no exact match, an unquoted name matches in any letter
-    /// case.
-    fn find(&self, table: Option<&TableReference>, name: &str, is_quoted: bool) -> Result<usize> {
-        let field = |at: usize| self.plan.schema().qualified_field(at);
-        let is_of_table = |at: &usize| table.is_none_or(|table| field(*at).0.is_some_and(|other| table.resolved_eq(other)));
-        let alike = self.by_name.get(&name.to_lowercase()).into_iter().flatten().copied().filter(is_of_table);
-        let (exact, others): (Vec<_>, Vec<_>) = alike.partition(|at| field(*at).1.name() == name);
-        match (&exact[..], &others[..]) {
-            ([at], _) => Ok(*at),
-            ([], [at]) if !is_quoted => Ok(*at),
-            _ => Err(unfit()),
-        }
+/// Returns the plan of a query's `FROM`, which lies below its filters and windows.
+fn from_clause(mut plan: &LogicalPlan) -> Result<&LogicalPlan> {
+    loop {
+        plan = match below_filters(plan) {
+            LogicalPlan::Window(window) => &window.input,
+            LogicalPlan::Aggregate(_) | LogicalPlan::Unnest(_) => return Err(unfit()),
+            from => return Ok(from),
+        };
     }
 }
 
-fn column(schema: &DFSchema, at: usize) -> Selected {
-    let (table, field) = schema.qualified_field(at);
-    (Expr::Column(Column::from((table, field))), (table.cloned(), Arc::clone(field)))
-}
-
-/// Builds a projection from expressions whose fields are already known. Returns `input` itself if the projection would change
-/// nothing, unless `input` is a window or a filter of a window.
-fn project(input: Arc<LogicalPlan>, selected: Vec<Selected>) -> Result<LogicalPlan> {
-    let (exprs, fields): (Vec<_>, Vec<_>) = selected.into_iter().unzip();
-    let schema = DFSchema::new_with_metadata(fields, input.schema().metadata().clone())?;
-    schema.check_names()?;
-    let is_identity = exprs.iter().all(|expr| matches!(expr, Expr::Column(_))) && schema.iter().eq(input.schema().iter());
-    // A projection must stay above window nodes, or `FromColumns::below` would mistake them for the enclosing query's windows.
-    let has_windows = match &*input {
-        LogicalPlan::Filter(filter) => matches!(*filter.input, LogicalPlan::Window(_)),
-        other => matches!(other, LogicalPlan::Window(_)),
+/// Builds a projection, or returns `input` itself if the projection would change nothing.
+fn project(input: Arc<LogicalPlan>, exprs: Vec<Expr>) -> Result<LogicalPlan> {
+    let is_same = |(expr, (table, field)): (&Expr, (_, &arrow::datatypes::FieldRef))| {
+        expr.try_as_col().is_some_and(|column| column.relation.as_ref() == table && column.name == *field.name())
     };
-    if is_identity && !has_windows {
+    let is_identity = exprs.len() == input.schema().fields().len() && exprs.iter().zip(input.schema().iter()).all(is_same);
+    // A projection must stay above a window or an aggregate, which the enclosing query would otherwise mistake for its own.
+    if is_identity && !matches!(below_filters(&input), LogicalPlan::Window(_) | LogicalPlan::Aggregate(_)) {
         return Ok(Arc::unwrap_or_clone(input));
     }
+    validate_unique_names("Projections", &exprs)?;
+    let columns = Columns::new(input.schema());
+    let fields = exprs.iter().map(|expr| expr.to_field(&columns)).collect::<Result<_>>()?;
+    let schema = DFSchema::new_with_metadata(fields, input.schema().metadata().clone())?;
+    schema.check_names()?;
     Projection::try_new_with_schema(exprs, input, Arc::new(schema)).map(LogicalPlan::Projection)
 }
 
 fn text(expr: &Expr) -> Option<&str> {
     expr.as_literal()?.try_as_str()?
-}
-
-fn unfit() -> DataFusionError {
-    plan_datafusion_err!("the select list cannot be widened")
 }
