@@ -21,10 +21,10 @@ MEMORY_HOGS = {
     "many repeats": "select " + ", ".join(f"repeat(repeat(s, 10), {column})" for column in range(1, 41)) + " from t",
     "cube": f"select count(*) from t group by cube ({CUBE_KEYS})",
 }
-# Each takes minutes at least: to be parsed, to be planned, and within one batch. `coalesce` and `large regexp` may run out of memory before that.
+# Each takes minutes at least: to be analysed, to be optimised, and within one batch. `large regexp` may run out of memory before that.
 CPU_HOGS = {
-    "parser": f"select {'cast(' * 40}1",
-    "coalesce": f"select {nested('coalesce({}, nullif(a, 2))', 'nullif(a, 1)', 22)} from t",
+    "analysis": f"select {nested('nvl2({}, a, 2)', 'a', 30)} from t",
+    "optimizer": f"select {nested('if({}, a)', 'a', 22)} from t",
     # Each row has its own pattern. Folding the case of all characters is slow, and `{0}` leaves nothing of them in the compiled pattern.
     "regexp": r"select count(*) from t where regexp_like(s, s || '(?i:\p{Any}){0}')",
     "large regexp": r"select count(*) from t where regexp_like(s, s || '\w{20}')",

@@ -11,7 +11,7 @@ from guarded import CANCELLED, EXHAUSTED, ROWS, GuardedServer, Refused, until
 from hostile import CPU_HOGS, MEMORY_HOGS, Generator
 
 # Nothing but a timeout or a cancellation ends these.
-ENDLESS = ["parser", "regexp"]
+ENDLESS = ["analysis", "regexp"]
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +55,7 @@ def test_what_needs_too_much_memory_is_refused(patient, name):
 @pytest.mark.parametrize("name", ENDLESS)
 def test_busy_statements_are_listed_block_nobody_and_can_be_cancelled(patient, name):
     # Slow planning is listed too, and leaves the list before its statement runs. So only the step that never ends is started here.
-    endless = [CPU_HOGS[name] if name == "parser" else patient.analyst.plan(CPU_HOGS[name]) for _ in range(2)]
+    endless = [CPU_HOGS[name] if name == "analysis" else patient.analyst.plan(CPU_HOGS[name]) for _ in range(2)]
     running = [patient.start(statement) for statement in endless]
     until(lambda: len(patient.analyst.statements()) == 2, "both are listed")
     assert patient.other.rows("select count(distinct b) as n from t") == [{"n": 7}]
@@ -85,10 +85,10 @@ def test_a_busy_statement_times_out(impatient, name):
 
 
 def test_exponential_planning_ends_and_blocks_nobody(impatient):
-    second = impatient.start(CPU_HOGS["coalesce"])
-    error, _ = outcome_beside_others(impatient, CPU_HOGS["coalesce"])
+    second = impatient.start(CPU_HOGS["optimizer"])
+    error, _ = outcome_beside_others(impatient, CPU_HOGS["optimizer"])
     assert error.status == second.result().status == EXHAUSTED, error
-    impatient.check_health("coalesce")
+    impatient.check_health("optimizer")
 
 
 @pytest.mark.slow

@@ -16,9 +16,9 @@ use crate::support::{settings, until};
 /// A filter that compiles a regular expression for each row, so that a single call takes minutes.
 const BUSY_FILTER: &str = r"regexp_like(CAST(id AS VARCHAR), CAST(id AS VARCHAR) || '\w{20}')";
 
-/// Returns `depth` nested calls of `coalesce`, an expression that takes hours to plan at a large depth.
+/// Returns `depth` nested calls of `if`, an expression that takes hours to optimise at a large depth.
 fn nested(depth: usize) -> String {
-    (0..depth).fold("nullif(id, 1)".to_owned(), |inner, _| format!("coalesce({inner}, nullif(id, 2))"))
+    (0..depth).fold("nullif(id, 1)".to_owned(), |inner, _| format!("if({inner}, id)"))
 }
 
 async fn lake_with(settings: Settings) -> Lake {

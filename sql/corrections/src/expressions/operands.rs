@@ -1,13 +1,17 @@
 //! Rewrites expressions that `DataFusion` gets wrong into equivalent forms that it handles correctly.
 
 use arrow::datatypes::DataType;
-use datafusion::common::DFSchema;
+use datafusion::common::{DFSchema, Result, resources_err};
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, Operator, TryCast, binary_expr, cast, lit};
+use flightcache_frontend::error::Because as _;
+use flightcache_proto::cause::Cause;
 
 use super::simplifier::{contains, is_comparison};
 
+const MAX_COPIED_TERMS: usize = 20_000;
+
 /// Rewrites `expr` into an equivalent form that `DataFusion` handles correctly. Its operands must be rewritten already.
-pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
+pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) -> Result<()> {
     orient(expr);
     let is_date = |operand: &Expr| matches!(operand.get_type(schema), Ok(DataType::Date32));
     match expr {
@@ -27,6 +31,7 @@ pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
         // `DataFusion` assumes that an `IN` list item is constant if it can be evaluated on an empty batch, which is wrong for
         // some `CASE` expressions. Turn computed items into separate comparisons to avoid that.
         Expr::InList(list) if list.list.iter().any(is_computed) && !list.expr.is_volatile() => {
+            check_copied(&list.expr)?;
             let (computed, others): (Vec<_>, Vec<_>) = std::mem::take(&mut list.list).into_iter().partition(is_computed);
             let op = if list.negated { Operator::NotEq } else { Operator::Eq };
             let mut parts: Vec<_> = computed.into_iter().map(|item| binary_expr(Expr::clone(&list.expr), op, item)).collect();
@@ -37,6 +42,20 @@ pub(super) fn restate(expr: &mut Expr, schema: &DFSchema) {
         }
         _ => {}
     }
+    Ok(())
+}
+
+/// Refuses an operand that is too large to be copied, as in deeply nested `IN` lists.
+fn check_copied(operand: &Expr) -> Result<()> {
+    let mut terms = 0;
+    if contains(operand, |_| {
+        terms += 1;
+        terms > MAX_COPIED_TERMS
+    }) {
+        let refusal = resources_err!("the operand of IN would have more than {MAX_COPIED_TERMS} terms. Compute it in a subquery");
+        return refusal.because(Cause::StatementLimit);
+    }
+    Ok(())
 }
 
 /// Moves the literal of a comparison to the right, because `DataFusion` treats `5 = x AND x = 5` as a contradiction. Returns

@@ -39,7 +39,7 @@ fn guarded(expr: Expr, schema: &DFSchema, canonicalizes_floats: bool) -> Result<
         if canonicalizes_floats {
             floats::canonicalize_operands(&mut part, schema);
         }
-        operands::restate(&mut part, schema);
+        operands::restate(&mut part, schema)?;
         volatile::draw_once(&mut part);
         casts::hide(&mut part, schema);
         Ok(Transformed::yes(part))
@@ -151,7 +151,7 @@ pub(super) fn is_comparison(op: Operator) -> bool {
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
 
-pub(super) fn contains(expr: &Expr, is_it: impl Fn(&Expr) -> bool) -> bool {
+pub(super) fn contains(expr: &Expr, mut is_it: impl FnMut(&Expr) -> bool) -> bool {
     // The traversal fails only if the closure does, which never happens.
     expr.exists_dyn(|part| Ok(is_it(part))).unwrap_or(true)
 }

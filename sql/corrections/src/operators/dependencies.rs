@@ -66,6 +66,8 @@ impl RelationPlanner for HideDependencies {
         let plan = context.plan(relation);
         IS_PASSED_ON.set(false);
         let mut plan = plan?;
+        // Refuse a type that has grown too large before the next query doubles it again.
+        plan.schema().fields().iter().try_for_each(|it| flightcache_frontend::count_nested_fields(it.data_type()).map(drop))?;
         if plan.schema().fields().iter().any(|field| field.data_type().is_null()) {
             plan = plan.transform_up_dyn(type_nulls_of_union)?.data;
         }
