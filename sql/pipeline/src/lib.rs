@@ -17,6 +17,8 @@ pub mod barrier;
 mod calendar_tests;
 #[cfg(test)]
 mod faults;
+#[cfg(test)]
+mod growth_tests;
 mod order;
 mod rules;
 mod task;

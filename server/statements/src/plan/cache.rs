@@ -15,8 +15,8 @@ use crate::request::StatementRequest;
 use crate::resolve::{FileChoice, UsedViews};
 
 /// Maximum estimated bytes of all entries of one cache. `MAX_STATEMENT_BYTES` is the maximum for a single entry.
-const MAX_BYTES: usize = 8 << 20;
-const MAX_STATEMENT_BYTES: usize = 1 << 20;
+const MAX_BYTES: usize = 32 << 20;
+pub(super) const MAX_STATEMENT_BYTES: usize = 8 << 20;
 /// Maximum bytes of an encoded statement or a predicate that is used as a cache key. Larger statements bypass the cache.
 const MAX_HANDLE_BYTES: usize = 64 << 10;
 

@@ -69,7 +69,7 @@ use crate::activity::Activity;
 use crate::catalog::{ListingScope, show_query};
 use crate::parse::{Grammar, NameChange, SessionStatement, Show, Statement, constants, fold_long_values};
 use crate::request::{Handle, Partition, StatementRequest, from_datafusion};
-use crate::resolve::{FileChoice, LocalCache, Syntax, Tables, candidates};
+use crate::resolve::{FileChoice, LocalCache, Tables, candidates};
 
 /// Plans the statements of a server.
 pub(crate) struct Planner {
@@ -98,9 +98,6 @@ pub(crate) enum Asked {
 
 pub(crate) enum Query {
     Parsed(Box<Parsed>, Text, Option<StatementShape>),
-    /// An earlier query differed only in its filter constants. The text is parsed only if no cached plan template is valid for
-    /// this query.
-    Shaped(Syntax, Text, StatementShape),
     /// An earlier request had the same text and parameters. The text is tokenised only if it has to be analysed again.
     Analysed(CachedStatement, Text),
     Show(Show),
@@ -150,8 +147,8 @@ impl Planner {
         })
     }
 
-    /// Parses a request's text, unless the same statement, or one that differs only in filter constants, is cached. Long
-    /// `VALUES` lists in `request` are rewritten in place to a form that is cheaper to plan.
+    /// Parses a request's text, unless the same statement is cached. Long `VALUES` lists in `request` are rewritten in place to a
+    /// form that is cheaper to plan.
     pub(crate) fn read(&self, request: &mut StatementRequest) -> Result<Asked> {
         request.handle.sql = fold_long_values(std::mem::take(&mut request.handle.sql));
         if let Some(parameters) = request.handle.parameters.take_if(|_| request.caller.postgres().is_some()) {
@@ -162,13 +159,15 @@ impl Planner {
         let context = request.caller.plan_context().ok();
         let cached = context.as_ref().and_then(|context| self.cache.get(request, context));
         let text = Text::new(&request.handle.sql);
-        let context = context.filter(|_| cached.is_none() && request.predicate.is_none());
-        let shape = context.and_then(|context| StatementShape::of(&request.handle, &text, &context));
-        let query = match (cached, shape.as_ref().and_then(|shape| self.shapes.syntax(shape)), shape) {
-            (Some(analysed), ..) => Query::Analysed(analysed, text),
-            (_, Some(syntax), Some(shape)) => Query::Shaped(syntax, text, shape),
-            (.., shape) => match Statement::parse_in(&text, Grammar::of(&request.caller))? {
-                Statement::Query(parsed) => Query::Parsed(parsed, text, shape),
+        let query = match cached {
+            Some(analysed) => Query::Analysed(analysed, text),
+            None => match Statement::parse_in(&text, Grammar::of(&request.caller))? {
+                Statement::Query(parsed) => {
+                    crate::parse::check_value_count(&text, &request.handle)?;
+                    let context = context.filter(|_| request.predicate.is_none());
+                    let shape = context.and_then(|context| StatementShape::of(&request.handle, &text, &context));
+                    Query::Parsed(parsed, text, shape)
+                }
                 Statement::Show(show) => Query::Show(show),
                 Statement::Name(change) => return Ok(Asked::Name(change)),
                 Statement::Refresh(table) => return Ok(Asked::Refresh(candidates(&table, &request.caller))),
@@ -176,9 +175,6 @@ impl Planner {
                 Statement::Write => return Ok(Asked::Write),
             },
         };
-        if let Query::Parsed(_, text, _) | Query::Shaped(_, text, _) = &query {
-            crate::parse::check_value_count(text, &request.handle)?;
-        }
         // Add the SQL text to the trace only after it was accepted, because a rejected statement may contain secrets.
         request.meter.describe("flightcache.sql", &request.handle.sql);
         Ok(Asked::Query(query))
@@ -203,7 +199,7 @@ impl Planner {
                 let parsed = Statement::parse_query(&text, Grammar::Own)?;
                 (Arc::new(analyse(&request, parsed, &text, Grammar::Own, &scope, now).await?), scope)
             }
-            Query::Parsed(_, text, _) | Query::Shaped(_, text, _) | Query::Analysed(_, text) => {
+            Query::Parsed(_, text, _) | Query::Analysed(_, text) => {
                 let search =
                     |scope| FileSearch { request, query, text, context: context.clone(), now, scope, has_invalid_plan: false };
                 let had_default_scope = scope.catalog.has_default_scope();

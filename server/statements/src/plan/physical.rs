@@ -13,12 +13,14 @@ use futures::future::BoxFuture;
 use super::early_subqueries::EarlySubqueries;
 use super::generic::RunReport;
 use super::sessions::{Spilling, StatementState};
-use super::walk::has_node;
+use super::walk::{for_each_node, has_node};
 use super::{PlannedStatement, files, granted, size};
 
 /// Maximum nesting depth of the scalar subqueries that are evaluated during planning, one level per round. Any remaining
 /// subqueries run with the rest of their statement.
 const MAX_SUBQUERY_ROUNDS: usize = 4;
+/// Maximum number of values in a batch. Operators allocate room for a whole batch in each column, however few rows they get.
+const MAX_BATCH_VALUES: usize = 2 << 20;
 
 /// A statement's physical plan. The file metadata for all its scans is loaded, but no rows have been read, except by scalar
 /// subqueries that were evaluated during planning.
@@ -117,10 +119,18 @@ impl PlannedStatement {
 
     /// Builds the physical plan for the statement, or for the subqueries that are evaluated during its planning. `is_optimised`
     /// says whether `DataFusion`'s logical optimizer has already run.
-    async fn operators(&self, plan: LogicalPlan, is_optimised: bool, state: StatementState) -> Result<PhysicalPlan> {
+    async fn operators(&self, plan: LogicalPlan, is_optimised: bool, mut state: StatementState) -> Result<PhysicalPlan> {
         let optimised =
             if is_optimised { optimize_joins(plan, &state, |_, _| {}).await? } else { optimize(plan, &state).await? };
         let optimised = self.scope.catalog.narrow_column_scans(optimised)?;
+        let mut width = 1;
+        for_each_node(&optimised, |node| width = width.max(node.schema().fields().len()));
+        if width * state.config().batch_size() > MAX_BATCH_VALUES {
+            state
+                .config_mut()
+                .options_mut()
+                .set("datafusion.execution.batch_size", &MAX_BATCH_VALUES.div_ceil(width).to_string())?;
+        }
         let plan = state.query_planner().create_physical_plan(&optimised, &*state).await?;
         let logical = match optimised {
             LogicalPlan::Explain(explain) if explain.logical_optimization_succeeded && self.scope.granted().is_empty() => {

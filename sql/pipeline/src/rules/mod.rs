@@ -29,7 +29,7 @@ use datafusion::common::Result;
 use datafusion::common::display::{PlanType, ToStringifiedPlan as _};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{Explain, LogicalPlan};
 
 pub(crate) use self::build_sides::JoinPlanner;
 pub use self::cancellable_joins::end_joins_with;
@@ -50,7 +50,7 @@ pub async fn optimize(plan: LogicalPlan, state: &SessionState) -> Result<Logical
     if !matches!(plan, LogicalPlan::Explain(_)) {
         return optimize_joins(state.optimizer().optimize(plan, state, |_, _| {})?, state, |_, _| {}).await;
     }
-    match state.optimize(&plan)? {
+    match explained_briefly(&plan, state).map_or_else(|| state.optimize(&plan), Ok)? {
         LogicalPlan::Explain(mut explain) if explain.logical_optimization_succeeded => {
             let steps = &mut explain.stringified_plans;
             let note = |plan: &LogicalPlan, rule: &str| {
@@ -61,6 +61,16 @@ pub async fn optimize(plan: LogicalPlan, state: &SessionState) -> Result<Logical
         }
         failed => Ok(failed),
     }
+}
+
+/// Optimises an `EXPLAIN` that shows no steps. `DataFusion` prints the plan after each rule anyway. Returns `None` on an error,
+/// which only `DataFusion` can show with its rule's name.
+fn explained_briefly(plan: &LogicalPlan, state: &SessionState) -> Option<LogicalPlan> {
+    let LogicalPlan::Explain(explain @ Explain { verbose: false, .. }) = plan else { return None };
+    let analysed =
+        state.analyzer().execute_and_check(LogicalPlan::clone(&explain.plan), state.config_options(), |_, _| {}).ok()?;
+    let plan = Arc::new(state.optimizer().optimize(analysed, state, |_, _| {}).ok()?);
+    Some(LogicalPlan::Explain(Explain { plan, logical_optimization_succeeded: true, ..explain.clone() }))
 }
 
 /// Applies our rules to a plan that `DataFusion` has optimised.

@@ -350,7 +350,6 @@ impl FileSearch<'_> {
     fn undecided(&self) -> Result<FileChoice> {
         let syntax = match self.query {
             Query::Parsed(parsed, ..) => Syntax::of(parsed),
-            Query::Shaped(syntax, ..) => Some(*syntax),
             _ => Syntax::of(&self.parsed()?),
         };
         Ok(FileChoice { syntax, ..FileChoice::default() })
@@ -376,9 +375,7 @@ impl FileSearch<'_> {
     async fn analyse(&self, scope: &mut Arc<StatementScope>) -> Result<CachedStatement> {
         let Self { request, text, now, .. } = *self;
         let shaped = match self.query {
-            Query::Parsed(.., Some(shape)) | Query::Shaped(.., shape) => {
-                self.undecided()?.syntax.map(|syntax| ShapedAnalysis { shape, syntax, request, text, now })
-            }
+            Query::Parsed(parsed, _, Some(shape)) => Syntax::of(parsed).map(|_| ShapedAnalysis { shape, request, text, now }),
             _ => None,
         };
         if let Some(shaped) = &shaped

@@ -3,12 +3,14 @@
 //! Columns are traced by their unqualified names through the plan as written.
 //! Two columns with the same name count as one, which can only cause more files to be opened.
 
+use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::TreeNodeRecursion::Continue;
 use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::binary::BinaryTypeCoercer;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
@@ -44,6 +46,7 @@ impl TypeUses {
         plan.apply_with_subqueries_dyn(|node| {
             let inputs = node.inputs();
             let schema = if let [input] = inputs[..] { Arc::clone(input.schema()) } else { Arc::new(merge_schema(&inputs)) };
+            let types = Types { schema: &schema, known: RefCell::default() };
             let fields = node.schema().fields();
             let computed: Vec<&Expr> = match node {
                 LogicalPlan::Projection(projection) => projection.expr.iter().collect(),
@@ -56,7 +59,7 @@ impl TypeUses {
             };
             for expr in computed {
                 let name = expr.qualified_name().1;
-                add_origins(expr, &schema, origins.entry(name).or_default());
+                add_origins(expr, &types, origins.entry(name).or_default());
             }
             let mut follows = |to: &str, from: &str| origins.entry(to.to_owned()).or_default().push(from.to_owned());
             match node {
@@ -71,13 +74,19 @@ impl TypeUses {
                 _ => {}
             }
             node.apply_expressions_dyn(|expr| {
-                for_each_part(expr, |part| add_shown(part, &schema, &mut operands));
+                // Some nodes visit temporary copies of their expressions, whose addresses are used again.
+                types.known.borrow_mut().clear();
+                for_each_part(expr, |part| add_shown(part, &types, &mut operands));
                 let is_key = matches!(node, LogicalPlan::Sort(_) | LogicalPlan::Distinct(Distinct::On(_)));
-                for_each_part(expr, |part| {
-                    if is_key || shows_order(part, &schema) {
+                descend_while(expr, |part| {
+                    let is_shown = is_key || shows_order(part, &types);
+                    if is_shown {
                         ordered.extend(part.column_refs().into_iter().map(|column| column.name.clone()));
                     }
-                    if shows_spelling(part, &schema) {
+                    !is_shown
+                });
+                for_each_part(expr, |part| {
+                    if shows_spelling(part, &types) {
                         spelled.extend(part.column_refs().into_iter().map(|column| column.name.clone()));
                     }
                 });
@@ -103,9 +112,36 @@ impl TypeUses {
     }
 }
 
+/// Finds the types of an expression's parts. `DataFusion` derives all types of a chain of operators again for each of its parts.
+struct Types<'a> {
+    schema: &'a DFSchema,
+    /// The types of binary expressions, by their addresses.
+    known: RefCell<HashMap<*const Expr, Option<DataType>>>,
+}
+
+impl Types<'_> {
+    fn of(&self, mut expr: &Expr) -> Option<DataType> {
+        let mut chain = Vec::new();
+        let mut found = loop {
+            let Expr::BinaryExpr(binary) = expr else { break expr.get_type(self.schema).ok() };
+            if let Some(known) = self.known.borrow().get(&std::ptr::from_ref(expr)) {
+                break known.clone();
+            }
+            chain.push((expr, binary));
+            expr = &binary.left;
+        };
+        for (expr, binary) in chain.into_iter().rev() {
+            let operands = found.zip(self.of(&binary.right));
+            found = operands.and_then(|(left, right)| BinaryTypeCoercer::new(&left, &binary.op, &right).get_result_type().ok());
+            self.known.borrow_mut().insert(expr, found.clone());
+        }
+        found
+    }
+}
+
 /// Returns whether an operation's result may change if its integer operands become text.
-fn shows_order(expr: &Expr, schema: &DFSchema) -> bool {
-    let is_text = |part: &Expr| part.get_type(schema).is_ok_and(|of| of.is_string());
+fn shows_order(expr: &Expr, types: &Types) -> bool {
+    let is_text = |part: &Expr| types.of(part).is_some_and(|of| of.is_string());
     let is_numeral = |part: &Expr| {
         part.as_literal()
             .and_then(|it| it.try_as_str()?)
@@ -116,7 +152,7 @@ fn shows_order(expr: &Expr, schema: &DFSchema) -> bool {
         Expr::BinaryExpr(BinaryExpr { op: Operator::Eq | Operator::NotEq, .. }) | Expr::InList(_) => {
             has_part(expr, |part| is_text(part) && !is_numeral(part))
         }
-        Expr::BinaryExpr(_) | Expr::Between(_) => has_part(expr, is_text) || expr.column_refs().len() > 1,
+        Expr::BinaryExpr(_) | Expr::Between(_) => expr.column_refs().len() > 1 || has_part(expr, is_text),
         Expr::AggregateFunction(call) => !matches!(call.func.name(), "count" | "sum" | "avg"),
         Expr::ScalarFunction(call) => matches!(call.name(), "greatest" | "least"),
         other => matches!(other, Expr::WindowFunction(_)),
@@ -124,7 +160,7 @@ fn shows_order(expr: &Expr, schema: &DFSchema) -> bool {
 }
 
 /// Returns whether a comparison's result may change if its integer operands become text of two digits.
-fn shows_spelling(expr: &Expr, schema: &DFSchema) -> bool {
+fn shows_spelling(expr: &Expr, types: &Types) -> bool {
     let operands: Vec<&Expr> = match expr {
         Expr::BinaryExpr(binary) if binary.op.supports_propagation() => vec![&binary.left, &binary.right],
         Expr::Between(between) => vec![&between.expr, &between.low, &between.high],
@@ -133,17 +169,17 @@ fn shows_spelling(expr: &Expr, schema: &DFSchema) -> bool {
     };
     let is_other_text = |part: &&Expr| match part.as_literal().and_then(|it| it.try_as_str()?) {
         Some(text) => !matches!(text.as_bytes(), [b'0'..=b'9', b'0'..=b'9']),
-        None => part.get_type(schema).is_ok_and(|of| of.is_string()),
+        None => types.of(part).is_some_and(|of| of.is_string()),
     };
-    operands.iter().any(is_other_text) && operands.iter().any(|part| part.get_type(schema).is_ok_and(|of| of.is_integer()))
+    operands.iter().any(is_other_text) && operands.iter().any(|part| types.of(part).is_some_and(|of| of.is_integer()))
 }
 
 /// Adds the columns behind the operands of `expr` to `names`, if the operands' types can change the value of `expr`.
-fn add_shown(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
-    if shows_types(expr, schema) {
+fn add_shown(expr: &Expr, types: &Types, names: &mut Vec<String>) {
+    if shows_types(expr, types) {
         let _ = expr.apply_children_dyn(|operand| {
-            if !operand.get_type(schema).is_ok_and(|data_type| data_type.is_string()) {
-                add_origins(operand, schema, names);
+            if !types.of(operand).is_some_and(|data_type| data_type.is_string()) {
+                add_origins(operand, types, names);
             }
             Ok(Continue)
         });
@@ -151,18 +187,18 @@ fn add_shown(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
 }
 
 /// Adds the columns that determine an expression's type to `names`.
-fn add_origins(expr: &Expr, schema: &DFSchema, names: &mut Vec<String>) {
+fn add_origins(expr: &Expr, types: &Types, names: &mut Vec<String>) {
     descend_while(expr, |expr| {
         match expr {
             Expr::Alias(_) => return true,
             Expr::Cast(_) | Expr::TryCast(_) => {}
             Expr::AggregateFunction(call) if call.func.name() == "count" => {}
-            _ if expr.get_type(schema).is_ok_and(|data_type| is_widest(&data_type)) => {}
+            _ if types.of(expr).is_some_and(|data_type| is_widest(&data_type)) => {}
             Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => names.push(column.name.clone()),
             Expr::ScalarSubquery(query) => {
                 names.extend(query.subquery.schema().fields().iter().map(|field| field.name().clone()));
             }
-            Expr::WindowFunction(call) => call.params.args.iter().for_each(|argument| add_origins(argument, schema, names)),
+            Expr::WindowFunction(call) => call.params.args.iter().for_each(|argument| add_origins(argument, types, names)),
             _ => return true,
         }
         false
@@ -176,16 +212,16 @@ fn is_widest(data_type: &DataType) -> bool {
 }
 
 /// Returns whether an operation's result may change if its operands have the same values in wider types.
-fn shows_types(expr: &Expr, schema: &DFSchema) -> bool {
+fn shows_types(expr: &Expr, types: &Types) -> bool {
     use DataType::{Float16, Float32, Float64, Timestamp};
-    let result = |is_it: &dyn Fn(&DataType) -> bool| expr.get_type(schema).ok().is_none_or(|data_type| is_it(&data_type));
+    let result = |is_it: &dyn Fn(&DataType) -> bool| types.of(expr).is_none_or(|data_type| is_it(&data_type));
     let is_narrow = |data_type: &DataType| {
         matches!(data_type, Timestamp(TimeUnit::Second | TimeUnit::Millisecond, _))
             || data_type.is_numeric() && data_type.primitive_width().is_some_and(|bytes| bytes < 8)
     };
     let prints = |operand: &Expr| {
         let has_digits = |data_type: &DataType| data_type.is_numeric() || matches!(data_type, Timestamp(..));
-        operand.get_type(schema).is_ok_and(|data_type| has_leaf(&data_type, &has_digits))
+        types.of(operand).is_some_and(|data_type| has_leaf(&data_type, &has_digits))
     };
     match expr {
         Expr::BinaryExpr(binary) => match binary.op {

@@ -1,4 +1,4 @@
-//! Statements that differ only in the constants of their filters are parsed and analysed once.
+//! Statements that differ only in the constants of their filters are analysed once.
 //!
 //! 1. `shape.rs` leaves the constants out of a statement's tokens.
 //! 2. When a shape comes again with other values, it is also analysed with a *marker* for each constant (`constant.rs`).
@@ -27,24 +27,22 @@ use flightcache_proto::Result;
 use self::constant::Constant;
 pub(crate) use self::shape::StatementShape;
 use super::analyse;
-use super::cache::{CachedStatement, PlanCache};
+use super::cache::{CachedStatement, MAX_STATEMENT_BYTES, PlanCache};
 use super::comparison::Comparison;
 use super::scope::StatementScope;
 use super::views::NameResolver;
 use super::walk::{for_each_node, for_each_part};
 use crate::parse::{Grammar, Statement};
 use crate::request::StatementRequest;
-use crate::resolve::{FileChoice, Syntax};
+use crate::resolve::FileChoice;
 
 /// A cache of plan templates for recent queries, keyed by their tokens without the filter constants.
 #[derive(Default)]
 pub(super) struct StatementShapes {
-    known: PlanCache<Arc<[u8]>, KnownShape>,
+    /// For each constant of a shape, whether its value may still vary between statements that share a template.
+    known: PlanCache<Arc<[u8]>, Arc<[bool]>>,
     templates: PlanCache<TemplateKey, Progress>,
 }
-
-/// A query's syntax, and for each constant whether its value may still vary between statements that share a plan template.
-type KnownShape = (Syntax, Arc<[bool]>);
 
 #[derive(PartialEq, Eq, Hash)]
 struct TemplateKey {
@@ -72,18 +70,9 @@ struct Template {
     expects_folder_time: bool,
 }
 
-impl StatementShapes {
-    /// Returns the cached syntactic features of an earlier query that differs from `shape` only in filter constants, or `None`
-    /// if no such query is known.
-    pub(super) fn syntax(&self, shape: &StatementShape) -> Option<Syntax> {
-        Some(self.known.get(&shape.key)?.0)
-    }
-}
-
 /// The analysis of a statement that may share a plan template with statements that differ only in filter constants.
 pub(super) struct ShapedAnalysis<'a> {
     pub(super) shape: &'a StatementShape,
-    pub(super) syntax: Syntax,
     pub(super) request: &'a StatementRequest,
     pub(super) text: &'a Text,
     pub(super) now: DateTime<Utc>,
@@ -112,7 +101,7 @@ impl ShapedAnalysis<'_> {
     /// Records the statement `real`, which was analysed in `scope`. Once the same statement has been seen with different filter
     /// constants, tries to build a reusable plan template for it.
     pub(super) async fn learn(&self, real: &CachedStatement, scope: &Arc<StatementScope>) {
-        if !real.is_shared_in(scope) || scope.tables.cache.files().lacks_files() {
+        if !real.is_shared_in(scope) || scope.tables.cache.files().lacks_files() || real.weight_bytes() > MAX_STATEMENT_BYTES {
             return;
         }
         let mut key = self.key(scope);
@@ -201,7 +190,7 @@ impl ShapedAnalysis<'_> {
     fn key(&self, scope: &StatementScope) -> TemplateKey {
         let known = scope.planner.shapes.known.get(&self.shape.key);
         let fixed = self.shape.constants.iter().enumerate().map(|(at, constant)| {
-            let may_change = known.as_ref().map_or(constant.class.is_some(), |(_, may_change)| may_change[at]);
+            let may_change = known.as_ref().map_or(constant.class.is_some(), |may_change| may_change[at]);
             (!may_change).then(|| constant.value.clone())
         });
         let FileChoice { syntax, needs, stand_ins, .. } = &scope.tables.cache.files().choice;
@@ -213,7 +202,7 @@ impl ShapedAnalysis<'_> {
         let StatementShapes { known, templates } = &scope.planner.shapes;
         let key_bytes = key.shape.len() + 2 * self.values().map(ScalarValue::size).sum::<usize>();
         let plan_bytes = if let Progress::Ready(template) = &progress { template.statement.weight_bytes() } else { 0 };
-        known.put(Arc::clone(&key.shape), (self.syntax, key.fixed.iter().map(Option::is_none).collect()), key_bytes);
+        known.put(Arc::clone(&key.shape), key.fixed.iter().map(Option::is_none).collect(), key_bytes);
         templates.put(key, progress, 2 * key_bytes + plan_bytes);
     }
 }

@@ -212,6 +212,11 @@ impl Values {
                 Some(Self { data_type, bounds })
             }
             Expr::BinaryExpr(binary) if depth > 0 => Self::of_binary(binary, schema, depth - 1),
+            // Integer operands have their result's type, which `DataFusion` would find by printing each operand of a long chain.
+            Expr::ScalarFunction(call) if depth > 0 && is_call(expr) => {
+                let last = Self::of(call.args.last()?, schema, depth - 1).filter(|last| last.data_type.is_integer());
+                last.map(|last| Self { bounds: None, ..last })
+            }
             _ => None,
         };
         let Self { data_type, bounds } = known.or_else(|| Some(Self { data_type: expr.get_type(schema).ok()?, bounds: None }))?;

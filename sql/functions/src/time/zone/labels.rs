@@ -107,6 +107,8 @@ fn is_mixed(time: &Expr, schema: &DFSchema) -> bool {
         Expr::Case(case) => {
             case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).any(|it| is_mixed(it, schema))
         }
+        // The type of a long sum is costly to find, and its last operand shows that it is no time.
+        Expr::BinaryExpr(binary) if binary.right.get_type(schema).is_ok_and(|of| of.is_numeric()) => false,
         _ => label(time, schema).is_some_and(|zone| zone == MIXED_ZONES),
     }
 }

@@ -29,14 +29,16 @@ pub(super) struct RepeatedPlans(Vec<LogicalPlan>);
 
 impl RepeatedPlans {
     pub(super) fn of(plan: &LogicalPlan) -> Result<Self> {
-        let mut seen: Vec<(LogicalPlan, usize)> = Vec::new();
+        // Each subplan comes with its number of candidates, which all its copies share, and with its number of copies.
+        let mut seen: Vec<(LogicalPlan, usize, usize)> = Vec::new();
         let visit = |node: &LogicalPlan| {
             // The operators of a recursive query run again in each iteration, so their results cannot be shared.
             if matches!(node, LogicalPlan::RecursiveQuery(_)) || seen.len() > MAX_CANDIDATES {
                 return Ok(TreeNodeRecursion::Stop);
             }
             if is_candidate(node) {
-                for (other, copies) in &mut seen {
+                let size = count_candidates(node);
+                for (other, _, copies) in seen.iter_mut().filter(|(_, other_size, _)| *other_size == size) {
                     if let Some(fused) = fuse(other, node).filter(|fused| !is_volatile(&fused.plan)) {
                         *other = fused.plan;
                         *copies += 1;
@@ -44,15 +46,15 @@ impl RepeatedPlans {
                         return Ok(TreeNodeRecursion::Jump);
                     }
                 }
-                seen.push((node.clone(), 1));
+                seen.push((node.clone(), size, 1));
             }
             Ok(TreeNodeRecursion::Continue)
         };
         if plan.apply_with_subqueries(visit)? == TreeNodeRecursion::Stop {
             return Ok(Self::default());
         }
-        let repeated = seen.into_iter().filter(|(shared, copies)| *copies > 1 && is_worth_sharing(shared, plan));
-        Ok(Self(repeated.map(|(shared, _)| shared).collect()))
+        let repeated = seen.into_iter().filter(|(shared, _, copies)| *copies > 1 && is_worth_sharing(shared, plan));
+        Ok(Self(repeated.map(|(shared, ..)| shared).collect()))
     }
 
     /// Replaces each copy of a repeated subplan by a projection of the shared plan.
@@ -78,6 +80,15 @@ pub fn shares_rows(plan: &LogicalPlan) -> bool {
 
 fn is_candidate(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_))
+}
+
+fn count_candidates(plan: &LogicalPlan) -> usize {
+    let mut count = 0;
+    let _ = plan.apply(|node| {
+        count += usize::from(is_candidate(node));
+        Ok(TreeNodeRecursion::Continue)
+    });
+    count
 }
 
 /// Returns expressions that select the columns of `copy` from `shared`, if `shared` has the same rows and all those columns.
