@@ -10,7 +10,7 @@ use flightcache_proto::action::{self, WarmRule};
 use flightcache_proto::{ErrorKind, Part, Slot, SlotMap};
 use tokio::time::{Instant, timeout_at};
 
-use super::listing::Turn;
+use super::listing::{Turn, list};
 use super::{PeerMessage, Warmer};
 use crate::peers::STALL;
 
@@ -79,7 +79,7 @@ impl Warmer {
         let mut turn = Turn { rule: rule.clone(), is_configured, leader, listing, age_ms, error };
         if must_list {
             let began = Instant::now();
-            match self.list(rule, turn.listing.as_ref()).await {
+            match list(&self.parts, rule, turn.listing.as_ref(), self.meter()).await {
                 Ok(listing) => {
                     // Even after a slow listing, pause for half an interval before the next listing.
                     *due = (began + rule.every).max(Instant::now() + rule.every / 2);

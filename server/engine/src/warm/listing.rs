@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
+use super::caller;
 use super::recency::newest_first;
-use super::{Warmer, caller};
 use crate::chunks::ChunkKey;
 use crate::describe::OpenTable;
 use crate::plan::{ObjectPlan, Purpose, ScanPlan};
@@ -87,111 +87,112 @@ impl ListedFile {
     }
 }
 
-impl Warmer {
-    /// Plans the scan of a rule on the newest state of its table. Also returns the table's URL.
-    pub(super) async fn plan(
-        &self,
-        rule: &WarmRule,
-        caller: &Caller,
-        meter: &Arc<ScanMeter>,
-    ) -> Result<(OpenTable, Arc<ScanPlan>, String)> {
-        let named = self.names().find(TableDefinition::parse(&rule.table)?.url(), caller)?;
-        let is_unknown_name =
-            named.is_none() && !rule.table.contains("://") && self.parts.tables.catalogs().parse(&rule.table).is_none();
-        if let Some(view) = named.filter(|named| NameKind::of(&named.text) == NameKind::View) {
-            return Err(Error::invalid(format!("{:?} is a view: write a warm rule for each table that it reads", view.name)));
+/// Plans the scan of a rule on the newest state of its table. Also returns the table's URL.
+pub(super) async fn plan(
+    parts: &Arc<ReadPath>,
+    rule: &WarmRule,
+    caller: &Caller,
+    meter: &Arc<ScanMeter>,
+) -> Result<(OpenTable, Arc<ScanPlan>, String)> {
+    let named = parts.tables.names().find(TableDefinition::parse(&rule.table)?.url(), caller)?;
+    let is_unknown_name = named.is_none() && !rule.table.contains("://") && parts.tables.catalogs().parse(&rule.table).is_none();
+    if let Some(view) = named.filter(|named| NameKind::of(&named.text) == NameKind::View) {
+        return Err(Error::invalid(format!("{:?} is a view: write a warm rule for each table that it reads", view.name)));
+    }
+    let since = Instant::now();
+    let location = parts.tables.expire(&rule.table, caller).await.map_err(|error| {
+        if is_unknown_name && error.kind == ErrorKind::InvalidRequest {
+            let message = format!("no table {:?}: write its bare name or its URL", rule.table);
+            parts.tables.names().explain_missing(Error { message, ..error }, caller)
+        } else {
+            error
         }
-        let since = Instant::now();
-        let location = self.parts.tables.expire(&rule.table, caller).await.map_err(|error| {
-            if is_unknown_name && error.kind == ErrorKind::InvalidRequest {
-                let message = format!("no table {:?}: write its bare name or its URL", rule.table);
-                self.names().explain_missing(Error { message, ..error }, caller)
-            } else {
-                error
-            }
-        })?;
-        meter.reads(&location);
-        let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(&rule.table) };
-        let mut planning = (&self.parts, &Ticket::Scan(scan), caller, meter);
-        let planned = restart_on_change(
-            &mut planning,
-            |(parts, ticket, caller, meter)| {
-                let ReadPath { opener, planner, .. } = &***parts;
-                async move {
-                    let open = opener.open_table(&ticket.request().url, tokio::time::Instant::now(), caller, meter).await?;
-                    let plan = planner.of_table(&open, ticket, Purpose::Describe).await?;
-                    // A single object has no listing that reports its version, so confirm the version with the store.
-                    if plan.snapshot.is_one_object && planner.is_unconfirmed(&plan, since) {
-                        planner.confirm(&plan, since, meter).await?;
-                    }
-                    Ok((open, plan))
+    })?;
+    meter.reads(&location);
+    let scan = ScanRequest { columns: rule.columns.clone(), filter: rule.filter.clone(), ..ScanRequest::new(&rule.table) };
+    let mut planning = (parts, &Ticket::Scan(scan), caller, meter);
+    let planned = restart_on_change(
+        &mut planning,
+        |(parts, ticket, caller, meter)| {
+            let ReadPath { opener, planner, .. } = &***parts;
+            async move {
+                let open = opener.open_table(&ticket.request().url, tokio::time::Instant::now(), caller, meter).await?;
+                let plan = planner.of_table(&open, ticket, Purpose::Describe).await?;
+                // A single object has no listing that reports its version, so confirm the version with the store.
+                if plan.snapshot.is_one_object && planner.is_unconfirmed(&plan, since) {
+                    planner.confirm(&plan, since, meter).await?;
                 }
-                .boxed()
-            },
-            |_| true,
-        );
-        let (open, plan) = planned.await?;
-        Ok((open, plan, location))
-    }
-
-    /// Lists a rule's table. Returns the listing `before` if nothing has changed.
-    pub(super) async fn list(&self, rule: &WarmRule, before: Option<&Arc<Listing>>) -> Result<Arc<Listing>> {
-        let meter = self.meter();
-        let (open, plan, location) = self.plan(rule, &caller(), &meter).await?;
-        if meter.snapshot().stale {
-            return Err(Error::new(ErrorKind::Unavailable, format!("{location}: its store or its catalog does not respond")));
-        }
-        let columns = plan.read_columns();
-        let mut hasher = Xxh3Default::new();
-        (&location, plan.snapshot.header.id, plan.versions, &columns).hash(&mut hasher);
-        plan.units().for_each(|unit| (unit.object, unit.row_group).hash(&mut hasher));
-        let id = hasher.finish();
-        if let Some(before) = before.filter(|before| before.id == id) {
-            return Ok(Arc::clone(before));
-        }
-        let share = open.table().is_versioned().then(|| {
-            let mut share = plan.share_of(Vec::new());
-            share.scan = ScanRequest { columns: Some(Vec::new()), ..ScanRequest::new(share.scan.url) };
-            Ticket::Share(share).encode()
-        });
-        let mut message_bytes = share.as_ref().map_or(0, |share| 4 * share.len());
-        let mut chunks = 0;
-        let mut listing = Listing { id, location, share, files: Vec::new(), unopened: Vec::new(), left_out_bytes: 0 };
-        for object in newest_first(&self.parts.footers, &open, &plan, &meter).await? {
-            let file = self.listed(object, &columns)?;
-            message_bytes += file.message_bytes();
-            chunks += file.columns.len() * file.row_groups.len();
-            if message_bytes <= MAX_LISTING_BYTES && chunks <= MAX_CHUNKS {
-                listing.files.push(file);
-            } else {
-                listing.left_out_bytes =
-                    file.row_groups.iter().map(|(_, bytes)| *bytes).fold(listing.left_out_bytes, u64::saturating_add);
+                Ok((open, plan))
             }
-        }
-        let planned: HashSet<&str> = plan.objects.iter().map(|object| object.footer.object.url()).collect();
-        for url in open.table().listed_urls().into_iter().filter(|url| !planned.contains(&**url)) {
-            message_bytes += url.len() + 3;
-            listing.unopened.extend((message_bytes <= MAX_LISTING_BYTES).then_some(url));
-        }
-        Ok(Arc::new(listing))
-    }
+            .boxed()
+        },
+        |_| true,
+    );
+    let (open, plan) = planned.await?;
+    Ok((open, plan, location))
+}
 
-    fn listed(&self, object: &ObjectPlan, columns: &[usize]) -> Result<ListedFile> {
-        let footer = &object.footer;
-        let uncachable =
-            || Error::new(ErrorKind::Unsupported, format!("{}: it has no version, so it is never cached", footer.object.url()));
-        let id = footer.id.as_ref().ok_or_else(uncachable)?;
-        let key_column = |column: usize| Some(ChunkKey::new(id, 0, column, footer.reading(column)?).column);
-        let columns: Arc<[u32]> = object.file_columns(columns).into_iter().filter_map(key_column).collect();
-        let row_groups = object.row_groups.iter().filter(|_| !columns.is_empty());
-        Ok(ListedFile {
-            url: Arc::clone(&id.url),
-            version: id.version.to_string(),
-            footer: id.footer,
-            footer_bytes: self.parts.footers.residency(id).map_or(0, |(bytes, _)| bytes),
-            table: self.parts.footers.table_of(id),
-            row_groups: row_groups.map(|group| (group.number, group.compressed_bytes)).collect(),
-            columns,
-        })
+/// Lists a rule's table. Returns the listing `before` if nothing has changed.
+pub(super) async fn list(
+    parts: &Arc<ReadPath>,
+    rule: &WarmRule,
+    before: Option<&Arc<Listing>>,
+    meter: Arc<ScanMeter>,
+) -> Result<Arc<Listing>> {
+    let (open, plan, location) = plan(parts, rule, &caller(), &meter).await?;
+    if meter.snapshot().stale {
+        return Err(Error::new(ErrorKind::Unavailable, format!("{location}: its store or its catalog does not respond")));
     }
+    let columns = plan.read_columns();
+    let mut hasher = Xxh3Default::new();
+    (&location, plan.snapshot.header.id, plan.versions, &columns).hash(&mut hasher);
+    plan.units().for_each(|unit| (unit.object, unit.row_group).hash(&mut hasher));
+    let id = hasher.finish();
+    if let Some(before) = before.filter(|before| before.id == id) {
+        return Ok(Arc::clone(before));
+    }
+    let share = open.table().is_versioned().then(|| {
+        let mut share = plan.share_of(Vec::new());
+        share.scan = ScanRequest { columns: Some(Vec::new()), ..ScanRequest::new(share.scan.url) };
+        Ticket::Share(share).encode()
+    });
+    let mut message_bytes = share.as_ref().map_or(0, |share| 4 * share.len());
+    let mut chunks = 0;
+    let mut listing = Listing { id, location, share, files: Vec::new(), unopened: Vec::new(), left_out_bytes: 0 };
+    for object in newest_first(&parts.footers, &open, &plan, &meter).await? {
+        let file = listed(parts, object, &columns)?;
+        message_bytes += file.message_bytes();
+        chunks += file.columns.len() * file.row_groups.len();
+        if message_bytes <= MAX_LISTING_BYTES && chunks <= MAX_CHUNKS {
+            listing.files.push(file);
+        } else {
+            listing.left_out_bytes =
+                file.row_groups.iter().map(|(_, bytes)| *bytes).fold(listing.left_out_bytes, u64::saturating_add);
+        }
+    }
+    let planned: HashSet<&str> = plan.objects.iter().map(|object| object.footer.object.url()).collect();
+    for url in open.table().listed_urls().into_iter().filter(|url| !planned.contains(&**url)) {
+        message_bytes += url.len() + 3;
+        listing.unopened.extend((message_bytes <= MAX_LISTING_BYTES).then_some(url));
+    }
+    Ok(Arc::new(listing))
+}
+
+fn listed(parts: &ReadPath, object: &ObjectPlan, columns: &[usize]) -> Result<ListedFile> {
+    let footer = &object.footer;
+    let uncachable =
+        || Error::new(ErrorKind::Unsupported, format!("{}: it has no version, so it is never cached", footer.object.url()));
+    let id = footer.id.as_ref().ok_or_else(uncachable)?;
+    let key_column = |column: usize| Some(ChunkKey::new(id, 0, column, footer.reading(column)?).column);
+    let columns: Arc<[u32]> = object.file_columns(columns).into_iter().filter_map(key_column).collect();
+    let row_groups = object.row_groups.iter().filter(|_| !columns.is_empty());
+    Ok(ListedFile {
+        url: Arc::clone(&id.url),
+        version: id.version.to_string(),
+        footer: id.footer,
+        footer_bytes: parts.footers.residency(id).map_or(0, |(bytes, _)| bytes),
+        table: parts.footers.table_of(id),
+        row_groups: row_groups.map(|group| (group.number, group.compressed_bytes)).collect(),
+        columns,
+    })
 }

@@ -11,7 +11,7 @@ use flightcache_proto::action::{self, WarmFigures, WarmRule, WarmRuleStatus, War
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::TableDefinition;
 
-use super::{PeerMessage, Warmer};
+use super::{PeerMessage, Warmer, listing};
 
 /// Maximum time to wait for other nodes to report their statistics, or to store a rule.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -43,7 +43,7 @@ impl Warmer {
         caller.check_manage()?;
         let rule = rule.checked()?;
         // Planning validates the caller's right to read, the columns and the filter.
-        self.plan(&rule, caller, meter).await?;
+        listing::plan(&self.parts, &rule, caller, meter).await?;
         match self.status(&rule.name) {
             Some(known) if !self.may_see(&known.rule, caller) => {
                 return Err(Error::new(
