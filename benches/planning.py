@@ -3,7 +3,6 @@
 import argparse
 import contextlib
 import itertools
-import math
 import pathlib
 import statistics
 import tempfile
@@ -115,12 +114,15 @@ def growth(server: nodes.Node, ports: dict[str, Run], only: str) -> None:
 
 def wide(ours: Run, folder: pathlib.Path, only: str) -> None:
     """Prints the median times, and our ratio to the better of DuckDB's table and its files, with 10 ms added to each time."""
+    names = [name for name in WIDE if only in name]
+    if not names:
+        return
     files = f"SELECT * FROM '{folder}/wide/*.parquet'"
     own, on_files = duckdb.connect().execute(f"CREATE TABLE wide AS {files}"), duckdb.connect().execute(f"CREATE VIEW wide AS {files}")
     sides: list[Run] = [ours, lambda sql: own.execute(sql).fetchall(), lambda sql: on_files.execute(sql).fetchall()]
     ratios = []
     print("\n| statement | Flightcache, ms | DuckDB's table | DuckDB's files | ratio |\n|---|--:|--:|--:|--:|")
-    for name in (name for name in WIDE if only in name):
+    for name in names:
         times: list[list[float]] = [[] for _ in sides]
         for constant in range(5):
             results = []
@@ -134,7 +136,7 @@ def wide(ours: Run, folder: pathlib.Path, only: str) -> None:
         medians = [statistics.median(own_times[2:]) for own_times in times]
         ratios.append((medians[0] + 10) / (min(medians[1:]) + 10))
         print(f"| {name} | {' | '.join(f'{median:,.0f}' for median in medians)} | {ratios[-1]:.2f} |", flush=True)
-    print(f"| geometric mean | | | | {statistics.geometric_mean(ratios) if ratios else math.nan:.2f} |")
+    print(f"| geometric mean | | | | {statistics.geometric_mean(ratios):.2f} |")
 
 
 def main() -> None:
