@@ -51,8 +51,10 @@ pub struct Grammar {
     attempts: RefCell<Attempts>,
 }
 
-/// The parser's attempts at operands. If a keyword's own syntax fails, the parser tries the same tokens as a function call, so its
-/// work would double with each level of nesting.
+/// Records how often the parser has tried to parse an operand, and where it has failed.
+///
+/// If a keyword's own syntax fails, the parser backtracks, and tries the same tokens as a function call. Without this record,
+/// its work would double with each level of nesting.
 #[derive(Debug, Default)]
 struct Attempts {
     count: usize,

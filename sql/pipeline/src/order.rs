@@ -4,7 +4,7 @@
 //!
 //! | hook | added by | for a statement with | position |
 //! |---|---|---|---|
-//! | `Widener` | `frontend/src/wide_selects/mod.rs` | a long select list | first of the relation planners |
+//! | `Widener` | `frontend/src/wide_selects/mod.rs` | a long select list or union | first of the relation planners |
 //! | `DeferredPlanner` | [`flightcache_dialect::rewrite`] | clauses that need their input's columns | after `Widener` |
 //! | `InstantDifferences` | [`functions::set_time_zone`] | any time zone, or none | after the expression planners |
 //! | `Planner` | [`flightcache_postgres::use_dialect`] | the `PostgreSQL` dialect | after `InstantDifferences` |

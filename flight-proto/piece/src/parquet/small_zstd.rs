@@ -1,7 +1,7 @@
 //! Reads small chunks of zstd pages with one decompression context for each thread.
 //!
-//! The Parquet library creates two contexts for each chunk, which takes longer than decoding a few thousand values. So the library
-//! is told that the pages are not compressed, and they are decompressed on their way to its decoder.
+//! The Parquet library creates two zstd contexts for each chunk, which takes longer than decoding a few thousand values. This
+//! module tells the library that the pages are not compressed, and decompresses each page before the library decodes it.
 
 use std::cell::RefCell;
 use std::io::Read as _;

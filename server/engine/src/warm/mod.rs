@@ -9,7 +9,8 @@
 //! - **Cancellation.** Each job owns its pins, so they are released when the scheduler aborts it.
 //! - **Locks.** `holdings` and each holding's `state` guard their fields only, and are never held together or across an await.
 //!
-//! Reading order: `scheduler`, `listing`, `lead`, `placement`, `hold`, `load`, `status`. docs/decisions/0038-warm-rules.md has the reasons.
+//! Reading order: `scheduler`, `listing`, `lead`, `placement`, `hold`, `load`, `status`.
+//! docs/decisions/0038-warm-rules.md has the reasons for this design.
 
 mod hold;
 mod lead;

@@ -120,7 +120,7 @@ fn shield_operands(expr: &mut Expr, schema: &DFSchema) {
             let is_boolean = |(_, then): &(_, Box<Expr>)| matches!(then.get_type(schema), Ok(DataType::Boolean));
             let conditions = case.when_then_expr.iter().skip(1).map(|(when, _)| when);
             let mut lazy = conditions.chain(case.when_then_expr.iter().map(|(_, then)| then)).chain(&case.else_expr);
-            // That rewrite also copies the conditions, which doubles the expression with each nested `CASE`.
+            // The form with `AND` and `OR` has two copies of each condition, so each nested `CASE` would double the expression.
             let is_nested = || case.when_then_expr.iter().any(|(when, _)| contains(when, |part| matches!(part, Expr::Case(_))));
             if case.when_then_expr.first().is_some_and(is_boolean) && (is_nested() || lazy.any(|it| contains(it, is_opaque_cast)))
             {

@@ -125,8 +125,10 @@ fn is_instant(mut expr: &Expr) -> bool {
     }
 }
 
-/// Puts the terms of a long `OR` chain into a balanced tree, in their order. The analyzer and the simplifier walk a chain once for each
-/// term. A chain of equalities stays, because the simplifier turns it into one `IN` list.
+/// Turns a long `OR` chain into a balanced tree, and keeps the order of its terms.
+///
+/// The analyzer and the simplifier take quadratic time for a chain. A chain of equalities stays as it is, because the
+/// simplifier turns it into one `IN` list.
 pub(super) fn shorten_chain(expr: &mut Expr) {
     let (mut length, mut has_other, mut rest) = (1, false, &*expr);
     while let Expr::BinaryOp { left, op: BinaryOperator::Or, right } = rest {
