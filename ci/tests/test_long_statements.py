@@ -73,6 +73,19 @@ def test_both_ports_return_the_rows_of_duckdb(both, sql):
 def test_nested_coalesce_skips_a_fallback_that_no_row_needs(both):
     both.check(f"SELECT {nested('coalesce(#, (c0 || chr(120))::INT)', 30, 'c0')} FROM w", theirs="SELECT c0 FROM w")
     both.check("SELECT coalesce(coalesce(c0::DOUBLE, (c0 || 'x')::DOUBLE), random(), 0) FROM w", theirs="SELECT c0 FROM w")
+    deep = nested("coalesce(# + 1, (c0 || chr(120))::INT)", 30, "c0")
+    both.check(f"SELECT {deep}, coalesce(c1, {deep}, 0) FROM w WHERE {deep} > 31", theirs="SELECT c0 + 30, coalesce(c1, c0 + 30) FROM w WHERE c0 > 1")
+    both.check(f"SELECT {deep} AS k, sum({deep}) FROM w GROUP BY 1", theirs="SELECT c0 + 30, sum(c0 + 30) FROM w GROUP BY 1")
+    both.check("SELECT coalesce(c0 + floor(random()), (c0 || 'x')::DOUBLE) FROM w", theirs="SELECT c0::DOUBLE FROM w")
+
+
+def test_a_long_chain_of_aliases_is_computed_once_and_only_for_the_selected_rows(both):
+    chain = ", ".join(f"a{at} + 1 AS a{at + 1}" for at in range(400))
+    direct = ", ".join(f"840 // c0 + {at}" for at in range(401))
+    both.check(f"SELECT 840 // c0 AS a0, {chain} FROM w WHERE c0 > 0", theirs=f"SELECT {direct} FROM w WHERE c0 > 0")
+    both.check(f"SELECT a400 FROM (SELECT 1 AS a0, {chain})", theirs="SELECT 401")
+    doubled = ", ".join(f"a{at} + a{at} AS a{at + 1}" for at in range(12))
+    both.check(f"SELECT a12 FROM (SELECT c0 AS a0, {doubled} FROM w WHERE a3 > 8 ORDER BY a11)", theirs="SELECT c0 << 12 FROM w WHERE c0 > 1")
 
 
 DOUBLED = "WITH s0 AS (SELECT c0 a FROM w), " + ", ".join(f"s{at + 1} AS (SELECT {{'x': a, 'y': a}} a FROM s{at})" for at in range(30))

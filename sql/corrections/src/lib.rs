@@ -34,5 +34,6 @@ pub fn register(state: &mut SessionState) -> Result<CorrectCalls> {
     for function in expressions::functions(state).into_iter().chain([subqueries::single_row()]) {
         state.register_udf(function)?;
     }
+    state.register_higher_order_function(expressions::let_function())?;
     operators::register(state)
 }

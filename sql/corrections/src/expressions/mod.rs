@@ -37,17 +37,16 @@ pub use self::padded_keys::{SpellPaddedKeys, spell_padded_keys};
 pub use self::rounding::RoundCasts;
 pub use self::simplifier::{OrientFilters, simplify_filter, simplify_guarded};
 pub use self::types::ChooseTypes;
+pub(crate) use self::volatile::let_function;
 
 /// Returns the replacements for a session's faulty functions, and the internal functions that the corrections add to plans.
 pub(crate) fn functions(state: &SessionState) -> Vec<Arc<ScalarUDF>> {
     let markers = [Marker::Opaque, Marker::Canonical, Marker::Dividend].map(Marker::function);
-    let once = [volatile::Once::Between, volatile::Once::Coalesce].map(volatile::Once::function);
     state
         .scalar_functions()
         .values()
         .filter_map(calls::replacement)
         .chain(markers)
-        .chain(once)
         .chain([flightcache_datafusion::castable::function()])
         .collect()
 }

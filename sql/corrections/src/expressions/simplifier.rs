@@ -40,7 +40,7 @@ fn guarded(expr: Expr, schema: &DFSchema, canonicalizes_floats: bool) -> Result<
             floats::canonicalize_operands(&mut part, schema);
         }
         operands::restate(&mut part, schema)?;
-        volatile::draw_once(&mut part);
+        volatile::draw_once(&mut part, schema)?;
         casts::hide(&mut part, schema);
         Ok(Transformed::yes(part))
     });

@@ -1,63 +1,60 @@
 //! `DataFusion` expands `BETWEEN` and `coalesce` into forms with two copies of an operand, so `random()` would be evaluated
-//! twice, and nested calls would grow exponentially. Such calls are replaced by functions that evaluate each operand once.
+//! twice, and nested calls would grow exponentially. Such an operand is evaluated once, and bound to a lambda's parameter:
+//! `coalesce(random(), x)` becomes `_let(random(), v -> coalesce(v, x))`.
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::AsArray as _;
-use arrow::compute::kernels::zip::zip;
-use arrow::compute::{and_kleene, is_not_null};
-use arrow::datatypes::DataType;
-use datafusion::common::Result;
+use arrow::datatypes::{Field, FieldRef};
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::utils::take_function_args;
-use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::common::{DFSchema, Result, internal_err};
+use datafusion::logical_expr::expr::{HigherOrderFunction, Lambda, LambdaVariable, ScalarFunction};
 use datafusion::logical_expr::{
-    Between, ColumnarValue, Expr, Operator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+    ColumnarValue, Expr, ExprSchemable as _, HigherOrderFunctionArgs, HigherOrderReturnFieldArgs, HigherOrderSignature,
+    HigherOrderUDF, HigherOrderUDFImpl, LambdaParametersProgress, ValueOrLambda, Volatility,
 };
-use datafusion::physical_expr_common::datum::apply_cmp;
 use flightcache_dialect::walk::ExprWalks as _;
 
 /// Maximum number of copies that nested expansions may make of an operand.
 const MAX_COPIES: usize = 8;
-/// The same if a later operand may fail. Only the expansion skips the rows that do not need that operand.
-const MAX_LAZY_COPIES: usize = 1_024;
+const PARAMETER: &str = "flightcache.operand";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Once {
-    Between,
-    /// A version of `coalesce` that evaluates every argument exactly once, without short-circuiting.
-    Coalesce,
+/// The function `_let(value, parameter -> body)`.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Let;
+
+pub(crate) fn let_function() -> Arc<HigherOrderUDF> {
+    Arc::new(HigherOrderUDF::new_from_impl(Let))
 }
 
-impl Once {
-    pub(super) fn function(self) -> Arc<ScalarUDF> {
-        Arc::new(self.into())
-    }
-}
-
-/// Replaces a `BETWEEN` or `coalesce` whose operand must not be copied with a function that evaluates it once. Types must be
-/// coerced already.
-pub(super) fn draw_once(expr: &mut Expr) {
+/// Binds each operand of a `BETWEEN` or `coalesce` that must not be copied. Types must be coerced already.
+pub(super) fn draw_once(expr: &mut Expr, schema: &DFSchema) -> Result<()> {
     flatten(expr);
-    if !must_not_expand(expr) {
-        return;
-    }
-    match expr {
-        Expr::Between(Between { expr: value, negated, low, high }) => {
-            let within = Once::Between.function().call([value, low, high].map(|operand| std::mem::take(&mut **operand)).into());
-            *expr = if *negated { !within } else { within };
+    let must_not_copy = |operand: &Expr| operand.is_volatile() || 2 * most_copies(operand) > MAX_COPIES;
+    let Some(at) = copied_operands(expr).iter().position(must_not_copy) else { return Ok(()) };
+    let operand = match expr {
+        Expr::Between(between) => &mut *between.expr,
+        // Only the rows that the earlier arguments leave NULL may evaluate the operand.
+        Expr::ScalarFunction(call) if at > 0 => {
+            let mut rest = call.func.call(call.args.split_off(at));
+            draw_once(&mut rest, schema)?;
+            call.args.push(rest);
+            return Ok(());
         }
-        Expr::ScalarFunction(call) => call.func = Once::Coalesce.function(),
-        _ => {}
-    }
+        Expr::ScalarFunction(call) => &mut call.args[0],
+        _ => return Ok(()),
+    };
+    let field = Arc::new(Field::new(PARAMETER, operand.get_type(schema)?, true));
+    let value = std::mem::replace(operand, Expr::LambdaVariable(LambdaVariable::new(PARAMETER.to_owned(), Some(field))));
+    draw_once(expr, schema)?;
+    let body = Expr::Lambda(Lambda::new(vec![PARAMETER.to_owned()], std::mem::take(expr)));
+    *expr = Expr::HigherOrderFunction(HigherOrderFunction::new(let_function(), vec![value, body]));
+    Ok(())
 }
 
 /// Turns `coalesce(coalesce(a, b), c)` into `coalesce(a, b, c)`.
 fn flatten(expr: &mut Expr) {
     if let Expr::ScalarFunction(outer) = expr
         && is_coalesce(outer)
-        // With a volatile argument, the outer call will evaluate all its arguments.
-        && !outer.args.iter().any(Expr::is_volatile)
         && let Some(Expr::ScalarFunction(inner)) = outer.args.first_mut()
         && is_coalesce(inner)
     {
@@ -69,18 +66,6 @@ fn flatten(expr: &mut Expr) {
 
 fn is_coalesce(call: &ScalarFunction) -> bool {
     matches!(call.name(), "coalesce" | "nvl")
-}
-
-fn must_not_expand(expr: &Expr) -> bool {
-    let copied = copied_operands(expr);
-    let is_plain = |it: &Expr| matches!(it, Expr::Column(_) | Expr::Literal(..));
-    let is_lazy = match expr {
-        Expr::Between(between) => !is_plain(&between.high),
-        Expr::ScalarFunction(call) => !call.args.iter().skip(1).all(is_plain),
-        _ => false,
-    };
-    let max_copies = if is_lazy { MAX_LAZY_COPIES } else { MAX_COPIES };
-    copied.iter().any(|operand| operand.is_volatile() || 2 * most_copies(operand) > max_copies)
 }
 
 /// Returns the operands of which an expression's expansion has two copies.
@@ -107,32 +92,38 @@ fn most_copies(expr: &Expr) -> usize {
     most
 }
 
-impl ScalarUDFImpl for Once {
+impl HigherOrderUDFImpl for Let {
     fn name(&self) -> &'static str {
-        if *self == Self::Between { "_between" } else { "_coalesce" }
+        "_let"
     }
 
-    fn signature(&self) -> &Signature {
-        static SIGNATURE: LazyLock<Signature> = LazyLock::new(|| Signature::variadic_any(Volatility::Immutable));
+    fn signature(&self) -> &HigherOrderSignature {
+        static SIGNATURE: LazyLock<HigherOrderSignature> = LazyLock::new(|| HigherOrderSignature::any(2, Volatility::Immutable));
         &SIGNATURE
     }
 
-    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
-        Ok(types.first().filter(|_| *self == Self::Coalesce).cloned().unwrap_or(DataType::Boolean))
+    fn lambda_parameters(
+        &self,
+        _: usize,
+        fields: &[ValueOrLambda<FieldRef, Option<FieldRef>>],
+    ) -> Result<LambdaParametersProgress> {
+        let [ValueOrLambda::Value(value), _] = fields else { return internal_err!("_let takes a value first") };
+        Ok(LambdaParametersProgress::Complete(vec![vec![Arc::new(Field::new(PARAMETER, value.data_type().clone(), true))]]))
     }
 
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let rows = call.number_rows;
-        if *self == Self::Between {
-            let [value, low, high] = take_function_args(self.name(), &call.args)?;
-            let above = apply_cmp(Operator::GtEq, value, low)?.into_array(rows)?;
-            let below = apply_cmp(Operator::LtEq, value, high)?.into_array(rows)?;
-            return Ok(ColumnarValue::Array(Arc::new(and_kleene(above.as_boolean(), below.as_boolean())?)));
-        }
-        let mut first = arrow::array::new_null_array(call.return_type(), rows);
-        for next in &call.args {
-            first = zip(&is_not_null(&first)?, &first, &next.to_array(rows)?)?;
-        }
-        Ok(first.into())
+    fn return_field_from_args(&self, call: HigherOrderReturnFieldArgs) -> Result<FieldRef> {
+        let [_, ValueOrLambda::Lambda(body)] = call.arg_fields else { return internal_err!("_let takes a lambda second") };
+        Ok(Arc::new(Field::new("", body.data_type().clone(), true)))
+    }
+
+    fn clear_null_values(&self) -> bool {
+        false
+    }
+
+    fn invoke_with_args(&self, call: HigherOrderFunctionArgs) -> Result<ColumnarValue> {
+        let [ValueOrLambda::Value(value), ValueOrLambda::Lambda(body)] = &call.args[..] else {
+            return internal_err!("_let takes a value and a lambda");
+        };
+        body.evaluate(&[&|| value.to_array(call.number_rows)], |captured| Ok(captured.to_vec()))
     }
 }

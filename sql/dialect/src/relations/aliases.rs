@@ -8,9 +8,10 @@
 //!
 //! The planner confuses an alias with a column of the same name, so such an alias gets an internal name while the `SELECT` is
 //! planned. In clauses where the planner does not resolve aliases, they are inlined: `SELECT a + 1 AS b, b * 2` becomes
-//! `SELECT a + 1 AS b, (a + 1) * 2`.
+//! `SELECT a + 1 AS b, (a + 1) * 2`. In a long chain of aliases, some links are computed in projections below the select list, so
+//! that the copies stay short.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::Ordering;
 
 use datafusion::common::{DFSchema, Result, plan_err};
@@ -21,7 +22,7 @@ use super::places::{Grouping, Place};
 use super::select::Item;
 use super::wildcards::VisibleColumns;
 use super::{DeferredPlanner, Planning};
-use crate::nodes::{for_own_expressions, function_name, is_draw, normalized, quoted};
+use crate::nodes::{for_own_expressions, function_name, is_draw, is_subquery, normalized, quoted};
 use crate::refuse;
 
 /// Maximum size of the expression that replaces a reference to an alias. Aliases that refer to each other could otherwise grow
@@ -31,6 +32,8 @@ use crate::refuse;
 /// statement.
 const MAX_COPY_TERMS: usize = 2_048;
 const MAX_COPIED_TERMS: usize = 200_000;
+/// Number of nodes that inlining may add to a select item before the item is computed in a projection of its own.
+const MAX_INLINED_TERMS: usize = 24;
 /// Keywords that evaluate to the current user's name, unless a column has the same name.
 const CALLER_KEYWORDS: [&str; 2] = ["current_user", "session_user"];
 
@@ -87,6 +90,29 @@ struct Alias {
     is_outer_column: bool,
 }
 
+/// What binding the aliases leaves to do.
+#[derive(Default)]
+pub(super) struct BoundAliases {
+    /// The index and a temporary internal name of each item whose alias collides with a column.
+    pub(super) hidden: Vec<(usize, String)>,
+    /// The columns to add to `FROM`, with their internal names. Each layer may refer to the layers before it.
+    pub(super) layers: Vec<BTreeMap<String, Expr>>,
+}
+
+impl BoundAliases {
+    /// Moves an expression into a layer, and leaves a reference to it.
+    fn compute_below(&mut self, expr: &mut Expr, name: String) {
+        let mut needs_layer = self.layers.is_empty();
+        for_own_expressions(expr, |part| {
+            needs_layer |=
+                matches!((part, self.layers.last()), (Expr::Identifier(it), Some(last)) if last.contains_key(&it.value));
+        });
+        self.layers.extend(needs_layer.then(BTreeMap::new));
+        let moved = std::mem::replace(expr, Expr::Identifier(quoted(&name)));
+        self.layers.last_mut().map(|layer| layer.insert(name, moved));
+    }
+}
+
 struct Binder<'a> {
     planner: &'a DeferredPlanner,
     columns: &'a VisibleColumns<'a>,
@@ -96,15 +122,14 @@ struct Binder<'a> {
 }
 
 impl Planning<'_> {
-    /// Rewrites each name that may refer to an alias, so that the planner cannot confuse it with a column. Returns the index and
-    /// a temporary internal name for each item whose alias collides with a column.
+    /// Rewrites each name that may refer to an alias, so that the planner cannot confuse it with a column.
     pub(super) fn bind_aliases(
         &mut self,
         select: &mut Select,
         items: &mut [Item],
         sort_keys: &mut [OrderByExpr],
         columns: &VisibleColumns,
-    ) -> Result<Vec<(usize, String)>> {
+    ) -> Result<BoundAliases> {
         let mut outer_columns = HashSet::new();
         for name in items.iter().filter(|item| item.is_aliased).filter_map(Item::name) {
             let found = self.context.sql_expr_to_logical_expr(Expr::Identifier(quoted(&name)), &DFSchema::empty())?;
@@ -116,14 +141,25 @@ impl Planning<'_> {
         }
         let grouping = Grouping::new(self.context.context_provider(), select, items, columns);
         let mut binder = Binder { planner: self.planner, columns, grouping, aliases: HashMap::new() };
-        let mut hidden = Vec::new();
+        let mut bound = BoundAliases::default();
+        // A layer must see only the rows that the select list sees, and must not change the name of an unnamed expression.
+        let may_layer = !binder.grouping.is_grouped
+            && select.qualify.is_none()
+            && !matches!(select.distinct, Some(Distinct::On(_)))
+            && select.selection.as_mut().is_none_or(|condition| binder.is_of_row(condition))
+            && items.iter().all(|item| item.name().is_some());
         for (at, item) in items.iter_mut().enumerate() {
             let name = item.name();
             let is_column = item.is_own_column(columns);
             let is_alias = item.is_aliased || !is_column;
             let Some(expr) = item.expr() else { continue };
             if !is_column {
+                let copied_terms = || self.planner.copied_terms.load(Ordering::Relaxed);
+                let before = copied_terms();
                 binder.bind(expr, Clause::SelectList)?;
+                if may_layer && copied_terms() - before > MAX_INLINED_TERMS && binder.is_of_row(expr) {
+                    bound.compute_below(expr, format!("flightcache.link.{at}"));
+                }
             }
             let Some(name) = name.filter(|_| is_alias) else { continue };
             if let SelectItem::UnnamedExpr(expr) = &mut item.item {
@@ -136,7 +172,7 @@ impl Planning<'_> {
             let Some(expr) = item.expr().cloned() else { continue };
             let mut planned_name = (!is_column).then(|| name.clone());
             if !is_column && !columns.find(&quoted(&name)).is_empty() {
-                hidden.push((at, planned_name.insert(format!("flightcache.{name}.{at}")).clone()));
+                bound.hidden.push((at, planned_name.insert(format!("flightcache.{name}.{at}")).clone()));
             }
             let is_outer_column = outer_columns.contains(&name) || CALLER_KEYWORDS.contains(&name.as_str());
             binder.aliases.insert(name.to_lowercase(), Alias { name, expr, planned_name, is_outer_column });
@@ -155,11 +191,21 @@ impl Planning<'_> {
             let clause = if is_bare_name(key) { Clause::AliasFirst } else { clause };
             binder.bind(key, clause)?;
         }
-        Ok(hidden)
+        Ok(bound)
     }
 }
 
 impl Binder<'_> {
+    /// Returns whether an expression depends on nothing but one row, and has one value for it.
+    fn is_of_row(&self, expr: &mut Expr) -> bool {
+        let mut is_of_row = true;
+        for_own_expressions(expr, |part| {
+            let function = function_name(part).map(|name| self.grouping.functions.get_function_meta(&name));
+            is_of_row &= !is_subquery(part) && function.is_none_or(|scalar| scalar.is_some_and(|scalar| !is_draw(&scalar)));
+        });
+        is_of_row
+    }
+
     fn bind(&self, expr: &mut Expr, clause: Clause) -> Result<()> {
         if self.aliases.is_empty() {
             return Ok(());

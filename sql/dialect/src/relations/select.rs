@@ -13,9 +13,9 @@ use datafusion::sql::sqlparser::ast::{
     SelectItemQualifiedWildcardKind, SetExpr, TableWithJoins,
 };
 
-use super::Planning;
 use super::from::Joined;
 use super::wildcards::{VisibleColumn, VisibleColumns};
+use super::{Planning, columns_of};
 use crate::CAUSE_LABEL;
 use crate::nodes::{
     as_number, by_positions, derived, for_own_expressions, function_name, is_subquery, normalized, number, plain_text, quoted,
@@ -83,7 +83,7 @@ impl Planning<'_> {
     ) -> Result<LogicalPlan> {
         let SetExpr::Select(select) = &mut *query.body else { return internal_err!("a deferred query is no SELECT") };
         let has_from = !select.from.is_empty();
-        let Joined { plan, visible } = self.joined(std::mem::take(&mut select.from))?;
+        let Joined { mut plan, visible } = self.joined(std::mem::take(&mut select.from))?;
         let columns = VisibleColumns::new(&visible);
         let mut merged = self.merged_in_scope(&visible);
         let mut items = self.expanded(select, &columns, &VisibleColumns::new(&merged), plan.schema())?;
@@ -97,7 +97,14 @@ impl Planning<'_> {
             by_name.entry(name).or_default().push(at);
         }
         keys.iter_mut().try_for_each(|key| resolve_order(&mut key.expr, &mut items, &by_name))?;
-        let hidden_names = self.bind_aliases(select, &mut items, keys, &columns)?;
+        let aliases = self.bind_aliases(select, &mut items, keys, &columns)?;
+        for layer in aliases.layers {
+            let mut exprs = columns_of(&plan);
+            for (name, expr) in layer {
+                exprs.push(self.context.sql_to_expr(expr, plan.schema())?.alias(name));
+            }
+            plan = LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?);
+        }
         VisibleColumns::new(&merged).write_out_merged(&mut select.selection);
         // In the remaining clauses, such as `HAVING` and `ORDER BY`, a name from the select list takes precedence over a column
         // of an enclosing query.
@@ -120,14 +127,14 @@ impl Planning<'_> {
             self.seeing(seen.clone(), |this| this.rename_repeated(&mut items, plan.schema(), separator))?;
         }
         let mut shown_names = HashMap::new();
-        for (at, hidden) in hidden_names {
+        for (at, hidden) in aliases.hidden {
             if let SelectItem::ExprWithAlias { alias, .. } = &mut items[at].item {
                 shown_names.insert(hidden.clone(), normalized(&std::mem::replace(alias, quoted(&hidden))));
             }
         }
         let has_hidden = items.len() > width || !shown_names.is_empty();
         select.projection = items.into_iter().map(|item| item.item).collect();
-        if has_from {
+        if has_from || !plan.schema().fields().is_empty() {
             select.from = vec![TableWithJoins { relation: self.as_table(plan, None), joins: Vec::new() }];
         }
         let plan = self.seeing(seen, |this| this.context.plan(derived(query)))?;
