@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use datafusion::physical_expr::PhysicalExpr;
@@ -46,10 +46,13 @@ pub trait FooterReader: Sync {
 }
 
 /// The role of a Parquet file in its table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum FileRole {
     /// A data file, which holds rows of the table.
     Data,
+    /// A data file whose first column is searched for these ascending values. A row group whose statistics rule them all out is
+    /// returned as a batch without columns.
+    Searched(ArrayRef),
     /// A delete file, which identifies deleted rows.
     Deletes,
 }

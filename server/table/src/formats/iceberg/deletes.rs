@@ -6,12 +6,13 @@
 //! | position deletes | its partition | at most the delete file's |
 //! | equality deletes | its partition, or all partitions if it is unpartitioned | less than the delete file's |
 //!
-//! A bitmap's cache key is its data file and the deletes that apply, so snapshots share the bitmap until another delete applies.
+//! Each data file has one cached bitmap, with a hash of the delete files that it came from. If a snapshot only adds delete files, only
+//! those are applied. An older snapshot gets a bitmap of its own.
 
 mod equality;
 
 use std::collections::HashMap;
-use std::hash::{Hash as _, Hasher as _};
+use std::hash::Hash as _;
 use std::sync::Arc;
 
 use arrow::array::AsArray as _;
@@ -35,14 +36,36 @@ use crate::snapshot::{ColumnMapper, DataFile, DeletedRows, DeletedRowsSource, Fi
 const POSITION_ID: i32 = 2_147_483_545;
 const FILES_AT_A_TIME: usize = 8;
 
-#[derive(Clone, Debug, Hash)]
+#[derive(Clone, Debug)]
 pub(super) struct DeleteFile {
     pub(super) url: Box<str>,
     pub(super) size: u64,
     rows: u64,
     pub(super) sequence: i64,
     pub(super) kind: DeleteKind,
+    /// A hash of the other fields.
+    hash: u128,
 }
+
+/// Identifies a set of delete files, by the sum of their hashes and by their greatest sequence number.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct DeleteSet {
+    hash: u128,
+    sequence: i64,
+}
+
+impl DeleteSet {
+    fn of<'a>(files: impl Iterator<Item = &'a DeleteFile>) -> Self {
+        let add = |set: Self, file: &DeleteFile| Self {
+            hash: set.hash.wrapping_add(file.hash),
+            sequence: set.sequence.max(file.sequence),
+        };
+        files.fold(Self { hash: 0, sequence: i64::MIN }, add)
+    }
+}
+
+/// The rows that some delete files delete in a data file.
+type Applied = (DeleteSet, Arc<DeletedRows>);
 
 /// A partition spec's id, and the values of one partition under that spec.
 type Partition = (i32, Vec<Option<Box<[u8]>>>);
@@ -50,8 +73,8 @@ type Partition = (i32, Vec<Option<Box<[u8]>>>);
 /// The delete files of a snapshot, indexed by the data files or partitions that they apply to. Snapshots with the same delete
 /// manifests share one index.
 pub(super) struct DeleteIndex {
-    by_data_file: HashMap<String, Vec<Arc<DeleteFile>>>,
-    positions: HashMap<Partition, Vec<Arc<DeleteFile>>>,
+    by_data_file: HashMap<String, Arc<Vec<DeleteFile>>>,
+    positions: HashMap<Partition, Arc<Vec<DeleteFile>>>,
     /// The equality deletes by partition, or under `None` if they are unpartitioned. Each group has the same key fields.
     equality: HashMap<Option<Partition>, Vec<Arc<equality::Group>>>,
     /// The URLs of the delete files that lie outside the table's location.
@@ -65,7 +88,9 @@ pub(super) struct FileDeletes {
     metadata: Arc<TableMetadata>,
     file: DataFile,
     sequence: i64,
-    positions: Vec<Arc<DeleteFile>>,
+    /// Lists that include the position deletes which apply.
+    positions: Vec<Arc<Vec<DeleteFile>>>,
+    has_vector: bool,
     equality: Vec<Arc<equality::Group>>,
 }
 
@@ -93,8 +118,8 @@ impl DeleteIndex {
     }
 
     async fn load(reader: MetadataReader, metadata: Arc<TableMetadata>, listed: Arc<[ListedManifest]>) -> Result<(Self, u64)> {
-        let mut by_data_file: HashMap<String, Vec<_>> = HashMap::new();
-        let mut positions: HashMap<Partition, Vec<_>> = HashMap::new();
+        let mut by_data_file: HashMap<String, Arc<Vec<_>>> = HashMap::new();
+        let mut positions: HashMap<Partition, Arc<Vec<_>>> = HashMap::new();
         let mut by_key: HashMap<(Option<Partition>, Vec<i32>), Vec<_>> = HashMap::new();
         let mut outside = Vec::new();
         let mut bytes = 0;
@@ -109,13 +134,16 @@ impl DeleteIndex {
             for entry in &manifest.files {
                 let Some(kind) = entry.deletes.as_deref() else { continue };
                 let ManifestEntry { size, rows, sequence, .. } = *entry;
-                let file = Arc::new(DeleteFile { url: entry.url.clone(), size, rows, sequence, kind: kind.clone() });
+                let mut hasher = Xxh3Default::new();
+                (&entry.url, size, rows, sequence, kind).hash(&mut hasher);
+                let file =
+                    DeleteFile { url: entry.url.clone(), size, rows, sequence, kind: kind.clone(), hash: hasher.digest128() };
                 match kind {
                     DeleteKind::Vector { data_file, .. } | DeleteKind::Positions { data_file: Some(data_file) } => {
-                        by_data_file.entry(data_file.clone()).or_default().push(file);
+                        Arc::make_mut(by_data_file.entry(data_file.clone()).or_default()).push(file);
                     }
                     DeleteKind::Positions { data_file: None } => {
-                        positions.entry(partition(&metadata, &manifest, entry)).or_default().push(file);
+                        Arc::make_mut(positions.entry(partition(&metadata, &manifest, entry)).or_default()).push(file);
                     }
                     DeleteKind::Equality { ids } => {
                         by_key
@@ -149,54 +177,67 @@ impl DeleteIndex {
         reader: &MetadataReader,
     ) -> Option<FileDeletes> {
         let partition = partition(metadata, manifest, entry);
-        let named = self.by_data_file.get(&*entry.url).into_iter().chain(self.positions.get(&partition)).flatten();
-        let mut positions: Vec<_> = named.filter(|delete| delete.sequence >= entry.sequence).cloned().collect();
-        let is_vector = |delete: &Arc<DeleteFile>| matches!(delete.kind, DeleteKind::Vector { .. });
-        if positions.iter().any(is_vector) {
-            positions.retain(is_vector);
-        }
+        let named = self.by_data_file.get(&*entry.url);
+        let has_vector =
+            named.is_some_and(|named| named.iter().any(|delete| delete.is_vector() && delete.sequence >= entry.sequence));
+        let positions = named.into_iter().chain(self.positions.get(&partition)).cloned().collect();
         let groups = self.equality.get(&None).into_iter().chain(self.equality.get(&Some(partition))).flatten();
-        let equality: Vec<_> = groups.filter(|group| group.after(entry.sequence).next().is_some()).cloned().collect();
-        (!positions.is_empty() || !equality.is_empty()).then(|| FileDeletes {
-            reader: reader.clone(),
-            metadata: Arc::clone(metadata),
-            file: file.clone(),
-            sequence: entry.sequence,
-            positions,
-            equality,
-        })
+        let equality = groups.filter(|group| !group.after(entry.sequence).is_empty()).cloned().collect();
+        let (reader, metadata) = (reader.clone(), Arc::clone(metadata));
+        let deletes =
+            FileDeletes { reader, metadata, file: file.clone(), sequence: entry.sequence, positions, has_vector, equality };
+        Some(deletes).filter(|deletes| deletes.files().next().is_some())
+    }
+}
+
+impl DeleteFile {
+    fn is_vector(&self) -> bool {
+        matches!(self.kind, DeleteKind::Vector { .. })
     }
 }
 
 impl FileDeletes {
+    fn positions(&self) -> impl Iterator<Item = &DeleteFile> {
+        let listed = self.positions.iter().flat_map(|files| files.iter());
+        listed.filter(|delete| delete.sequence >= self.sequence && delete.is_vector() == self.has_vector)
+    }
+
+    fn files(&self) -> impl Iterator<Item = &DeleteFile> {
+        self.positions().chain(self.equality.iter().flat_map(|group| group.after(self.sequence)))
+    }
+
     /// Returns an upper bound on the number of deleted rows.
     pub(super) fn max_rows(&self) -> u64 {
-        if self.equality.is_empty() {
-            self.positions.iter().map(|delete| delete.rows).fold(0, u64::saturating_add)
-        } else {
-            u64::MAX
-        }
+        if self.equality.is_empty() { self.positions().map(|delete| delete.rows).fold(0, u64::saturating_add) } else { u64::MAX }
     }
 
     /// Returns whether the deletes are a single deletion vector. Only then is [`Self::max_rows`] exact, because position deletes
     /// may repeat a row, or name rows of other files.
     pub(super) fn is_one_vector(&self) -> bool {
-        self.equality.is_empty() && matches!(&self.positions[..], [delete] if matches!(delete.kind, DeleteKind::Vector { .. }))
+        self.equality.is_empty() && self.has_vector && self.positions().count() == 1
     }
 
-    async fn bitmap(self, rows: u64) -> Result<(DeletedRows, u64)> {
+    /// Applies all delete files, or only the new ones if those of `earlier` are exactly the older ones.
+    async fn apply(self, set: DeleteSet, rows: u64, earlier: Option<Applied>) -> Result<(Applied, u64)> {
+        let earlier = earlier.filter(|(old, _)| *old == DeleteSet::of(self.files().filter(|file| file.sequence <= old.sequence)));
+        let applied = earlier.as_ref().map_or(i64::MIN, |(old, _)| old.sequence);
+        let new: Vec<&DeleteFile> = self.positions().filter(|file| file.sequence > applied).collect();
         let mut deleted = RoaringTreemap::new();
-        let reads = futures::stream::iter(0..self.positions.len()).map(|at| self.positions_of(&self.positions[at]));
-        let mut reads = reads.buffer_unordered(FILES_AT_A_TIME).boxed();
+        let mut reads =
+            futures::stream::iter(0..new.len()).map(|at| self.positions_of(new[at])).buffer_unordered(FILES_AT_A_TIME).boxed();
         while let Some(positions) = reads.try_next().await? {
             deleted |= positions;
         }
         for group in &self.equality {
-            deleted |= group.matches(&self.reader, &self.metadata, &self.file, self.sequence).await?;
+            deleted |= group.matches(&self.reader, &self.metadata, &self.file, self.sequence.max(applied)).await?;
         }
-        let deleted = DeletedRows::at(deleted.iter().take_while(|&position| position < rows), rows);
+        let deleted = match earlier {
+            Some((_, earlier)) if deleted.is_empty() => earlier,
+            Some((_, earlier)) => Arc::new(earlier.and(deleted)),
+            None => Arc::new(DeletedRows::at(deleted, rows)),
+        };
         let bytes = deleted.weight_bytes() as u64;
-        Ok((deleted, bytes))
+        Ok(((set, deleted), bytes))
     }
 
     async fn positions_of(&self, delete: &DeleteFile) -> Result<RoaringTreemap> {
@@ -219,12 +260,14 @@ impl DeletedRowsSource for FileDeletes {
         async move {
             let url = self.file.object.url();
             DeletedRows::check_rows(url, rows)?;
-            let mut hasher = Xxh3Default::new();
-            (self.metadata.identity, self.file.size, rows, &self.positions).hash(&mut hasher);
-            self.equality.iter().flat_map(|group| group.after(self.sequence)).for_each(|delete| delete.hash(&mut hasher));
-            let what = format!("deleted rows {}", hasher.finish());
-            let deleted = self.reader.cached(url, &what, |_| self.clone().bitmap(rows)).await;
-            Ok(deleted.map_err(|error| self.reader.outdated(error))?.shared())
+            let set = DeleteSet::of(self.files());
+            let mut what = format!("deleted rows {} {:?} {rows}", self.metadata.identity, self.file.size);
+            if self.reader.resident::<Applied>(url, &what).is_some_and(|newest| newest.0.sequence > set.sequence) {
+                what = format!("{what} {}", set.hash);
+            }
+            let apply = |_, earlier: Option<Cached<Applied>>| self.clone().apply(set, rows, earlier.as_deref().cloned());
+            let applied = self.reader.cached_if(url, &what, |applied: &Applied| applied.0 == set, apply).await;
+            Ok(Arc::clone(&applied.map_err(|error| self.reader.outdated(error))?.1))
         }
         .boxed()
     }
