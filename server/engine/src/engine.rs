@@ -151,7 +151,7 @@ impl Engine {
         let results = ResultCache::new(&memory, config.reuse, &metrics);
         let opener = Opener::new(&tables, &footers, &store, &limits, cluster);
         let describer = Describer::new(&memory, &footers, cluster, &metrics);
-        let planner = ScanPlanner::new(&opener, &describer, &memory, &metrics);
+        let planner = ScanPlanner::new(&opener, &describer, &memory, config.reuse, &metrics);
         let scanner = Scanner::new((&opener, &planner), &store, &results, reads.clone(), config.read_ahead_bytes, recorder);
         let parts = Arc::new(ReadPath {
             tables: tables.clone(),

@@ -11,7 +11,7 @@
 //! used only if the actual values prove that its result is exact. Everything else is computed by `DataFusion`'s own expressions.
 //! The crate `flightcache-grouping` keeps the groups and their states.
 //!
-//! Reading order: [`Plan`], `vector`, [`Cursor`], [`Aggregator`], then `expression`, `groups`, `accumulator` and [`Merger`].
+//! Reading order: [`Plan`], `vector`, [`Cursor`], [`Aggregator`], then `expression`, `groups`, `accumulator`, [`Merger`] and `subtraction`.
 
 // `flightcache_piece::vectorized` compiles only inlined code for the CPU's vector instructions.
 #![allow(clippy::inline_always)]
@@ -25,6 +25,7 @@ mod merger;
 mod packed;
 mod path;
 mod plan;
+mod subtraction;
 mod vector;
 
 pub use aggregator::Aggregator;

@@ -107,7 +107,8 @@ impl Merger {
         Ok(())
     }
 
-    fn groups(&self) -> usize {
+    /// Returns an upper bound on the number of groups.
+    pub fn groups(&self) -> usize {
         self.pending_rows + self.merged.as_ref().map_or(0, |merged| merged.keys.count())
     }
 

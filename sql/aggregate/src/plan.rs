@@ -13,6 +13,7 @@ use flightcache_piece::compact;
 
 use crate::accumulator::{AccumulatorPlan, Output};
 use crate::expression::{Graph, NodeId};
+use crate::subtraction::Subtraction;
 
 /// The partial aggregate to compute for each row group.
 pub struct Plan {
@@ -24,6 +25,8 @@ pub struct Plan {
     /// For each aggregate, the index of its accumulator and the state columns that the aggregate takes from it.
     pub(crate) outputs: Vec<(usize, Output)>,
     pub(crate) aggregates: Vec<Arc<AggregateFunctionExpr>>,
+    /// `None` if deleted rows cannot be subtracted from one of the aggregates.
+    pub(crate) subtraction: Option<Subtraction>,
     schema: SchemaRef,
 }
 
@@ -59,7 +62,9 @@ impl Plan {
         }
         let schema = exec.schema();
         let key_schema = Arc::new(Schema::new(schema.fields()[..keys.len()].to_vec()));
-        Ok(Self { graph, keys, key_schema, accumulators, outputs, aggregates: exec.aggr_expr().to_vec(), schema })
+        let effects = outputs.iter().map(|(at, output)| accumulators[*at].effect(output)).collect::<Option<Vec<_>>>();
+        let subtraction = effects.map(|effects| Subtraction::new(exec, &effects));
+        Ok(Self { graph, keys, key_schema, accumulators, outputs, subtraction, aggregates: exec.aggr_expr().to_vec(), schema })
     }
 
     /// Returns the schema of the states: the keys, then the state columns of each aggregate.

@@ -3,7 +3,8 @@
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 
-use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use datafusion::common::DFSchema;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNode as _;
@@ -11,11 +12,11 @@ use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite as _;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::empty::EmptyExec;
-use flightcache_aggregate::Plan;
+use flightcache_aggregate::{Plan, unpacked};
 use flightcache_base::opaque::Opaque;
 use flightcache_pipeline::StepBound;
 use flightcache_proto::Result;
-use flightcache_proto::aggregation::Aggregation;
+use flightcache_proto::aggregation::{self, Aggregation};
 use flightcache_proto::predicate::{Expression, Kind};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -45,6 +46,11 @@ pub(crate) struct Aggregate {
     layout: OnceLock<Option<LaidOut>>,
     pub(crate) plan: Arc<Plan>,
     pub(crate) schema: SchemaRef,
+    /// The first columns of `schema`, which the requester gets. Any others are hidden counts.
+    pub(crate) answer: SchemaRef,
+    /// Whether deleted rows can be subtracted from the states.
+    pub(crate) is_counted: bool,
+    counted: OnceLock<Option<Arc<Self>>>,
     /// Whether the aggregation may nest too deeply for a thread's regular stack.
     pub(crate) is_deep: bool,
     /// Whether one of the expressions may take unbounded time or memory, so that the aggregate must run as a job that can be
@@ -105,6 +111,9 @@ impl Aggregate {
             exec: Opaque::new(exec),
             layout: OnceLock::new(),
             schema: Arc::clone(plan.schema()),
+            answer: Arc::clone(plan.schema()),
+            is_counted: plan.missing_counts().is_some_and(|missing| missing.is_empty()),
+            counted: OnceLock::new(),
             plan: Arc::new(plan),
             is_deep: bytes.len() > SHALLOW_BYTES,
             is_open_ended: has_open_end.get(),
@@ -131,6 +140,32 @@ impl Aggregate {
         };
         let is_small = !self.is_deep && self.schema.fields().len().max(self.columns.fields().len()) <= MAX_LAYOUT_COLUMNS;
         self.layout.get_or_init(|| self.canonical().filter(|_| is_small).and_then(|_| on_deep_stack(lay_out))).as_ref()
+    }
+
+    /// Returns this aggregate with the hidden counts that subtracting deleted rows needs, or unchanged if that is impossible.
+    pub(super) fn with_counts(self: Arc<Self>) -> Arc<Self> {
+        let add = || {
+            let mut aggregation = self.aggregation.clone();
+            let mut states: Vec<_> = self.schema.fields().iter().cloned().collect();
+            for sum in self.plan.missing_counts().filter(|missing| !missing.is_empty() && self.plan.is_immutable())? {
+                let operands = sum.map(|at| aggregation.aggregates[at].clone()).unwrap_or_default();
+                aggregation.aggregates.push(aggregation::Aggregate { function: "count".to_owned(), ..operands });
+                states.push(Arc::new(Field::new("", DataType::Int64, false)));
+            }
+            aggregation.state = flightcache_datafusion::schema::write(&Schema::new(states));
+            Some(Arc::new(Self { answer: Arc::clone(&self.schema), ..Self::read(&aggregation.to_bytes(), &self.columns).ok()? }))
+        };
+        self.counted.get_or_init(add).clone().unwrap_or(self)
+    }
+
+    /// Returns cached states with this aggregate's names and types.
+    pub(crate) fn named(&self, states: &[RecordBatch]) -> Option<Vec<RecordBatch>> {
+        let named = |batch: &RecordBatch| {
+            let columns =
+                batch.columns().iter().zip(self.schema.fields()).map(|(column, it)| unpacked(column, it.data_type()).ok());
+            RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Option<_>>()?).ok()
+        };
+        states.iter().map(named).collect()
     }
 
     /// Returns the same aggregates, also grouped by the columns `names`. `columns` must begin with this aggregate's own columns.
@@ -194,9 +229,6 @@ fn canonical(aggregation: &Aggregation, columns: &Schema) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use arrow::datatypes::DataType;
-    use flightcache_proto::aggregation;
-
     use super::*;
 
     /// Returns the canonical bytes of `count(counted)` over two columns of `data_type`.

@@ -11,6 +11,7 @@ use flightcache_datafusion::{ROW_INDEX_COLUMN, row_index_field};
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Ticket};
 use flightcache_table::{column_position, metadata_of_part};
 
+use super::aggregate::Aggregate;
 use super::calls::BoundCalls;
 use super::planner::ScanPlanner;
 use super::scan_plan::{Purpose, ScanPlan};
@@ -55,6 +56,9 @@ impl ScanPlanner {
         let filter = RequestFilter { planner: &self.opener.filters, request: &request, asked_at_us };
         let predicate = filter.predicate(typed.as_deref(), &mut columns)?.map(Arc::new);
         let aggregate = request.aggregation.as_ref().map(|bytes| self.aggregates.read(bytes, &schema)).transpose()?;
+        // Only the tables that can be pinned to a snapshot have deleted rows.
+        let may_lose_rows = self.reuses_results && snapshot.header.pinned.is_some();
+        let aggregate = if may_lose_rows { aggregate.map(Aggregate::with_counts) } else { aggregate };
         if aggregate.is_some() && (request.limit.is_some() || request.rows.is_some()) {
             return Err(Error::invalid(format!(
                 "{}: neither limits nor row numbers can be combined with aggregates",

@@ -32,6 +32,7 @@ pub struct ScanPlanner {
     pub(super) footers: Arc<FooterCache>,
     pub(crate) plans: PlanCache,
     pub(crate) aggregates: AggregateCache,
+    pub(super) reuses_results: bool,
     metrics: Arc<Metrics>,
 }
 
@@ -40,6 +41,7 @@ impl ScanPlanner {
         opener: &Arc<Opener>,
         describer: &Arc<Describer>,
         memory: &Arc<Memory>,
+        reuses_results: bool,
         metrics: &Arc<Metrics>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -48,6 +50,7 @@ impl ScanPlanner {
             footers: Arc::clone(&opener.footers),
             plans: PlanCache::new(memory),
             aggregates: AggregateCache::new(),
+            reuses_results,
             metrics: Arc::clone(metrics),
         })
     }

@@ -5,13 +5,14 @@ use std::any::Any;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
+use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::table_problems::UNREADABLE;
 use flightcache_datafusion::fields::FieldPath;
 use flightcache_datafusion::predicate::TypedPredicate;
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest};
-use flightcache_table::TableDefinition;
+use flightcache_table::{DeletedRows, TableDefinition};
 
 use super::aggregate::Aggregate;
 use super::calls::BoundCalls;
@@ -104,6 +105,11 @@ impl RowGroupPlan {
     /// had shown them to be true for all rows.
     pub(crate) fn without(self, conjuncts: u64) -> Self {
         Self { proven: self.proven | conjuncts, ..self }
+    }
+
+    /// Returns a copy in which no row is deleted.
+    pub(crate) fn undeleted(self) -> Self {
+        Self { rows: self.file_rows, ..self }
     }
 
     /// Returns the row group's byte range in the object, covering all columns.
@@ -209,6 +215,18 @@ impl ScanPlan {
         Ok(plan)
     }
 
+    /// Returns a plan that reads only the given rows of some row groups, whether they are deleted or not. Each row group comes
+    /// with a bit set of filter conditions that are not applied.
+    pub(crate) fn of_selections(&self, selections: impl Iterator<Item = (Unit, BooleanBuffer, u64)>) -> Self {
+        let object = |(unit, rows, left_out): (Unit, BooleanBuffer, u64)| {
+            let group = RowGroupPlan { rows: rows.count_set_bits() as u64, ..self.row_group(unit).without(left_out) };
+            let mut file = self.objects[unit.object].file.clone();
+            file.deleted = Some(Arc::new(DeletedRows::all_but(group.first_row, rows)));
+            ObjectPlan { file, row_groups: vec![group], pruned: 0, whole: false }
+        };
+        self.of_objects(selections.map(object).collect())
+    }
+
     /// Returns a plan that fetches the given row numbers from the row groups `units`, which must belong to one object. The new
     /// plan has no filter, and outputs every column that this plan reads.
     pub fn of_rows(&self, units: &[Unit], rows: Vec<u64>) -> Result<Self> {
@@ -234,7 +252,7 @@ impl ScanPlan {
     }
 
     pub fn answer_schema(&self) -> &SchemaRef {
-        self.aggregate.as_ref().map_or(&self.schema, |aggregate| &aggregate.schema)
+        self.aggregate.as_ref().map_or(&self.schema, |aggregate| &aggregate.answer)
     }
 
     /// Returns the number of result rows, or `None` if a filter or an aggregate determines it.

@@ -25,6 +25,8 @@ const SHARE_DIVISOR: u64 = 8;
 const SHELTER_DIVISOR: u64 = 32;
 /// A single result may take at most `1 / RESULT_DIVISOR` of the result cache's capacity.
 const RESULT_DIVISOR: u64 = 16;
+/// The merged states of many row groups may take at most `1 / MERGED_DIVISOR` of the result cache's capacity.
+const MERGED_DIVISOR: u64 = 3;
 /// Maximum size of one result in bytes, regardless of the capacity.
 const MAX_RESULT_BYTES: u64 = 4 << 20;
 /// Maximum total size of the cached results that another node may send in one response, in bytes.
@@ -150,6 +152,11 @@ impl ResultCache {
         (self.capacity_bytes() / RESULT_DIVISOR).min(MAX_RESULT_BYTES)
     }
 
+    /// Like [`Self::max_result_bytes`], for any kind. Merged states stand for many row groups, and so may be larger.
+    pub(crate) fn max_bytes(&self, kind: ResultKind) -> u64 {
+        if kind == ResultKind::Merged { self.capacity_bytes() / MERGED_DIVISOR } else { self.max_result_bytes() }
+    }
+
     pub(crate) fn sightings(&self) -> &Sightings {
         &self.sightings
     }
@@ -167,7 +174,7 @@ impl ResultCache {
         self.counters(kind).reused.inc_by(meter.as_demand(count));
         let of_request = match kind {
             ResultKind::Mask => &meter.masks_reused,
-            ResultKind::States => &meter.states_reused,
+            ResultKind::States | ResultKind::Merged => &meter.states_reused,
             ResultKind::Answer => &meter.answers_reused,
             ResultKind::Values => return meter.count_events("values_reused", count),
             ResultKind::TopRows => return meter.count_events("top_rows_reused", count),
@@ -265,15 +272,43 @@ impl ResultCache {
         if !self.is_on {
             return Reuse::Compute(Publisher::unwanted());
         }
-        let urls = Arc::new(Urls { own, shared });
-        let key = ResultKey::of_answer(key, &urls);
-        let mut found = self.look_up(&key, meter.number()).await;
-        match &mut found {
-            Reuse::Hit(_) => self.count_reuse(ResultKind::Answer, meter),
-            Reuse::Compute(Publisher(Some(leader))) => leader.urls = Some(urls),
-            Reuse::Compute(_) => {}
+        let (_, found) = self.look_up_of_urls(ResultKind::Answer, key, Urls { own, shared }, meter.number()).await;
+        if matches!(found, Reuse::Hit(_)) {
+            self.count_reuse(ResultKind::Answer, meter);
         }
         found
+    }
+
+    /// Like [`Self::look_up`], for a result that is removed when one of `urls` is invalidated. Also returns the result's key.
+    pub(crate) async fn look_up_of_urls<T: Any + Send + Sync>(
+        self: &Arc<Self>,
+        kind: ResultKind,
+        key: &[u8],
+        urls: Urls,
+        request: u64,
+    ) -> (ResultKey, Reuse<Kept<T>, Publisher>) {
+        let urls = Arc::new(urls);
+        let key = ResultKey::of_urls(kind, key, &urls);
+        let mut found = self.look_up(&key, request).await;
+        if let Reuse::Compute(Publisher(Some(leader))) = &mut found {
+            leader.urls = Some(urls);
+        }
+        (key, found)
+    }
+
+    /// Caches a value that no request waits for, in place of any earlier value with its key.
+    pub(crate) fn replace<T: Any + Send + Sync>(&self, key: &ResultKey, request: u64, value: T, value_bytes: u64) {
+        let _admission = self.admission.lock();
+        self.remove(key);
+        if value_bytes <= self.max_bytes(ResultKind::Merged) {
+            let stored = Stored::Result { value: Arc::new(value), was_reused: AtomicBool::new(true), _urls: None };
+            self.make_room(value_bytes + ENTRY_OVERHEAD_BYTES);
+            self.entries.put(key, request, stored, value_bytes + ENTRY_OVERHEAD_BYTES);
+        }
+    }
+
+    pub(crate) fn remove(&self, key: &ResultKey) {
+        self.entries.remove(key);
     }
 
     /// Removes the results of matching objects. Results that are being computed still reach their waiters, but are not inserted.
@@ -356,7 +391,7 @@ impl Publisher {
         let urls = leader.urls.iter().flat_map(|urls| &urls.own);
         let url_bytes: usize = urls.map(|url| url.len() + 2 * size_of::<Arc<str>>()).sum();
         let weight_bytes = weight_bytes.saturating_add(url_bytes as u64);
-        if weight_bytes > leader.cache.max_result_bytes() {
+        if weight_bytes > leader.cache.max_bytes(leader.permit.key().kind) {
             return leader.bypass();
         }
         let Leader { permit, urls, cache, .. } = leader;

@@ -14,11 +14,11 @@ pub(crate) type Digest = [u8; 32];
 
 /// The URLs of the data from which a cached query result was computed.
 #[derive(Debug)]
-pub(super) struct Urls {
-    pub(super) own: Vec<Arc<str>>,
+pub(crate) struct Urls {
+    pub(crate) own: Vec<Arc<str>>,
     /// Weak references to the lists of object URLs of the query's tables. The table descriptions own these lists, so a cached
     /// result neither keeps them alive nor accounts for their memory.
-    pub(super) shared: Vec<Weak<Vec<Arc<str>>>>,
+    pub(crate) shared: Vec<Weak<Vec<Arc<str>>>>,
 }
 
 impl Urls {
@@ -44,10 +44,13 @@ pub(crate) enum ResultKind {
     TopRows,
     /// An index of a chunk, which maps each value to the rows that may contain it.
     Index,
+    /// The merged states of many row groups.
+    Merged,
 }
 
 impl ResultKind {
-    pub(crate) const ALL: [Self; 6] = [Self::Mask, Self::States, Self::Answer, Self::Values, Self::TopRows, Self::Index];
+    pub(crate) const ALL: [Self; 7] =
+        [Self::Mask, Self::States, Self::Answer, Self::Values, Self::TopRows, Self::Index, Self::Merged];
 
     /// Returns the kind's label in metrics.
     pub(super) fn as_str(self) -> &'static str {
@@ -58,6 +61,7 @@ impl ResultKind {
             Self::Values => "values",
             Self::TopRows => "top_rows",
             Self::Index => "index",
+            Self::Merged => "merged_states",
         }
     }
 }
@@ -137,6 +141,20 @@ impl ResultKey {
         Some(Self::of_digest(self.kind, self.row_group()?.0, row_group, self.digest))
     }
 
+    /// Returns another key of the same object and computation, for a value that `label` distinguishes.
+    pub(crate) fn variant(&self, label: &[u8]) -> Self {
+        let digest = sha256(&[&self.digest, label].concat());
+        Self { digest, hash: xxh3_64_with_seed(label, self.hash), ..self.clone() }
+    }
+
+    /// Writes all that identifies the result of a row group into another key.
+    pub(crate) fn write_to(&self, key: &mut KeyWriter) {
+        key.bytes(&self.digest);
+        if let Some((object, row_group)) = self.row_group() {
+            key.bytes(format!("{:?} {:?} {} {row_group}", object.url, object.version, object.footer).as_bytes());
+        }
+    }
+
     /// Returns the digest of the computation, which is equal on all nodes of one program version.
     pub(crate) fn digest(&self) -> &Digest {
         &self.digest
@@ -148,9 +166,9 @@ impl ResultKey {
         Self { kind, origin: Origin::RowGroup(Arc::clone(object), row_group), digest, hash }
     }
 
-    pub(super) fn of_answer(bytes: &[u8], urls: &Arc<Urls>) -> Self {
+    pub(super) fn of_urls(kind: ResultKind, bytes: &[u8], urls: &Arc<Urls>) -> Self {
         let digest = sha256(bytes);
-        Self { kind: ResultKind::Answer, origin: Origin::Urls(Arc::downgrade(urls)), digest, hash: xxh3_64_with_seed(&digest, 0) }
+        Self { kind, origin: Origin::Urls(Arc::downgrade(urls)), digest, hash: xxh3_64_with_seed(&digest, 0) }
     }
 
     /// Returns whether the key's result may have been computed from a matching object.

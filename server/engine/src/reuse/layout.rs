@@ -102,7 +102,7 @@ impl StateLayout {
         }
         for ((said, aggregate), filter) in aggregation.aggregates.iter().zip(exec.aggr_expr()).zip(exec.filter_expr()) {
             let mut operands = aggregate.expressions().iter().chain(filter).map(inlined).collect::<Option<Vec<_>>>()?;
-            let arguments = said.arguments.len();
+            let arguments = aggregate.expressions().len();
             let is_shared = !said.distinct && arguments == 1;
             let term = unwidened(operands.first()?, columns);
             layout.is_plain &= operands.iter().all(|operand| unwidened(operand, columns).children().is_empty());

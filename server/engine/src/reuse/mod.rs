@@ -31,6 +31,6 @@ mod tests;
 pub(crate) use self::cache::{CopyPermit, ResultCache};
 pub use self::cache::{Kept, Publisher, Reuse};
 pub use self::compact::compacted;
-pub(crate) use self::key::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
+pub(crate) use self::key::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind, Urls};
 pub(crate) use self::layout::{ColumnUse, KeyFormula, StateLayout};
 pub(crate) use self::mask::Mask;

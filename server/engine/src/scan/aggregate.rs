@@ -1,18 +1,21 @@
 //! Partial aggregates over the rows of a scan. The response holds their states, and the client merges them.
 //!
 //! 1. Each owner aggregates its own units, except the units whose states this node has copied (`copies.rs`).
-//! 2. A unit's states come from the result cache, or a task computes them (`unit.rs`). Several tasks run ahead of the reader.
+//! 2. A unit's states come from the result cache, or a task computes them (`unit.rs`, `deletes.rs`). Several tasks run ahead of the
+//!    reader. The states of an aggregate with many groups are cached for many units together (`merged.rs`).
 //! 3. Small batches of states are merged with the states of other units, and sent at the end. Large batches, and states that
 //!    exceed their memory limit (`memory.rs`), are sent at once. So a group may appear several times in the response.
 //!
 //! No task waits for the reader: a task that has states to send ends, and a new task continues with the rest of its row group.
 
 mod cores;
+mod deletes;
 mod memory;
+mod merged;
 mod unit;
 mod wider;
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -23,17 +26,19 @@ use flightcache_base::eager_task::{self, EagerTask};
 use flightcache_base::telemetry::meter::{ScanMeter, add_time};
 use flightcache_datafusion::error::sources;
 use flightcache_guard::scheduled;
-use flightcache_proto::{Error, Result};
+use flightcache_proto::{Error, ErrorKind, Result};
+use futures::future::BoxFuture;
 use futures::stream::SelectAll;
 use futures::{Stream, StreamExt as _};
 
 pub(super) use self::cores::CoreShares;
 use self::memory::Share;
+use self::merged::count_values;
 pub(super) use self::unit::MAX_EXCESS_BYPASSES;
 use self::unit::{Progress, Run};
 use super::owners::{OwnerRead, by_owner};
 use super::unit_reader::{CurrentRun, FinerStates, UnitReader};
-use super::{Batch, ReadAt, Scanner};
+use super::{Batch, ReadAt, Scanner, record_batch};
 use crate::filter::of_expression;
 use crate::footers::task_panicked;
 use crate::plan::{Aggregate, MAX_SHARE_OBJECTS, ScanPlan, Unit};
@@ -93,16 +98,28 @@ pub(super) fn partial_states(
 fn states_here(
     reader: UnitReader,
     aggregate: Arc<Aggregate>,
-    units: Vec<Unit>,
-    copied: VecDeque<Batch>,
+    mut units: Vec<Unit>,
+    mut copied: VecDeque<Batch>,
 ) -> impl Stream<Item = Result<Batch>> + Send + use<> {
     async_stream::try_stream! {
-        let mut driver = Driver::new(reader, aggregate, units, copied);
+        let run = Arc::new(Run::new(reader, aggregate));
+        let (recurring, others): (Vec<_>, Vec<_>) = run.spans(&units).into_iter().partition(|span| run.recurs(span));
+        for span in recurring {
+            let merged = eager_task::spawn(scheduled(run.reader.meter.payer(), Arc::clone(&run).merged(span))).await;
+            let (states, covered) = merged.map_err(|panic| task_panicked(run.url(), "aggregating", panic))??;
+            let covered: HashSet<Unit> = covered.into_iter().collect();
+            units.retain(|unit| !covered.contains(unit));
+            copied.extend(states.into_iter().map(|rows| run.reader.scanner.charged(rows)));
+        }
+        let mut driver = Driver { copied, ..Driver::new(Arc::clone(&run), units) };
         while let Some(Batch { rows, held }) = driver.next().await? {
+            let answer = &run.aggregate.answer;
+            let rows = record_batch(answer, rows.columns()[..answer.fields().len()].to_vec(), rows.num_rows())?;
             for first in (0..rows.num_rows()).step_by(BATCH_ROWS) {
                 yield Batch { rows: rows.slice(first, BATCH_ROWS.min(rows.num_rows() - first)), held: held.clone() };
             }
         }
+        run.note_spans(&others, driver.values);
     }
 }
 
@@ -121,15 +138,18 @@ struct Driver {
     /// Batches of partial aggregate states that are ready to be sent.
     ready: VecDeque<Batch>,
     has_states: bool,
+    /// Whether small batches of states are merged before they are sent.
+    merges: bool,
+    /// Number of values in the states so far, before they were merged.
+    values: usize,
 }
 
 impl Driver {
-    fn new(reader: UnitReader, aggregate: Arc<Aggregate>, units: Vec<Unit>, copied: VecDeque<Batch>) -> Self {
-        let merger = Merger::new(Arc::clone(&aggregate.plan));
-        let run = Arc::new(Run::new(reader, aggregate));
+    fn new(run: Arc<Run>, units: Vec<Unit>) -> Self {
+        let merger = Merger::new(Arc::clone(&run.aggregate.plan));
         Self {
             queue: run.reader.cached_first(units),
-            copied,
+            copied: VecDeque::new(),
             running: VecDeque::new(),
             max_ahead: run.reader.max_ahead(),
             current_run: None,
@@ -138,8 +158,26 @@ impl Driver {
             merger_memory: run.memory.share(),
             ready: VecDeque::new(),
             has_states: false,
+            merges: true,
+            values: 0,
             run,
         }
+    }
+
+    /// Makes the driver pass all states on, for a caller that merges them.
+    fn unmerged(self) -> Self {
+        Self { merges: false, ..self }
+    }
+
+    /// Returns all states. The future is boxed, because a task of one driver may run another.
+    fn collect(mut self) -> BoxFuture<'static, Result<Vec<RecordBatch>>> {
+        Box::pin(async move {
+            let mut states = Vec::new();
+            while let Some(batch) = self.next().await? {
+                states.push(batch.rows);
+            }
+            Ok(states)
+        })
     }
 
     /// Returns the next batch of states, or `None` after the last batch.
@@ -174,10 +212,11 @@ impl Driver {
 
     fn start(&mut self, unit: Unit) -> Result<()> {
         let reader = &self.run.reader;
-        if let Some(states) = reader.cached_states(unit).or_else(|| reader.derived_states(unit, &mut self.finer)) {
+        let reused = || reader.cached_states(unit).or_else(|| reader.derived_states(unit, &mut self.finer));
+        if let Some(states) = self.run.reuses.then(reused).flatten() {
             return states.into_iter().try_for_each(|states| self.merge(states));
         }
-        let begun = reader.begin(unit, &mut self.current_run);
+        let begun = (!self.run.has_earlier_states(unit)).then(|| reader.begin(unit, &mut self.current_run));
         let work = scheduled(reader.meter.payer(), Arc::clone(&self.run).aggregate(unit, begun));
         // Start on the current thread if this is the only row group left, or if it has few rows to read. Spawning would gain
         // nothing.
@@ -194,6 +233,7 @@ impl Driver {
                     let task = eager_task::spawn(scheduled(self.run.reader.meter.payer(), Arc::clone(&self.run).resume(*rest)));
                     self.running.push_front((unit, task));
                 }
+                self.values += count_values(&states);
                 self.send(states);
                 drop(memory);
             }
@@ -202,7 +242,8 @@ impl Driver {
     }
 
     fn merge(&mut self, states: RecordBatch) -> Result<()> {
-        if states.num_rows() > MAX_MERGED_ROWS || !self.merger.is_worthwhile() {
+        self.values += count_values(&states);
+        if !self.merges || states.num_rows() > MAX_MERGED_ROWS || !self.merger.is_worthwhile() {
             self.send(states);
             return Ok(());
         }
@@ -240,6 +281,15 @@ impl Driver {
         let result = work(&mut self.merger);
         add_time(&self.run.reader.meter.aggregate_us, started.elapsed());
         result.map_err(|error| failed(self.run.url(), &error))
+    }
+}
+
+/// Returns `None` if work that the request did not need has failed because of its expressions or its rows. The requested work then
+/// runs instead, and reports its own errors.
+fn unless_invalid<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Changed | ErrorKind::Cancelled) => Err(error),
+        result => Ok(result.ok()),
     }
 }
 

@@ -8,6 +8,7 @@
 //!  each unit --owners.rs--> read at its owner, or here: selection.rs finds the rows (filter.rs), then row_group.rs reads the answer's columns
 //!  another node's request --relay.rs--> the same, with notes of progress, and copies of small results (copies.rs)
 //!  masks (selection.rs), states (reused_states.rs) and values (values.rs) are kept in `reuse/`, under the keys of reuse_keys.rs
+//!  coverage.rs finds the results from before a delete, and aggregate/ subtracts the deleted rows
 //!  families/ derives states from those of similar statements, and indexes.rs spares look-ups most row groups and rows
 //! ```
 //!
@@ -16,6 +17,7 @@
 
 mod aggregate;
 mod copies;
+mod coverage;
 mod execution;
 mod families;
 mod filter;

@@ -4,7 +4,7 @@
 //! | part of the key | why |
 //! |---|---|
 //! | object version and row group | the data |
-//! | the deleted rows of that row group | an Iceberg or Delta table deletes without changing the file |
+//! | the deleted rows of that row group | an Iceberg or Delta table deletes without changing the file. A mask that covers all rows omits them |
 //! | each conjunct that statistics do not prove, in any order | a window that slides then keeps the keys of the row groups inside it |
 //! | the aggregation | |
 //! | for each of their columns: its type in the table, with the time zone | |
@@ -18,7 +18,9 @@ use std::sync::Arc;
 
 use arrow::buffer::BooleanBuffer;
 use flightcache_table::ColumnSource;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::families::table_hash;
 use crate::filter::{Conjunct, Predicate};
 use crate::plan::{ObjectPlan, RowGroupPlan, ScanPlan};
 use crate::reuse::{Digest, KeyWriter, PlanDigests, ResultKey, ResultKind};
@@ -61,6 +63,31 @@ impl<'a> PlannedUnit<'a> {
         hints.filter_map(|(at, _)| 1_u64.checked_shl(at as u32)).sum()
     }
 
+    pub(super) fn has_deletes(self) -> bool {
+        self.row_group.rows < self.row_group.file_rows
+    }
+
+    /// Returns the row group as it was before any row was deleted.
+    pub(super) fn undeleted(self) -> Undeleted<'a> {
+        Undeleted(self, self.row_group.undeleted())
+    }
+
+    /// Returns whether the conditions of the mask may be evaluated on deleted rows too, because they cannot fail.
+    pub(super) fn has_mask_of_all_rows(self) -> bool {
+        let is_plain = |&column: &usize| matches!(self.object.columns[column], ColumnSource::File(_) | ColumnSource::Constant(_));
+        let mut keyed = self.conjuncts().filter(|conjunct| conjunct.canonical().is_some());
+        keyed.all(|conjunct| !conjunct.shape().can_fail() && conjunct.columns().iter().all(is_plain))
+    }
+
+    /// Returns a weak hash of the table, the aggregate and the conditions to evaluate, or `None` if the states cannot be cached.
+    pub(super) fn shape(self) -> Option<u64> {
+        let digests = digests(self.plan);
+        let mut conjuncts = self.numbered_conjuncts().map(|(at, _)| digests.conjuncts[at].as_ref());
+        let mut hash = xxh3_64_with_seed(digests.aggregate.as_ref()?, table_hash(self.plan));
+        self.plan.output.iter().for_each(|column| hash = xxh3_64_with_seed(&column.to_le_bytes(), hash));
+        conjuncts.try_fold(hash, |sum, digest| Some(sum.wrapping_add(xxh3_64_with_seed(digest?, hash))))
+    }
+
     /// Returns a mask of the rows that are not deleted, or `None` if no row is deleted.
     pub(super) fn live(self) -> Option<BooleanBuffer> {
         let RowGroupPlan { first_row, file_rows, rows, .. } = *self.row_group;
@@ -71,7 +98,8 @@ impl<'a> PlannedUnit<'a> {
     /// encoding. Returns `None` if there is no such condition, or if the object has no version.
     pub(super) fn mask_key(self) -> Option<ResultKey> {
         self.conjuncts().find(|conjunct| conjunct.canonical().is_some())?;
-        self.key(ResultKind::Mask, KeyWriter::default())
+        let undeleted = self.undeleted();
+        if self.has_mask_of_all_rows() { undeleted.unit() } else { self }.key(ResultKind::Mask, KeyWriter::default())
     }
 
     /// Returns the cache key of this row group's partial aggregate, ignoring optional dynamic filters. Returns `None` if the
@@ -136,15 +164,24 @@ impl<'a> PlannedUnit<'a> {
         for conjunct in &conjuncts {
             key.part(conjunct);
         }
-        if let Some(live) = self.live() {
-            // Usually few rows are deleted, so only the words that contain a deleted row are written.
-            let words = live.bit_chunks();
-            for (at, word) in words.iter_padded().enumerate().filter(|(_, word)| *word != u64::MAX) {
-                key.number(at as u64);
-                key.number(!word);
-            }
-        }
+        self.write_deletes(&mut key);
         Some(ResultKey::of_row_group(kind, object, self.row_group.number, &key))
+    }
+
+    /// Adds the row group's deleted rows to a key, if it has any.
+    pub(super) fn write_deletes(self, key: &mut KeyWriter) {
+        let digest = |live: BooleanBuffer| {
+            let mut rows = KeyWriter::default();
+            // Usually few rows are deleted, so only the words that contain a deleted row are written.
+            for (at, word) in live.bit_chunks().iter_padded().enumerate().filter(|(_, word)| *word != u64::MAX) {
+                rows.number(at as u64);
+                rows.number(!word);
+            }
+            rows.digest()
+        };
+        let RowGroupPlan { first_row, file_rows, .. } = *self.row_group;
+        let deleted = self.object.deleted.as_ref().filter(|_| self.has_deletes());
+        key.bytes(deleted.map(|deleted| deleted.digest(first_row..first_row + file_rows, digest)).as_ref().map_or(&[], |it| it));
     }
 
     /// Starts a cache key from the hash of an expression, and from how each of its input `columns` is read from this file.
@@ -179,6 +216,19 @@ impl<'a> PlannedUnit<'a> {
             key.number(self.object.footer.reading(file_column)? as u64);
         }
         Some(key)
+    }
+}
+
+/// A row group without its deletes.
+pub(super) struct Undeleted<'a>(PlannedUnit<'a>, RowGroupPlan);
+
+impl Undeleted<'_> {
+    pub(super) fn unit(&self) -> PlannedUnit<'_> {
+        PlannedUnit { row_group: &self.1, ..self.0 }
+    }
+
+    pub(super) fn states_key(&self) -> Option<ResultKey> {
+        self.unit().states_key()
     }
 }
 

@@ -16,13 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arrow::array::RecordBatch;
-use flightcache_aggregate::{packed, unpacked};
+use flightcache_aggregate::packed;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_piece::copied_bytes;
 use flightcache_proto::{Populate, Result};
 
 use super::families::Layouts;
-use super::record_batch;
 use super::reuse_keys::PlannedUnit;
 use super::selection::{RowSelector, Selected};
 use crate::chunks::{Demand, RowGroupRef, Store, Tally};
@@ -45,6 +44,7 @@ const HINTED_ROWS_PER_STATE: usize = 16;
 pub(super) type States = Vec<RecordBatch>;
 
 /// The cached partial aggregate of one row group.
+#[derive(Clone)]
 pub(super) struct KeptStates {
     /// The batches of the partial aggregate. Their string columns may be stored in a compact encoding.
     pub(super) states: States,
@@ -245,13 +245,8 @@ impl StateCache {
     /// Returns a cached partial aggregate, with its columns renamed for the current plan. Returns `None` if recomputing it with
     /// the scan's dynamic filters would likely produce far fewer groups.
     fn reuse(&self, unit: PlannedUnit<'_>, kept: &Kept<KeptStates>, meter: &ScanMeter) -> Option<States> {
-        let schema = unit.plan.answer_schema();
-        let renamed = |batch: &RecordBatch| {
-            let columns = batch.columns().iter().zip(schema.fields()).map(|(column, it)| unpacked(column, it.data_type()).ok());
-            record_batch(schema, columns.collect::<Option<_>>()?, batch.num_rows()).ok()
-        };
         suits_hints(unit, &kept.states).then_some(())?;
-        let states = kept.states.iter().map(renamed).collect::<Option<States>>()?;
+        let states = unit.plan.aggregate.as_ref()?.named(&kept.states)?;
         self.count_states(unit, kept, &states, meter);
         Some(states)
     }

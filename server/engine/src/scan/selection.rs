@@ -1,7 +1,7 @@
 //! Selects the rows of a row group that are not deleted and match the filter, reusing cached masks where possible.
 //!
 //! A mask covers the conjuncts that have a canonical form. Hints of joins and top-k, and volatile conjuncts, are evaluated on top
-//! of the mask.
+//! of the mask. If none of its conjuncts can fail, the mask covers deleted rows too, and so outlasts deletes.
 //!
 //! | the scan | its mask is published |
 //! |---|---|
@@ -135,6 +135,8 @@ impl RowSelector {
         } else {
             self.results.get(&key, group.request).map_or(Reuse::Compute(Publisher::unwanted()), Reuse::Hit)
         };
+        let live = unit.live();
+        let of_live = |bits: BooleanBuffer| live.iter().fold(bits, |bits, live| &bits & live);
         let publisher = match found {
             Reuse::Hit(mask) => {
                 self.count_mask(unit, &mask, &group.meter);
@@ -143,18 +145,18 @@ impl RowSelector {
                 // Release the cached mask, so that its memory can be reclaimed. The next step loads more columns, and may have
                 // to wait for memory.
                 drop(mask);
-                return self.narrowed(bits, &others, unit, group).await;
+                return self.narrowed(of_live(bits), &others, unit, group).await;
             }
             Reuse::Compute(publisher) if publisher.is_wanted() => publisher,
             Reuse::Compute(_) => return self.matching(conjuncts, unit, unit.live(), group).await,
         };
-        match self.matching(&keyed, unit, unit.live(), group).await {
+        match self.matching(&keyed, unit, unit.live().filter(|_| !unit.has_mask_of_all_rows()), group).await {
             Ok(bits) => {
                 let mask = Mask::of(&bits);
                 let demand = group.tally.demand();
                 let weight_bytes = mask.weight_bytes() + demand.weight_bytes();
                 publisher.publish((mask, demand), weight_bytes);
-                self.narrowed(bits, &others, unit, group).await
+                self.narrowed(of_live(bits), &others, unit, group).await
             }
             // To get a cacheable result, only some of the filter's conditions were evaluated. They may have failed on a row
             // that the other conditions remove. Caching must not make a scan fail, so retry with all conditions.

@@ -1,7 +1,7 @@
 //! The context that all row groups of one scan share: the request id, the usage meter, and the request's record in the access
 //! trace.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::record::{RequestRecord, RowGroupRecord};
 use flightcache_proto::{Error, Result};
 use flightcache_tiers::memory::UNCOUNTED_REQUEST;
+use parking_lot::Mutex;
 
 use super::Scanner;
 use super::families::{Published, Rollup};
@@ -47,6 +48,8 @@ pub(super) struct UnitReader {
     pub(super) meter: Arc<ScanMeter>,
     pub(super) request: u64,
     record: Option<Arc<RequestRecord>>,
+    /// The demand of each row group so far, if their states are being merged. The lock guards map operations only.
+    demands: Option<Arc<Mutex<HashMap<Unit, Demand>>>>,
 }
 
 impl UnitReader {
@@ -54,12 +57,25 @@ impl UnitReader {
         // All scans of a prefetch are one request, so that they do not protect their own chunks from eviction.
         let (request, record) =
             if meter.is_speculative() { (UNCOUNTED_REQUEST | meter.number(), None) } else { scanner.next_request() };
-        Self { scanner, plan, meter, request, record }
+        Self { scanner, plan, meter, request, record, demands: None }
     }
 
     /// Returns a reader of another plan for the same request.
     pub(super) fn over(&self, plan: Arc<ScanPlan>) -> Self {
-        Self { plan, ..self.clone() }
+        Self { plan, demands: None, ..self.clone() }
+    }
+
+    /// Returns a reader that remembers the demand of each row group.
+    pub(super) fn collecting_demands(&self) -> Self {
+        Self { demands: Some(Arc::default()), ..self.clone() }
+    }
+
+    pub(super) fn note_demand(&self, unit: Unit, demand: impl FnOnce() -> Demand) {
+        self.demands.as_ref().map(|demands| demands.lock().insert(unit, demand()));
+    }
+
+    pub(super) fn demand(&self, unit: Unit) -> Demand {
+        self.demands.as_ref().and_then(|demands| demands.lock().get(&unit).cloned()).unwrap_or_default()
     }
 
     /// Returns a copy without a user's meter and trace record, for work that outlives the request.
@@ -79,7 +95,10 @@ impl UnitReader {
             memory.limit_bytes() / AHEAD_SHARE
         };
         let ahead_bytes = self.scanner.read_ahead_bytes.min(room_bytes);
-        (ahead_bytes / mean_bytes.max(1)).clamp(1, MAX_AHEAD as u64) as usize
+        // One request may aggregate a whole table, and then needs a row group for each core.
+        let max_ahead =
+            if self.plan.aggregate.is_some() { MAX_AHEAD.max(2 * flightcache_base::cores::count()) } else { MAX_AHEAD };
+        (ahead_bytes / mean_bytes.max(1)).clamp(1, max_ahead as u64) as usize
     }
 
     /// Orders row groups for a reader that takes them in any order. Cached row groups come first, before loading the others can
@@ -174,6 +193,7 @@ impl UnitReader {
 
     /// Counts the store reads that were saved because a row group's result was reused.
     pub(super) fn count_unopened(&self, unit: Unit, demand: &Demand) {
+        self.note_demand(unit, || demand.clone());
         self.scanner.store.usage.count_unopened(&self.meter, std::iter::once((self.line(unit), demand)));
     }
 

@@ -29,6 +29,7 @@ use flightcache_piece::{Integers, Offsets, is_integer_like, vectorized};
 use self::pairs::SeenPairs;
 use crate::expression::{Call, Graph, NodeId, Scope, Step};
 use crate::path::Path;
+use crate::subtraction::Effect;
 use crate::vector::Vector;
 
 pub(crate) struct AccumulatorPlan {
@@ -122,6 +123,18 @@ impl AccumulatorPlan {
         let filter = filter.map(|filter| graph.add(filter, scope)).transpose()?;
         let plan = Self { kind, arguments, filter, aggregate: Arc::clone(aggregate), is_grouped, is_extreme };
         Ok((plan, Output { data_type: state, has_count: is(avg_udaf), is_checked: replaced.is_some(), is_grouped }))
+    }
+
+    /// Returns how deleted rows change one of this accumulator's outputs, if that can be known from their states.
+    pub(crate) fn effect(&self, output: &Output) -> Option<Effect> {
+        match self.kind {
+            Kind::Count => Some(Effect::Count),
+            Kind::IntegerSum => Some(if output.has_count { Effect::Average } else { Effect::Sum }),
+            _ if self.is_extreme && !self.aggregate.is_distinct() && !output.data_type.is_nested() => {
+                (!matches!(output.data_type, DataType::Null | DataType::Dictionary(..))).then_some(Effect::Extreme)
+            }
+            _ => None,
+        }
     }
 
     pub(crate) fn computes_the_same(&self, other: &Self) -> bool {

@@ -16,7 +16,7 @@ use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _, Partitioning};
 
 use super::top::with_top_scan;
-use crate::scan::runs::runs;
+use crate::scan::runs::{has_many_states, runs};
 use crate::scan::source::{CachedSource, cached_scan};
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -27,7 +27,6 @@ const MIN_FILES: usize = 8;
 /// Total file size, in bytes, at which no more files are added to a request, if a single-node scan has several partitions. The
 /// limit balances the load, because an idle partition can take over only whole requests.
 const MAX_RUN_BYTES: u64 = 128 << 20;
-const MANY_STATES: f64 = 4_096.0;
 
 /// Combines the files of each scan into groups (runs) that are read with one request each. Also makes scans below a sort with a
 /// limit read only the [top rows](crate::top). Call this last: the resulting plan can be executed, but not optimised further.
@@ -54,12 +53,12 @@ pub fn pack(plan: Plan) -> Result<Plan> {
     .data()
 }
 
-/// Combines the files of all partitions of a scan into multi-file requests in a single partition, for use in a cluster. Returns
-/// `None` if the scan has only one partition, or if the operators above it may rely on its partitioning.
+/// Combines the files of all partitions of a scan into multi-file requests in a single partition, for a cluster or for
+/// [many groups](has_many_states). Returns `None` if the scan has only one partition, or if the operators above it may rely on its partitioning.
 fn in_one_partition(plan: &Plan) -> Option<Plan> {
     let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
     let has_structure = plan.output_ordering().is_some() || config.output_partitioning.is_some();
-    if source.is_local() || has_structure || config.file_groups.len() < 2 {
+    if source.is_local() && !has_many_states(source) || has_structure || config.file_groups.len() < 2 {
         return None;
     }
     let mut config = config.clone();
@@ -73,7 +72,7 @@ fn in_one_partition(plan: &Plan) -> Option<Plan> {
 fn in_each_partition(plan: &Plan) -> Option<Plan> {
     let (config, source) = cached_scan(&**plan).filter(|(config, source)| may_pack(config, source))?;
     let mut config = config.clone();
-    let is_shared = config.file_groups.len() > 1 && source.is_local() && !has_many_states(source);
+    let is_shared = config.file_groups.len() > 1 && source.is_local();
     let max_bytes = if is_shared { MAX_RUN_BYTES } else { u64::MAX };
     // Order the files before combining them. A combined entry has only its first file's name and no statistics, so it cannot be
     // reordered later.
@@ -90,17 +89,9 @@ fn in_each_partition(plan: &Plan) -> Option<Plan> {
 fn may_pack(config: &FileScanConfig, source: &CachedSource) -> bool {
     let files = config.file_groups.iter().map(FileGroup::len).sum::<usize>();
     let is_worthwhile = !source.is_local()
-        || (files >= MIN_FILES || files > config.file_groups.len() && has_many_states(source))
+        || (files >= MIN_FILES || files > 1 && has_many_states(source))
             && config.limit.is_none()
             && source.dynamic.is_empty()
             && (source.join_filters.is_empty() || source.aggregate.is_some());
     is_worthwhile && source.routed.is_none() && !source.names_files()
-}
-
-/// Returns whether the aggregate computed by a scan may have very many groups.
-///
-/// Each request builds its own hash table of groups, so such a scan should send few requests with many files each. All cores
-/// are still used, because a request aggregates its row groups in parallel.
-fn has_many_states(source: &CachedSource) -> bool {
-    source.most_states.is_some_and(|states| states > MANY_STATES)
 }

@@ -16,12 +16,23 @@ const MAX_RUN_OBJECTS: usize = 64;
 const MAX_RUN_CHUNKS: u64 = 128 << 10;
 /// Maximum number of objects in one request to other nodes. The limit keeps the Flight ticket small.
 const MAX_REMOTE_RUN_OBJECTS: u64 = 4 << 10;
+const MANY_STATES: f64 = 4_096.0;
 
 /// Combines the files of one partition into groups (runs) that are read with one request each. A run ends once its files total
 /// `max_bytes`.
 pub(crate) fn runs(files: &FileGroup, source: &CachedSource, max_bytes: u64) -> FileGroup {
-    let max_objects = if source.is_local() { MAX_RUN_OBJECTS } else { max_remote_objects(files) };
+    let max_objects = if source.is_local() && !has_many_states(source) { MAX_RUN_OBJECTS } else { max_remote_objects(files) };
     runs_of_equal_length(files, max_objects, max_bytes)
+}
+
+/// Returns whether the aggregate computed by a scan may have very many groups.
+///
+/// Each request builds and caches its own groups, so such a scan should send one request for all its files. All cores are still
+/// used, because a request aggregates its row groups in parallel.
+pub(crate) fn has_many_states(source: &CachedSource) -> bool {
+    let is_distinct =
+        source.aggregate.as_ref().is_some_and(|pushed| pushed.exec.aggr_expr().iter().any(|call| call.is_distinct()));
+    is_distinct || source.most_states.is_some_and(|states| states > MANY_STATES)
 }
 
 fn max_remote_objects(files: &FileGroup) -> usize {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Maximum number of bytes that the groups of one response may take.
-const MAX_BYTES: usize = 32 << 20;
+const MAX_BYTES: usize = 64 << 20;
 /// Bytes that one table of groups may always take, even if the other limits are exceeded.
 const MIN_BYTES: usize = 2 << 20;
 /// Maximum total memory, in bytes, for the aggregation hash tables of all running requests. Each table may still grow to

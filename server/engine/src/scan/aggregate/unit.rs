@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use super::cores::{CORES, CoreShare};
 use super::failed;
 use super::memory::{ResponseMemory, Share};
+use super::merged::{ROWS_PER_VALUE, count_values};
 use crate::chunks::{PinnedChunk, RowGroupRef};
 use crate::filter::on_deep_stack;
 use crate::footers::panicked;
@@ -58,12 +59,14 @@ pub(in crate::scan) struct Run {
     pub(super) reader: UnitReader,
     pub(super) aggregate: Arc<Aggregate>,
     pub(super) memory: ResponseMemory,
+    /// Whether states are looked up and cached.
+    pub(super) reuses: bool,
     /// The aggregators that no task is using. The lock is held only to push or pop.
-    idle: Mutex<Vec<Table>>,
+    pub(super) idle: Mutex<Vec<Table>>,
     /// Limits the number of tasks that compute at once, and thus the number of aggregators. A permit is held across awaits. It is
     /// acquired only after the row group's chunks are loaded, so its holder waits for nothing but a CPU core.
-    computing: Arc<CoreShare>,
-    excess_bypasses: Arc<AtomicIsize>,
+    pub(super) computing: Arc<CoreShare>,
+    pub(super) excess_bypasses: Arc<AtomicIsize>,
 }
 
 /// An aggregator with its memory accounting.
@@ -112,14 +115,22 @@ impl Run {
         let statement = Arc::as_ptr(&reader.meter.payer()).addr();
         let key = BuildHasherDefault::<DefaultHasher>::new().hash_one((statement, &reader.plan.request.aggregation));
         let computing = Arc::new(reader.scanner.aggregate_cores.join(key, *CORES));
-        Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses: Arc::default() }
+        Self {
+            reuses: reader.reuses_states(),
+            reader,
+            aggregate,
+            memory,
+            idle: Mutex::default(),
+            computing,
+            excess_bypasses: Arc::default(),
+        }
     }
 
     /// Creates the shared task state for computing a different aggregate within the same response. It shares the memory limit and
     /// the CPU cores of `self`.
     pub(super) fn over(&self, reader: UnitReader, aggregate: Arc<Aggregate>, excess_bypasses: Arc<AtomicIsize>) -> Self {
         let (memory, computing) = (self.memory.clone(), Arc::clone(&self.computing));
-        Self { reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses }
+        Self { reuses: self.reuses, reader, aggregate, memory, idle: Mutex::default(), computing, excess_bypasses }
     }
 
     pub(super) fn url(&self) -> &str {
@@ -140,15 +151,27 @@ impl Run {
         None
     }
 
-    pub(super) async fn aggregate(self: Arc<Self>, unit: Unit, begun: BegunUnit) -> Result<Progress> {
+    /// Aggregates a row group. `begun` is `None` if the states may follow from those before a delete.
+    pub(super) async fn aggregate(self: Arc<Self>, unit: Unit, begun: Option<BegunUnit>) -> Result<Progress> {
+        if begun.is_none()
+            && let Some(states) = Box::pin(self.after_deletes(unit)).await?
+        {
+            return Ok(Progress::Mergeable(states));
+        }
+        let group = self.reader.open(unit, begun.unwrap_or_else(|| self.reader.begin_alone(unit))).await?;
+        let progress = self.aggregate_rows(unit, &group).await;
+        self.reader.note_demand(unit, || group.tally.demand());
+        progress
+    }
+
+    async fn aggregate_rows(self: &Arc<Self>, unit: Unit, group: &RowGroupRef) -> Result<Progress> {
         let UnitReader { scanner, plan, .. } = &self.reader;
-        let group = self.reader.open(unit, begun).await?;
-        let reuses_states = self.reader.reuses_states() && !self.is_new_lookup(unit);
-        if reuses_states && let Some(states) = self.widened(unit, &group).await? {
+        let reuses_states = self.reuses && !self.is_new_lookup(unit);
+        if reuses_states && let Some(states) = self.widened(unit, group).await? {
             return Ok(Progress::Mergeable(states));
         }
         if reuses_states && self.states_may_fit() {
-            let publisher = match scanner.states.reused_states(plan, unit.object, &group).await {
+            let publisher = match scanner.states.reused_states(plan, unit.object, group).await {
                 Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
                 Reuse::Compute(publisher) => publisher,
             };
@@ -160,10 +183,10 @@ impl Run {
                 progress => return progress,
             }
         }
-        self.select_and_compute(unit, group, None).await
+        self.select_and_compute(unit, group.clone(), None).await
     }
 
-    fn states_may_fit(&self) -> bool {
+    pub(super) fn states_may_fit(&self) -> bool {
         self.excess_bypasses.load(Ordering::Relaxed) < MAX_EXCESS_BYPASSES
     }
 
@@ -179,6 +202,9 @@ impl Run {
             None => scanner.selector.selected_rows(plan, unit.object, &group).await?,
         };
         let publisher = publisher.filter(StatesPublisher::is_wanted);
+        if publisher.as_ref().is_some_and(StatesPublisher::ignores_hints) && self.may_subtract(unit) {
+            self.note_coverage(unit);
+        }
         if selection.rows.is_empty() {
             if let Some(publisher) = publisher {
                 publisher.publish(&[]);
@@ -286,9 +312,15 @@ impl Run {
         let is_finished = selection.is_finished();
         if let Some(publisher) = publisher {
             if is_finished && table.aggregator.groups() <= publisher.max_rows() && !table.memory.is_too_large() {
-                self.excess_bypasses.fetch_sub(1, Ordering::Relaxed);
                 let states = vec![self.emit(&mut table)?];
-                publisher.publish(&states);
+                // Few groups may hold many distinct values, which are then better merged with those of other row groups.
+                if count_values(&states[0]) > publisher.max_rows().max(group.rows() / ROWS_PER_VALUE as usize) {
+                    self.excess_bypasses.fetch_add(MAX_EXCESS_BYPASSES, Ordering::Relaxed);
+                    publisher.bypass();
+                } else {
+                    self.excess_bypasses.fetch_sub(1, Ordering::Relaxed);
+                    publisher.publish(&states);
+                }
                 return Ok(Progress::Mergeable(states));
             }
             let is_hopeless = table.aggregator.groups() > publisher.max_rows() * HOPELESS_STATES;

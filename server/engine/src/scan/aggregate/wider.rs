@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arrow::array::RecordBatch;
-use flightcache_proto::{ErrorKind, Populate, Result};
+use flightcache_proto::{Populate, Result};
 
 use super::unit::{Progress, Run};
+use super::unless_invalid;
 use crate::chunks::RowGroupRef;
 use crate::plan::{ScanPlan, Unit};
 use crate::reuse::Reuse;
@@ -46,14 +47,17 @@ impl Run {
             Some((self.over(self.reader.over(Arc::new(plan)), aggregate, Arc::clone(&family.excess_bypasses)), rollup, applied))
         };
         let Some((run, rollup, applied)) = widen() else { return Ok(None) };
+        if let Some(own) = run.reader.plan.units().next()
+            && let Some(states) = Box::pin(run.after_deletes(own)).await?
+            && let Some(derived) = rollup.derive(planned.plan, &states, applied)
+        {
+            return Ok(Some(derived));
+        }
         if family.rows.fetch_add(group.rows() as u64, Ordering::Relaxed) >= ROWS_AT_ONCE && run.defer(group, family).is_some() {
             return Ok(None);
         }
-        let states = match Arc::new(run).all_states(group, family).await {
-            Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Changed | ErrorKind::Cancelled) => Err(error),
-            states => Ok(states.ok().flatten()),
-        };
-        let derived = states?.and_then(|states| rollup.derive(planned.plan, &states, applied));
+        let states = unless_invalid(Arc::new(run).all_states(group, family).await)?.flatten();
+        let derived = states.and_then(|states| rollup.derive(planned.plan, &states, applied));
         if derived.is_none() {
             family.excess_bypasses.fetch_add(1, Ordering::Relaxed);
         }

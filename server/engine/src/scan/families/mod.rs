@@ -106,6 +106,6 @@ impl Published {
 
 /// Identifies a table by a hash of its column names. Files and snapshots cannot serve as its identity, because a partial scan
 /// lists only some files, and the snapshot changes over time.
-fn table_hash(plan: &ScanPlan) -> u64 {
+pub(super) fn table_hash(plan: &ScanPlan) -> u64 {
     plan.snapshot.schema.fields().iter().fold(0, |hash, field| xxh3_64_with_seed(field.name().as_bytes(), hash))
 }

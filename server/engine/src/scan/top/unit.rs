@@ -75,13 +75,33 @@ impl TopScan {
         }
     }
 
+    /// Returns top rows from before a delete, and those of them that are still live, if these are enough or were all the matches.
+    fn remaining(&self, unit: Unit) -> Option<(Kept<FirstRows>, Vec<Leader>)> {
+        let planned = self.reader.planned(unit);
+        planned.has_deletes().then_some(())?;
+        self.sizes.iter().find_map(|(size, order)| {
+            let (key, deleted) =
+                self.reader.before_deletes(&(unit, planned.undeleted().unit().top_key(order, &self.columns)?))?;
+            let kept = self.reader.scanner.results.get::<FirstRows>(&key, self.reader.request)?;
+            let rows: Vec<Leader> = kept.0.iter().filter(|(.., row)| !deleted.value(*row)).cloned().collect();
+            (rows.len() >= self.rows || kept.0.len() < *size).then_some((kept, rows))
+        })
+    }
+
     /// Computes and publishes the first rows of a row group, unless another request is doing so. Run it in a task of its own.
     pub(super) async fn compute(self: Arc<Self>, unit: Unit, begun: BegunUnit) -> Result<(FirstRows, Charge)> {
         let scanner = &self.reader.scanner;
         let group = self.reader.open(unit, begun).await?;
+        if let Some((kept, rows)) = self.remaining(unit) {
+            self.count_reuse(unit, &kept);
+            scanner.store.usage.count_reuse(&group.tally, group.record.as_deref(), &kept.1);
+            return Ok(((rows, kept.1.clone()), scanner.store.memory().charge(kept.weight_bytes())));
+        }
+        let planned = self.reader.planned(unit);
         let size = self.sizes.first().filter(|_| group.populate == Populate::Auto);
-        let found = match size.and_then(|(_, order)| self.reader.planned(unit).top_key(order, &self.columns)) {
-            Some(key) => scanner.results.look_up::<FirstRows>(&key, group.request).await,
+        let key = size.and_then(|(_, order)| planned.top_key(order, &self.columns));
+        let found = match &key {
+            Some(key) => scanner.results.look_up::<FirstRows>(key, group.request).await,
             None => Reuse::Compute(Publisher::unwanted()),
         };
         let publisher = match found {
@@ -96,6 +116,10 @@ impl TopScan {
         let (first, weight_bytes) = self.search(unit, self.reader.planned(unit).exact_conjuncts(), &group, places).await?;
         if publisher.is_wanted() {
             publisher.publish(first.clone(), weight_bytes);
+            let name = size.and_then(|(_, order)| planned.undeleted().unit().top_key(order, &self.columns));
+            if let Some((name, key)) = name.zip(key).filter(|_| planned.has_deletes()) {
+                self.reader.note_coverage(&name, key, &[(unit, name.clone())]);
+            }
         }
         Ok((first, scanner.store.memory().charge(weight_bytes)))
     }

@@ -10,7 +10,7 @@ use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
-use datafusion::physical_expr::expressions::Literal;
+use datafusion::physical_expr::expressions::{Literal, lit};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -111,7 +111,10 @@ impl ExpressionReader<'_> {
             let message = format!("aggregation: this build has other states of {} than version {needed}", aggregate.function);
             return Err(Error::new(ErrorKind::Unsupported, message));
         }
-        let arguments = aggregate.arguments.iter().map(|argument| self.read(Some(argument))).collect::<Result<Vec<_>>>()?;
+        let mut arguments = aggregate.arguments.iter().map(|argument| self.read(Some(argument))).collect::<Result<Vec<_>>>()?;
+        if arguments.is_empty() && aggregate.function == "count" && !aggregate.distinct {
+            arguments.push(lit(1_i64));
+        }
         let fields: Vec<FieldRef> =
             arguments.iter().map(|argument| argument.return_field(schema)).collect::<Result<_, _>>().map_err(invalid)?;
         // The sender must already have coerced the arguments to the types that the function takes.
