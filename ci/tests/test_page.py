@@ -117,7 +117,7 @@ def test_it_shows_what_the_metrics_say(browser, page):
     assert text(browser, "#hits-summary").startswith(text(browser, "#helps b")), "the chart counts what the headline counts"
     assert browser.find_elements("css selector", "#hits rect")
     click(browser, "Activity")
-    wait(browser, lambda: url in text(browser, "#slow"))
+    wait(browser, lambda: url in text(browser, "#finished"))
     click(browser, "Health")
     wait(browser, lambda: text(browser, "#sources").split() == ["up", "s3://lake/", "freshness", "immutable"])
     assert not [entry for entry in browser.get_log("browser") if entry["level"] == "SEVERE" and "favicon" not in entry["message"]]
@@ -210,7 +210,7 @@ def test_sources_and_stale_responses(browser, troubled):
     visit(browser, troubled, "cache")
     assert int(text(browser, "#stale-responses")) == metrics(troubled)["flightcache_stale_responses_total"] == 2
     visit(browser, troubled, "activity")
-    assert text(browser, "#slow").count("ok, stale") == 2
+    wait(browser, lambda: text(browser, "#finished").count("ok, stale") == 2)
 
 
 @pytest.mark.slow
@@ -220,9 +220,9 @@ def test_problems_with_tables(browser):
         troubled.sql("REFRESH TABLE old")
         troubled.sql("FROM information_schema.columns")
         visit(browser, troubled.server)
-        assert text(browser, "#wrong").splitlines() == ["Yes", "1 table could not be read", "1 table has warnings"]
-        click(browser, "1 table has warnings")
-        assert re.match(r"unreadable\ns3://lake/old\n.*left out\ns3://lake/<b>t\n", wait(browser, lambda: text(browser, "#table-problems")), re.DOTALL)
+        assert text(browser, "#wrong").splitlines() == ["Yes", "2 tables could not be read"]
+        click(browser, "2 tables could not be read")
+        assert sorted(re.findall(r"unreadable\n(.*)\n", wait(browser, lambda: text(browser, "#table-problems")))) == ["s3://lake/<b>t", "s3://lake/old"]
 
 
 def test_a_new_server_that_proves_too_small_and_then_stops(browser, tmp_path):
@@ -287,8 +287,7 @@ def test_the_chart_has_a_scale_and_its_true_span(browser, page, intervals, unit,
 
 def test_decoding_is_not_filter_time(page):
     server, url = page
-    slow = json.loads(admin_get(server, "/api/figures"))["slow"]
-    scans = [request["stats"] for request in slow if request["text"] == url]
+    scans = [request["stats"] for part in server.act("history") for request in part["requests"] if request["text"] == url]
     assert sum(stats["decode_us"] for stats in scans) > 0 and [stats["filter_us"] for stats in scans] == [0] * 4
 
 

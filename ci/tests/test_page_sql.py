@@ -83,11 +83,12 @@ def test_names_are_browsed_and_inserted(view):
     editor.clear()
     editor.send_keys("SELECT ")
     view.find_element("xpath", "//*[@id='tables']//button[contains(., 'Zone')]").send_keys("\n")
+    view.find_element("xpath", "//*[@id='tables']//button[span='id']").click()
     view.switch_to.active_element.send_keys(" FROM ")
     click(view, "Insert name")
     view.switch_to.active_element.send_keys(" WHERE id = 7")
     click(view, "Run")
-    assert cells(view) == [COLUMN, "=<i>7</i>"]
+    assert cells(view) == [COLUMN, "id", "=<i>7</i>", "7"]
     assert "chunk" in text(view, "#origins")
     wait(view, lambda: run(view, 'SELECT sum(id) FROM "order"') and "reused" in text(view, "#origins"))
 
@@ -102,7 +103,11 @@ def test_a_download_has_all_rows_or_none_and_repeats_no_write(view, tmp_path):
     assert json.loads((tmp_path / "result.json").read_text())["rows"] == [{"id": at, COLUMN: f"=<i>{at}</i>"} for at in range(ROWS)]
     run(view, "SELECT 1 / (n - 300000) FROM range(400000) t(n)")
     click(view, "Download CSV")
-    wait(view, lambda: "No file was saved" in text(view, "#sql-notices"))
+    for _ in range(2):
+        wait(view, lambda: "Failed" in text(view, "#sql-status"))
+        assert re.findall("No file was saved.*(by zero)", text(view, "#sql-notices")) == ["by zero"]
+        click(view, "JSON")
+    wait(view, lambda: "Failed" in text(view, "#sql-status"))
     assert len(list(tmp_path.iterdir())) == 2
     run(view, "/* /* */ SELECT */ CREATE TABLE made AS SELECT 1 AS a")
     wait(view, lambda: "made" in text(view, "#tables"))
@@ -134,8 +139,45 @@ def test_the_history_outlasts_the_page_and_has_no_token(view, lake):
         run(view, statement)
     visit(view, lake, "sql")
     click(view, "History")
+    wait(view, lambda: "<u>" in text(view, "#history"))
     view.find_element("css selector", "#history button").click()
     assert view.find_element("id", "statement").get_property("value") == "SELECT '<u>'"
+
+
+@pytest.mark.parametrize(
+    ("condition", "is_kept"),
+    [("'Design' = 'signal'", True), ("'assigned' > 'tokens'", True), ("password = 'x'", False), ("sig='x'", False), ("'a?sig=x' = ''", False)],
+)
+def test_the_history_and_a_reload_keep_all_but_secrets(view, condition, is_kept):
+    statement = f"SELECT 1 WHERE {condition}"
+    view.find_element("id", "dialect").send_keys("P")
+    run(view, statement)
+    assert ("history omits" in text(view, "#sql-notices")) != is_kept
+    view.find_element("id", "dialect").send_keys("\ue011")
+    view.refresh()
+    assert view.find_element("id", "statement").get_property("value") == statement * is_kept
+    click(view, "History")
+    wait(view, lambda: text(view, "#history"))
+    assert (statement in text(view, "#history")) == is_kept
+    if is_kept:
+        view.find_element("css selector", "#history button").click()
+        assert view.find_element("id", "dialect").get_property("value") == "postgres"
+
+
+def test_failures_are_one_click_away_and_fit_a_phone(view, lake):
+    run(view, "SELECT no_such_column")
+    view.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": True})
+    start(view, 'SELECT count(*) FROM "order" a, "order" b, "order" c, "order" d WHERE a.id + b.id + c.id + d.id = -2')
+    wait(view, lambda: metrics(lake)["flightcache_active_statements"] == 1)
+    view.execute_script("location.hash = '#failures'")
+    wait(view, lambda: "no_such_column" in text(view, "#finished") and "= -2" in text(view, "#statements"))
+    assert "information_schema" not in text(view, "#finished")
+    selected = "getSelection().selectAllChildren(document.querySelector('#finished td')); await refresh(); return String(getSelection())"
+    assert view.execute_script(selected).strip() == text(view, "#finished td")
+    assert view.execute_script("return document.querySelector('#statements button').getBoundingClientRect().right") <= 390
+    view.execute_script("document.querySelector('#statements button').click()")
+    view.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+    wait(view, lambda: metrics(lake)["flightcache_active_statements"] == 0)
 
 
 def test_the_connections_that_it_shows_work(view, lake):

@@ -234,6 +234,12 @@ enum Command {
         /// Cancel all statements of this user, such as token:etl.
         #[arg(long, value_name = "USER", conflicts_with = "cancel")]
         cancel_user: Option<String>,
+        /// Show the latest 50 finished statements and scans instead.
+        #[arg(long, conflicts_with_all = ["cancel", "cancel_user"])]
+        history: bool,
+        /// Like --history, but show only those that failed or were refused.
+        #[arg(long, conflicts_with_all = ["cancel", "cancel_user"])]
+        failed: bool,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -533,7 +539,13 @@ async fn command(client: &Client, command: Command) -> Result<()> {
             let (left, aside) = client.node_notes().await?;
             if json { print_json(&show::slots_by_node(&zones, &left, &aside)) } else { show::nodes(&zones, &left, &aside) }
         }
-        Command::Statements { cancel, cancel_user, json } => {
+        Command::Statements { history, failed, json, .. } if history || failed => {
+            let history = client
+                .history(&flightcache_proto::action::HistoryRequest { failed, limit: Some(50), ..Default::default() })
+                .await?;
+            if json { print_json(&history) } else { show::history(&history) }
+        }
+        Command::Statements { cancel, cancel_user, json, .. } => {
             let statements = match (&cancel, &cancel_user) {
                 (Some(id), _) => client.cancel_statement(id).await?,
                 (_, Some(user)) => client.cancel_user(user).await?,

@@ -76,6 +76,26 @@ pub(crate) fn statements(statements: &[StatementInfo], are_ended: bool) -> Resul
     print_line(&rows.to_string())
 }
 
+pub(crate) fn history(history: &flightcache_proto::action::History) -> Result<()> {
+    let short = |id: &str| id.chars().take(SHORT_ID_CHARS).collect::<String>();
+    let seconds = |us: u64| format!("{:.3} s", us as f64 / 1e6);
+    let mut rows = table(&["id", "began, UTC", "took", "CPU", "from store", "user", "outcome", "request"], 8);
+    for record in &history.requests {
+        let began = chrono::DateTime::from_timestamp_millis(record.began_ms.cast_signed()).unwrap_or_default();
+        let cost = |text: String| if record.is_concealed { "–".to_owned() } else { text };
+        let costs = [cost(seconds(record.stats.cpu_us)), cost(ByteSize(record.stats.store_bytes).to_string())];
+        let times = [short(&record.id), began.format("%F %T").to_string(), seconds(record.elapsed_us)];
+        rows.add_row(
+            times.into_iter().chain(costs).chain([&record.user, &record.outcome, &record.text].map(|text| printable(text))),
+        );
+    }
+    print_line(&if history.requests.is_empty() { "no such request is on record".to_owned() } else { rows.to_string() })?;
+    history
+        .missing_nodes
+        .iter()
+        .try_for_each(|node| print_line(&printable(&format!("node {node} did not respond, so its requests are missing"))))
+}
+
 pub(crate) fn stats(stats: &Stats) -> Result<()> {
     let mut rows = table(&["figure", "value"], 1);
     for (name, value) in figures(stats) {
@@ -141,6 +161,13 @@ fn figures(stats: &Stats) -> Vec<(&'static str, String)> {
         0 => "off".to_owned(),
         capacity => format!("{} of {}", bytes(stats.result_bytes), bytes(capacity)),
     };
+    let listed = [
+        stats.resident_encoded_bytes,
+        stats.resident_parquet_bytes,
+        stats.resident_arrow_bytes,
+        stats.footer_bytes,
+        stats.result_bytes,
+    ];
     let mut figures = vec![
         ("server version", stats.version.clone()),
         ("instruction set", if stats.instruction_set.is_empty() { "–".to_owned() } else { stats.instruction_set.clone() }),
@@ -154,12 +181,10 @@ fn figures(stats: &Stats) -> Vec<(&'static str, String)> {
         ("in flight", bytes(stats.in_flight_bytes)),
         ("evicted but streaming", bytes(stats.streaming_bytes)),
         ("footers", format!("{} in {}", bytes(stats.footer_bytes), stats.resident_footers)),
+        ("metadata and plans", bytes(stats.resident_bytes.saturating_sub(listed.iter().sum()))),
         ("chunks hit", stats.chunks_hit.to_string()),
         ("chunks missed", format!("{} ({} joined a load)", stats.chunks_missed, stats.chunks_joined)),
-        (
-            "hit rate",
-            percent(stats.savings.share(stats.store_bytes.saturating_sub(stats.prefetch.map_or(0, |it| it.store_bytes)))),
-        ),
+        ("hit rate", percent(stats.savings.share(stats.store_bytes))),
         ("saved", format!("{}, and {} net", bytes(stats.savings.saved_bytes), net(stats.savings.net_saved_requests))),
         ("chunks encoded", stats.chunks_encoded.to_string()),
         ("evictions", stats.evictions.to_string()),

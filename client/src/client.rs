@@ -289,6 +289,14 @@ impl Client {
         Ok(usage)
     }
 
+    /// Returns finished statements and scans of all nodes that respond. A caller with the `manage` permission sees all of them;
+    /// any other caller sees only their own.
+    pub async fn history(&self, request: &action::HistoryRequest) -> Result<action::History> {
+        let parts: Vec<action::History> = self.act(action::HISTORY, request).await?;
+        let missing_nodes = parts.iter().flat_map(|part| part.missing_nodes.clone()).collect();
+        Ok(action::History { requests: parts.into_iter().flat_map(|part| part.requests).collect(), missing_nodes })
+    }
+
     /// Estimates how much all nodes would have read from the store so far with a smaller or larger cache.
     pub async fn sizing(&self) -> Result<action::Sizing> {
         self.act_once(action::SIZING, &()).await

@@ -4,6 +4,7 @@ mod cache;
 mod cluster;
 mod dump;
 mod footer;
+mod history;
 mod info;
 mod peer;
 mod probe;
@@ -21,6 +22,7 @@ pub use self::cache::{Erased, Evicted, SetCapacityRequest, WarmProgress};
 pub use self::cluster::{DrainRequest, SlotMapAnswer, SlotMapRequest};
 pub use self::dump::DumpPart;
 pub use self::footer::{FooterAnswerHead, FooterRequest, MAX_FOOTER_ANSWER_BYTES};
+pub use self::history::{FinishedRequest, History, HistoryRequest};
 pub use self::info::{ObjectInfo, RowGroupInfo};
 pub use self::peer::{CachedRequest, MAX_RENEWED, NamedTable, ObjectChunks, OverwrittenObject, RenewedRequest, TablesRequest};
 pub use self::probe::{PROBE_BYTES, ProbeRequest, ProbeResponse, Sickness};
@@ -80,6 +82,8 @@ pub const STATEMENTS: &str = "flightcache.statements";
 pub const CANCEL_USER: &str = "flightcache.cancel_user";
 /// Returns the cluster's [`Usage`], split into several results. Takes no input.
 pub const USAGE: &str = "flightcache.usage";
+/// Returns finished statements and scans. Takes an optional [`HistoryRequest`], and returns [`History`] in several results.
+pub const HISTORY: &str = "flightcache.history";
 /// Returns [`Sizing`], the estimated cost at other cache capacities. Takes no input.
 pub const SIZING: &str = "flightcache.sizing";
 /// Returns the server's definitions as a SQL script, in [`DumpPart`] results. Takes no input.
@@ -163,6 +167,10 @@ pub const ALL: &[(&str, &str)] = &[
     (
         USAGE,
         "Totals by user and by table, of all nodes: your own, or all if you may manage. In: nothing. Out: JSON, in several results.",
+    ),
+    (
+        HISTORY,
+        "Finished requests of all nodes: your own, or all if you may manage. In: {\"failed\", \"limit\"}. Out: JSON, in several results.",
     ),
     (RENEWED, "Between servers: objects that were overwritten. In: {\"objects\": [{\"url\", \"version\"}]}. Out: null."),
     (FOOTER, "Between servers: a footer that is cached. In: {\"url\"}. Out: JSON, and then the footer's bytes."),

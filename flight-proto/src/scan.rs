@@ -201,6 +201,24 @@ pub struct ScanStats {
     pub aggregate_us: u64,
     /// Time spent encoding, in microseconds.
     pub encode_us: u64,
+    /// Missed chunks that this server is known to have loaded before.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub chunks_evicted: u64,
+    /// Missed chunks of an object whose earlier version this server is known to have loaded.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub chunks_rewritten: u64,
+    /// Row groups that were aggregated because no earlier result had their rows and conditions.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub states_new: u64,
+    /// Row groups that were aggregated because they have too many groups to cache.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub states_too_large: u64,
+    /// Row groups that were aggregated because reuse is off, or the result cannot be cached.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub states_uncacheable: u64,
+    /// CPU time in microseconds. Only other nodes and the history get it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub cpu_us: u64,
     /// A fingerprint of the scanned objects and their versions, or zero if any object has no version. It is zero in a sum of
     /// statistics.
     #[serde(skip_serializing_if = "is_zero")]
@@ -237,6 +255,12 @@ impl std::iter::Sum for ScanStats {
             filter_us: a.filter_us.saturating_add(b.filter_us),
             aggregate_us: a.aggregate_us.saturating_add(b.aggregate_us),
             encode_us: a.encode_us.saturating_add(b.encode_us),
+            chunks_evicted: a.chunks_evicted.saturating_add(b.chunks_evicted),
+            chunks_rewritten: a.chunks_rewritten.saturating_add(b.chunks_rewritten),
+            states_new: a.states_new.saturating_add(b.states_new),
+            states_too_large: a.states_too_large.saturating_add(b.states_too_large),
+            states_uncacheable: a.states_uncacheable.saturating_add(b.states_uncacheable),
+            cpu_us: a.cpu_us.saturating_add(b.cpu_us),
             versions: 0,
             stale: a.stale || b.stale,
         })

@@ -35,6 +35,7 @@ pub mod server;
 pub mod settings;
 mod slow_store;
 mod span_export;
+mod starvation;
 mod unreached;
 
 /// The types of the disk cache's settings.

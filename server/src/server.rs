@@ -185,6 +185,10 @@ impl Server {
             sql.keep_tables_in(directory).await?;
         }
 
+        let (history, size, directory) = (Arc::clone(engine.history()), settings.history_size, settings.data_directory.clone());
+        tokio::task::spawn_blocking(move || history.open(size.as_u64(), directory.as_deref()))
+            .await
+            .map_err(Error::internal_from)?;
         engine.warmer().configure(&settings.warm);
         engine.prefetcher().open(settings.prefetch && settings.reuse, settings.data_directory.clone()).await;
 
@@ -258,6 +262,8 @@ impl Server {
                     engine.catch_up.replicate_changes(),
                     engine.peers().follow_health(),
                     crate::slow_store::follow(&engine),
+                    crate::starvation::follow(),
+                    engine.history().follow(),
                     sql.check_location(),
                     engine.store().tiers.catch_up_disk(),
                     keep_keys_current(&access, keys),
@@ -385,6 +391,7 @@ impl Server {
             tracing::warn!("some scratch shards were not handed over: other nodes have no room, or --drain is too short");
         }
         drop(self.background);
+        self.engine.history().store().await;
         drop(self.scratch);
         // Close the disk cache only now, because requests and invalidations may have used it up to this point.
         self.engine.close_disks().await;

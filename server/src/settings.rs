@@ -166,6 +166,11 @@ pub struct Settings {
     #[arg(long, env = "FLIGHTCACHE_PREFETCH", value_name = "on|off", value_parser = values::switch, action = ArgAction::Set)]
     #[serde(with = "keys::switch")]
     pub prefetch: bool,
+    /// Memory for the records of finished requests in `system.history`. With a data directory, they also take up to twice as much
+    /// there. 0 keeps none.
+    #[arg(long, env = "FLIGHTCACHE_HISTORY_SIZE", value_name = "BYTES", value_parser = values::size)]
+    #[serde(with = "keys::size")]
+    pub history_size: ByteSize,
     /// How stale cached data may be: a time such as 60s, `always` to check the store on each request, or `immutable`. A source's
     /// own `freshness` setting overrides this flag.
     #[arg(long, env = "FLIGHTCACHE_FRESHNESS", value_name = "BOUND")]
@@ -436,6 +441,7 @@ impl Default for Settings {
             warm_rate: ByteSize(warm.bytes_per_second),
             reuse: engine.reuse,
             prefetch: true,
+            history_size: ByteSize::mib(16),
             freshness: Freshness::default(),
             store_requests: engine.store_requests,
             store_timeout: Duration::from_secs(30),

@@ -461,6 +461,12 @@ async fn an_owner_that_dies_after_rows_is_a_typed_error() {
 async fn the_figures_of_the_shares_are_summed() {
     let stats = |factor: u64| ScanStats {
         rows: factor,
+        chunks_evicted: 40 * factor,
+        chunks_rewritten: 41 * factor,
+        cpu_us: 42 * factor,
+        states_new: 43 * factor,
+        states_too_large: 44 * factor,
+        states_uncacheable: 45 * factor,
         bytes: 2 * factor,
         row_groups: 3 * factor,
         row_groups_as_chunks: 13 * factor,

@@ -26,11 +26,11 @@ use std::time::Duration;
 
 use flightcache::ConnectOptions;
 use flightcache_base::caller::Caller;
+use flightcache_base::telemetry::history::RequestHistory;
 use flightcache_base::telemetry::ledger::Ledger;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::Recorder;
-use flightcache_base::telemetry::slow_requests::SlowRequests;
 use flightcache_cluster::Cluster;
 use flightcache_datafusion::output_size::ScanHistory;
 use flightcache_object::{FetchLimits, SourceRegistry};
@@ -116,7 +116,7 @@ pub struct Engine {
     pub eraser: Eraser,
     pub reports: Arc<Reports>,
     metrics: Arc<Metrics>,
-    slow_requests: Arc<SlowRequests>,
+    history: Arc<RequestHistory>,
     ledger: Arc<Ledger>,
     scan_history: Arc<ScanHistory>,
 }
@@ -165,6 +165,7 @@ impl Engine {
             peers: peers.clone(),
         });
         let ledger = Arc::default();
+        let history = Arc::new(RequestHistory::of_node(cluster.node_id()));
         let warmer = Warmer::new(&parts, &reads, &ledger);
         let catch_up = CatchUp::restore(&opener, &store, &peers);
         let changes = Arc::new(Changes {
@@ -183,8 +184,8 @@ impl Engine {
         Ok(Arc::new(Self {
             peer_server: PeerServer { tables, footers: footers.clone(), store: store.clone(), planner, scanner, peers },
             mover: Mover::new(&opener, &store, &reads),
-            eraser: Eraser::among(&changes),
-            slow_requests: Arc::default(),
+            eraser: Eraser::among(&changes, &history),
+            history,
             scan_history: Arc::default(),
             footers,
             opener,
@@ -279,8 +280,8 @@ impl Engine {
     }
 
     /// Returns the log of the slowest recent requests.
-    pub fn slow_requests(&self) -> &Arc<SlowRequests> {
-        &self.slow_requests
+    pub fn history(&self) -> &Arc<RequestHistory> {
+        &self.history
     }
 
     /// Returns the ledger of each user's usage of this node.

@@ -40,6 +40,7 @@ pub mod reports;
 mod restart;
 pub mod reuse;
 pub mod scan;
+mod sightings;
 pub mod warm;
 
 /// The public path of this crate, for [`flightcache_base::log!`].

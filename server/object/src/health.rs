@@ -113,9 +113,18 @@ async fn watch(source: Arc<Source>) {
         flightcache_base::log!(warn, source = source.root(), %error, "the source cannot be listed");
     }
     let watched = Arc::downgrade(&source);
+    let denied = Arc::clone(&source.health.denied);
     drop(source);
     loop {
-        tokio::time::sleep(RECHECK_INTERVAL).await;
+        // A denial may concern one object, so only a check can tell whether the source fails. Denials cause one check in each interval.
+        if tokio::time::timeout(RECHECK_INTERVAL, denied.notified()).await.is_ok() {
+            if let Some(source) = watched.upgrade().filter(|source| !matches!(source.status(), SourceStatus::Failing(_)))
+                && let Err(error) = source.check().await
+            {
+                flightcache_base::log!(warn, source = source.root(), %error, "the source cannot be listed");
+            }
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+        }
         let Some(source) = watched.upgrade() else { return };
         if matches!(source.status(), SourceStatus::Failing(_)) && source.check().await.is_ok() {
             flightcache_base::log!(info, source = source.root(), "the source can be listed again");

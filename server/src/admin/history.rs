@@ -53,8 +53,6 @@ impl History {
             looks.tick().await;
             self.add(Sample::new(engine.reports.tier_counts(), engine.metrics()));
             engine.reports.sample_sizing();
-            // Expire old slow requests to make room for new ones, even if nobody views the page.
-            engine.slow_requests().forget();
         }
     }
 

@@ -16,12 +16,11 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use flightcache_base::telemetry::slow_requests::SlowRequest;
 use flightcache_base::telemetry::store_use::Verb;
 use flightcache_engine::reports::Hottest;
 use flightcache_engine::reports::TierCounts;
 use flightcache_proto::action::{
-    Savings, Sizing, StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus,
+    HistoryRequest, Savings, Sizing, StatementUsage, StatementsRequest, Stats, TableUsage, Totals, UsageRequest, WarmRuleStatus,
 };
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_statements::Sql;
@@ -62,8 +61,9 @@ const HEADERS: [(HeaderName, &str); 6] = [
 ];
 /// Maximum size of a request body. It is lower than the limit for Flight, because these bodies count against no memory budget.
 const MAX_BODY_BYTES: usize = 2 << 20;
-/// Maximum number of users, and of tables, whose usage the page lists.
+/// Maximum number of users, of tables and of finished requests that the page lists.
 const MAX_LISTED: usize = 100;
+const HOUR_MS: u64 = 3_600_000;
 /// Number of most-read tables, and of most-read columns, that the page lists.
 const HOTTEST: usize = 25;
 
@@ -91,6 +91,7 @@ pub(super) fn router(page: Arc<Page>) -> Router {
     let asked = Router::new()
         .route("/", get(|| async { ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], HTML) }))
         .route("/api/figures", get(figures))
+        .route("/api/requests", post(requests))
         .route("/api/cancel", post(cancel))
         .route("/api/sql", post(sql))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
@@ -202,7 +203,6 @@ struct Figures<'a> {
     users: Vec<(String, Totals)>,
     table_usage: Vec<TableUsage>,
     missing_nodes: Vec<String>,
-    slow: Vec<SlowRequest>,
     hottest: Hottest,
     nodes: Vec<NodeShare>,
     tables: Vec<String>,
@@ -284,7 +284,6 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         users,
         table_usage: usage.tables,
         missing_nodes: usage.missing_nodes,
-        slow: engine.slow_requests().of(&caller),
         hottest,
         nodes: nodes.collect(),
         tables: page.sql.table_names(&caller),
@@ -297,6 +296,18 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         has_tls: page.access.has_tls(),
         needs_token: !page.access.is_open(),
     })
+}
+
+/// Returns finished requests. With `slowest`, they are those of the last hour.
+async fn requests(State(page): State<Arc<Page>>, Extension(caller): Extension<Caller>, body: Bytes) -> Response {
+    let history = async {
+        let HistoryRequest { failed, slowest, .. } = parse(&body)?;
+        let since_ms = if slowest { flightcache_cluster::now_ms().saturating_sub(HOUR_MS) } else { 0 };
+        page.sql
+            .history(HistoryRequest { failed, slowest, since_ms, limit: Some(MAX_LISTED), ..Default::default() }, &caller)
+            .await
+    };
+    history.await.map_or_else(|error| refusal(&error), |history| json(&history))
 }
 
 #[derive(Deserialize)]

@@ -11,8 +11,9 @@ use flightcache_engine::engine::Engine;
 use flightcache_engine::peers::FooterAnswer;
 use flightcache_engine::plan::Purpose;
 use flightcache_proto::action::{
-    self, BoundsRequest, CancelUserRequest, DrainRequest, PROBE_BYTES, ProbeRequest, SetCapacityRequest, SlotMapAnswer,
-    SlotMapRequest, SourcesInfo, SourcesRequest, StatementsRequest, TableRequest, UrlRequest, UsageRequest, WarmRulesRequest,
+    self, BoundsRequest, CancelUserRequest, DrainRequest, History, HistoryRequest, PROBE_BYTES, ProbeRequest, SetCapacityRequest,
+    SlotMapAnswer, SlotMapRequest, SourcesInfo, SourcesRequest, StatementsRequest, TableRequest, UrlRequest, UsageRequest,
+    WarmRulesRequest,
 };
 use flightcache_proto::listing::ListRequest;
 use flightcache_proto::zones::{ZoneFields, ZonedAnswer};
@@ -31,6 +32,8 @@ use crate::access::Caller;
 /// Maximum numbers of connections and of objects in one result message. They keep the message well below the size limit of the
 /// receiving node.
 const CONNECTIONS_IN_RESULT: usize = 64;
+/// Maximum number of records of the history in one result. The largest record has about 20 kB.
+const RECORDS_IN_RESULT: usize = 100;
 const OBJECTS_IN_RESULT: usize = 16;
 
 /// Runs one Flight action. `meter` records the statistics of any planning and loading that the action causes.
@@ -134,6 +137,13 @@ pub(super) async fn run(
         action::USAGE => {
             let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
             sql.usage(request.unwrap_or_default(), caller).await?.into_parts().iter().map(to_result).collect()
+        }
+        action::HISTORY => {
+            let request: Option<HistoryRequest> = if body.is_empty() { None } else { parse(name, body)? };
+            let History { requests, missing_nodes } = sql.history(request.unwrap_or_default(), caller).await?;
+            let parts =
+                requests.chunks(RECORDS_IN_RESULT).map(|some| History { requests: some.to_vec(), missing_nodes: Vec::new() });
+            parts.chain([History { requests: Vec::new(), missing_nodes }]).map(|part| to_result(&part)).collect()
         }
         action::SIZING => {
             let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };

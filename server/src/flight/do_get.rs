@@ -111,6 +111,7 @@ pub(super) async fn respond(
 /// Records the details of a scan request in its trace span and for the audit log.
 pub(super) fn describe(what: &str, request: &ScanRequest, caller: &Caller, meter: &ScanMeter) {
     caller.asks(what, &request.url);
+    meter.asks(&Question::scan_text(&request.url, request.filter.as_deref()), true);
     meter.describe("flightcache.url", &request.url);
     if let Some(filter) = &request.filter {
         meter.describe("flightcache.filter", filter);
@@ -178,7 +179,6 @@ async fn open_for_peer(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<Message>>> {
-    let started_at = Instant::now();
     let sent = engine.peer_server.answer_peer(ticket, peer_request, caller, meter).await?;
     let (plan, serving) = (Arc::clone(&sent.plan), Arc::clone(engine));
     let parts = async_stream::try_stream! {
@@ -198,7 +198,7 @@ async fn open_for_peer(
             }
         }
     };
-    answer(engine, &plan, caller, meter, started_at, parts)
+    answer(engine, &plan, caller, meter, parts)
 }
 
 /// Plans the scan in a ticket, and returns its response stream. The request's statistics keep being updated while the stream is
@@ -211,7 +211,6 @@ async fn open(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<Message>>> {
-    let started_at = Instant::now();
     // Only our clients accept chunks. They skip `GetFlightInfo` if their caller wants to save a small scan its round trip.
     if let Ticket::Scan(request) = ticket
         && max_set_bytes > 0
@@ -226,7 +225,7 @@ async fn open(
     // Column chunks are not compressed even if the request asks for it, as they are small already.
     let parts =
         engine.scanner().respond(Arc::clone(&plan), (ticket, options), caller, Arc::clone(meter), max_set_bytes, read_at)?;
-    answer(engine, &plan, caller, meter, started_at, parts)
+    answer(engine, &plan, caller, meter, parts)
 }
 
 /// The remaining frames of the record batch or set of column chunks that is being sent.
@@ -254,7 +253,6 @@ fn answer<P: Stream<Item = Result<ResponsePart>> + Send + 'static>(
     plan: &ScanPlan,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
-    started_at: Instant,
     parts: P,
 ) -> Result<BoxStream<'static, Result<Message>>> {
     // Do all fallible setup before creating the `AnswerReport`. The caller counts setup errors and the report counts later
@@ -263,7 +261,7 @@ fn answer<P: Stream<Item = Result<ResponsePart>> + Send + 'static>(
     let encoder = Encoder::with_format(&plan.answer_format(|| StreamFormat::new(plan.answer_schema(), compression))?);
     let metrics = Arc::clone(engine.metrics());
     let question = Question::Scan { url: url.clone(), filter: plan.request.filter.clone(), columns: plan.schema.fields().len() };
-    let report = AnswerReport::new(question, &metrics, engine.slow_requests(), caller, meter, started_at);
+    let report = AnswerReport::new(question, &metrics, engine.history(), caller, meter);
     let mut parts = Box::pin(parts);
     let meter = Arc::clone(meter);
     let compressor = compression.map(|_| Arc::clone(engine.store()));
@@ -315,7 +313,7 @@ fn answer<P: Stream<Item = Result<ResponsePart>> + Send + 'static>(
                 }
             };
             if is_first && rows > 0 {
-                metrics.first_batch_seconds.observe(started_at.elapsed().as_secs_f64());
+                metrics.first_batch_seconds.observe(meter.so_far().map_or(0.0, |record| record.elapsed_us as f64 / 1e6));
                 is_first = false;
             }
             while let Some((frame, held)) = sending.next() {

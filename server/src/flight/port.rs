@@ -246,7 +246,9 @@ impl FlightPort {
                     ours.caller = cookie.caller();
                     (cookie, Arc::clone(&self.superseded), self.engine.cluster().all_zones_map().nodes().len() > 1)
                 });
-                let meter = Arc::clone(&ours.meter);
+                let (meter, engine) = (Arc::clone(&ours.meter), Arc::clone(&self.engine));
+                // These calls return rows or write them after their headers, and then make the record themselves.
+                let is_streamed = ["/DoGet", "/DoPut", "/DoExchange"].iter().any(|method| request.uri().path().ends_with(method));
                 let routed = pin!(self.route(request, ours.clone(), bytes).map(|response| with_warnings(response, &meter)));
                 // A health check has no credentials to recheck.
                 let routed = if is_health { Ok(routed.await) } else { ours.during(routed).await };
@@ -254,8 +256,10 @@ impl FlightPort {
                     ours.fail("any", &revoked);
                     status(&revoked).into_http::<tonic::body::Body>().map(any)
                 });
-                if let Some(error) = error_of(response.headers()) {
-                    ours.audit_failure(&error);
+                match error_of(response.headers()) {
+                    Some(error) => ours.audit_failure(&error),
+                    None if !is_streamed => meter.finish_planning(engine.history(), &ours.caller),
+                    None => {}
                 }
                 match cookie.map(|(cookie, superseded, is_cluster)| cookie.write(response.headers_mut(), &superseded, is_cluster))
                 {

@@ -1,7 +1,6 @@
 //! The Flight methods for scanning a view. The node that receives the scan runs all of it as one SQL statement.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use arrow_flight::{FlightDescriptor, FlightEndpoint, FlightInfo, Result as ActionResult, Ticket as FlightTicket};
 use bytes::Bytes;
@@ -54,10 +53,9 @@ pub(super) async fn open(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<Message>>> {
-    let started_at = Instant::now();
     let rows = sql.scan_view(scan, caller, meter).await?;
     let filter = scan.filter.as_ref().map_or(String::new(), |filter| format!(" where {filter}"));
-    messages(sql, format!("scan {}{filter}", scan.url), rows, scan.compression, caller, meter, started_at)
+    messages(sql, format!("scan {}{filter}", scan.url), rows, scan.compression, caller, meter)
 }
 
 /// Runs a Flight action on a SQL view. Returns `None` if the target is a table, or if the action does not support views.

@@ -3,7 +3,8 @@
 //! 1. A port authenticates its client, and calls [`Requests::begin`] before anything is planned.
 //! 2. Each access check is recorded in the caller's `Trail`. `renewal.rs` repeats those checks while the request runs.
 //! 3. A failure before the first row is counted, logged and audited by [`Request::fail`].
-//! 4. [`Request::announce`] writes an audit line before the first row is sent. An `AnswerReport` writes the final line.
+//! 4. [`Request::announce`] writes an audit line before the first row is sent. An `AnswerReport` writes the final line, and the
+//!    request's record in the history.
 //!
 //! `response.rs` takes a statement through these steps for the ports that encode rows themselves. `span.rs` ends a request's
 //! span. `described.rs` fits rows to the description that a client received earlier.
@@ -54,12 +55,11 @@ impl Requests {
     /// Starts a request. `headers` may name its parent trace. If `headers` is `None`, the request is not traced.
     pub(crate) fn begin(self: &Arc<Self>, caller: Caller, headers: Option<&HeaderMap>) -> Request {
         let trace = self.spans.as_ref().zip(headers).map(|(spans, headers)| spans.begin(headers));
-        Request {
-            requests: Arc::clone(self),
-            caller: caller.with_new_trail(),
-            meter: Arc::new(ScanMeter::within(trace)),
-            due_at: Instant::now() + renewal::INTERVAL,
+        let meter = Arc::new(ScanMeter::within(trace));
+        if let Some(agent) = headers.and_then(|headers| headers.get(http::header::USER_AGENT)?.to_str().ok()) {
+            meter.set_application(agent);
         }
+        Request { requests: Arc::clone(self), caller: caller.with_new_trail(), meter, due_at: Instant::now() + renewal::INTERVAL }
     }
 }
 
@@ -77,8 +77,9 @@ impl Request {
         self.audit_failure(error);
     }
 
-    /// Writes the audit line for a failure, unless the code that failed has already written it.
+    /// Adds a failure to the history and the audit log, unless the code that failed has already done so.
     pub(crate) fn audit_failure(&self, error: &Error) {
+        self.meter.finish_unreported(self.requests.sql.engine().history(), &self.caller, Some(error.kind));
         self.audit_denial(error);
         if self.caller.trail(|trail| !trail.has_failure_line && !trail.what.is_empty()) == Some(true)
             && let Some((what, urls)) = self.subject()

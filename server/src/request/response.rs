@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -40,6 +39,7 @@ impl Response {
     /// span.
     pub(crate) fn new(request: Request, door: &str, text: &str) -> Self {
         request.caller.asks(text, "");
+        request.meter.asks(text, false);
         Self {
             schema: Arc::new(Schema::empty()),
             batches: futures::stream::empty().boxed().into(),
@@ -58,17 +58,17 @@ impl Response {
         let Request { requests, caller, meter, .. } = self.request.clone();
         let preparing = if to_describe { Preparing::Description } else { Preparing::Ahead };
         let planned = self.planned(requests.sql.prepare(handle, preparing, &caller, &meter).boxed()).await?;
+        meter.finish_planning(requests.sql.engine().history(), &caller);
         self.ended(None);
         Ok(planned)
     }
 
     pub(crate) async fn start(mut self, handle: Handle) -> Result<Self> {
-        let started = Instant::now();
         let Request { requests, caller, meter, .. } = self.request.clone();
         let stream = self.planned(requests.sql.run(handle, &caller, &meter).boxed()).await?;
         let question = Question::Statement { text: std::mem::take(&mut self.text), urls: stream.urls };
         let engine = requests.sql.engine();
-        self.report = Some(AnswerReport::new(question, engine.metrics(), engine.slow_requests(), &caller, &meter, started));
+        self.report = Some(AnswerReport::new(question, engine.metrics(), engine.history(), &caller, &meter));
         self.schema = stream.schema;
         self.batches = stream.batches.into();
         Ok(self)

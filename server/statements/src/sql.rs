@@ -12,7 +12,8 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::engine::Engine;
 use flightcache_proto::action::{
-    DumpPart, Sizing, StatementInfo, StatementsRequest, TableInfo, TableRequest, TablesRequest, Usage, UsageRequest,
+    self, DumpPart, HistoryRequest, Sizing, StatementInfo, StatementsRequest, TableInfo, TableRequest, TablesRequest, Usage,
+    UsageRequest,
 };
 use flightcache_proto::{Error, ErrorKind, Result, ScanRequest, Slot};
 use flightcache_table::{History, TableRegistry};
@@ -108,6 +109,7 @@ impl Sql {
         caller: &Caller,
         meter: &Arc<ScanMeter>,
     ) -> Result<PreparedStatement> {
+        meter.asks(&handle.sql, false);
         let prepared = self.runner.prepare(StatementRequest::new(handle, caller, meter), preparing).await?;
         if prepared.is_write { self.writer.prepare(prepared, preparing, caller, meter).boxed().await } else { Ok(prepared) }
     }
@@ -117,6 +119,7 @@ impl Sql {
     /// The statement's resource usage is charged to `meter`, except for the result's rows and bytes.
     /// The code that sends the result counts those.
     pub async fn run(&self, handle: Handle, caller: &Caller, meter: &Arc<ScanMeter>) -> Result<RunningStatement> {
+        meter.asks(&handle.sql, false);
         match self.runner.run(StatementRequest::new(handle, caller, meter), false).await? {
             Started::Answer(answer) => Ok(answer),
             Started::Write(request) => self.writer.run(*request).boxed().await,
@@ -322,6 +325,11 @@ impl Sql {
     /// Returns the cluster's usage, as far as the caller may see it. A request from another node gets all usage of this node.
     pub async fn usage(&self, request: UsageRequest, caller: &Caller) -> Result<Usage> {
         self.activity.for_caller(caller).usage_report(request).await
+    }
+
+    /// Returns finished requests of all nodes, as far as the caller may see them.
+    pub async fn history(&self, request: HistoryRequest, caller: &Caller) -> Result<action::History> {
+        self.activity.for_caller(caller).history(request).await
     }
 
     pub async fn sizing(&self, request: UsageRequest, caller: &Caller) -> Result<Sizing> {

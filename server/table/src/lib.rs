@@ -30,7 +30,7 @@ pub use self::definition::{
     CatalogTableName, Grants, MAX_NAME_BYTES, TableDefinition, ViewDefinition, column as declared_column, name_in_schema,
 };
 pub use self::discovery::{DiscoveryReport, HAS_METADATA, JudgedPath};
-pub use self::formats::{Directories, FEW_FILES, ListingPeers, PartialDirectory};
+pub use self::formats::{Directories, FEW_FILES, ListingPeers, PartialDirectory, TableVersion};
 pub use self::names::{
     Erasure, History, MAX_ERASURES, NameKind, NamedDefinition, TableRegistry, is_in_own_schema, is_table_name,
 };
@@ -43,7 +43,7 @@ pub use self::snapshot::{
     FileRole, FooterReader, LeftOut, PartitionFilter, PartitionValues, Snapshot, TableIdentity, TimestampNeed, Wanted,
     of_part as metadata_of_part,
 };
-pub use self::tables::{KeptTable, Refresh, Table, Tables};
+pub use self::tables::{KeptTable, KnownTable, KnownTables, Refresh, Table, Tables};
 
 /// The public path of this crate, for [`flightcache_base::log!`].
 const LOG_PATH: &str = "flightcache_server::table";

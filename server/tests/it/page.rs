@@ -81,8 +81,6 @@ async fn it_shows_what_the_cache_did() {
     let hottest = &shown["hottest"]["columns"][0];
     assert_eq!((&hottest["url"], &hottest["column"], &hottest["uses"]), (&json!(URL), &json!("c0"), &json!(9)), "{shown}");
     assert_eq!((&shown["nodes"][0]["slots"], &shown["nodes"][0]["share"]), (&json!(16_384), &json!(1.0)));
-    let slow = shown["slow"].as_array().unwrap();
-    assert!(slow.len() == 3 && slow.iter().all(|request| request["text"] == URL && request["status"] == "ok"), "{shown}");
     assert!(shown["history"].as_array().unwrap().len() >= 2);
     cache.stop().await;
 }

@@ -277,13 +277,17 @@ impl Caller {
     /// Nothing is written when authentication is disabled. Requests between servers are not logged either, because the server
     /// that received the user's request has logged it.
     pub fn audit(&self, what: &str, urls: &str, rows: u64, bytes: u64, outcome: &str) {
+        self.audit_lasting(self.arrived_at.elapsed().as_micros() as u64, what, urls, (rows, bytes), outcome);
+    }
+
+    /// Like [`Self::audit`], for a request whose duration is known.
+    pub(crate) fn audit_lasting(&self, duration_us: u64, what: &str, urls: &str, (rows, bytes): (u64, u64), outcome: &str) {
         let is_repeated = self.trail(|trail| {
             trail.has_failure_line |= outcome != "ok" && outcome != STARTED;
             trail.refusal.is_some() && outcome == ErrorKind::Denied.as_str() && rows == 0 && bytes == 0
         });
         if !self.is_everybody() && !self.is_server() && is_repeated != Some(true) {
             let (who, from) = (self.name(), self.address());
-            let duration_us = self.arrived_at.elapsed().as_micros() as u64;
             tracing::info!(target: AUDIT_TARGET, who, from, what = shortened(what), urls = shortened(urls), rows, bytes, duration_us, outcome);
         }
     }

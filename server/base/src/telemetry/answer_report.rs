@@ -1,15 +1,15 @@
-//! Reports a finished scan or statement to the log, the metrics, the audit log and the list of slow requests.
+//! Reports a finished scan or statement to the history, the log, the metrics and the audit log, all from one record.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use flightcache_proto::ErrorKind;
+use flightcache_proto::action::FinishedRequest;
 
 use crate::caller::Caller;
+use crate::telemetry::history::RequestHistory;
 use crate::telemetry::log::{excerpt, without_constants};
-use crate::telemetry::meter::{RawStats, ScanMeter};
+use crate::telemetry::meter::ScanMeter;
 use crate::telemetry::metrics::Metrics;
-use crate::telemetry::slow_requests::SlowRequests;
 
 pub enum Question {
     Scan { url: String, filter: Option<String>, columns: usize },
@@ -22,8 +22,7 @@ pub struct AnswerReport {
     caller: Caller,
     meter: Arc<ScanMeter>,
     metrics: Arc<Metrics>,
-    slow_requests: Arc<SlowRequests>,
-    started_at: Instant,
+    history: Arc<RequestHistory>,
     /// The error that ended the response, or `None` on success. It starts as `Cancelled`, which is reported if the stream is
     /// dropped early.
     outcome: Option<ErrorKind>,
@@ -34,26 +33,29 @@ impl AnswerReport {
     pub fn new(
         question: Question,
         metrics: &Arc<Metrics>,
-        slow_requests: &Arc<SlowRequests>,
+        history: &Arc<RequestHistory>,
         caller: &Caller,
         meter: &Arc<ScanMeter>,
-        started_at: Instant,
     ) -> Self {
         meter.responds(matches!(question, Question::Statement { .. }));
         match &question {
-            Question::Scan { .. } => metrics.active_scans.inc(),
+            Question::Scan { url, filter, .. } => {
+                meter.asks(&Question::scan_text(url, filter.as_deref()), true);
+                metrics.active_scans.inc();
+            }
             Question::Statement { text, urls } => {
+                meter.asks(text, false);
                 caller.asks(text, &urls.join(" "));
                 metrics.active_statements.inc();
             }
         }
+        meter.note_planned();
         Self {
             question,
             caller: caller.clone(),
             meter: Arc::clone(meter),
             metrics: Arc::clone(metrics),
-            slow_requests: Arc::clone(slow_requests),
-            started_at,
+            history: Arc::clone(history),
             outcome: Some(ErrorKind::Cancelled),
         }
     }
@@ -66,78 +68,73 @@ impl AnswerReport {
 
 impl Drop for AnswerReport {
     fn drop(&mut self) {
-        let RawStats(stats) = self.meter.raw();
-        let elapsed = self.started_at.elapsed();
         let revocation = self.caller.trail(|trail| trail.revocation).flatten();
-        let status = self.outcome.map_or("ok", |kind| revocation.unwrap_or(kind).as_str());
-        let metrics = &self.metrics;
-        let (active, seconds, method) = match &self.question {
-            Question::Scan { .. } => (&metrics.active_scans, &metrics.scan_seconds, "do_get"),
-            Question::Statement { .. } => (&metrics.active_statements, &metrics.statement_seconds, "sql"),
+        let outcome = self.outcome.map_or("ok", |kind| revocation.unwrap_or(kind).as_str());
+        self.meter.finish(&self.history, &self.caller, outcome, |record| self.report(record));
+        let is_scan = matches!(self.question, Question::Scan { .. });
+        if is_scan { &self.metrics.active_scans } else { &self.metrics.active_statements }.dec();
+    }
+}
+
+impl Question {
+    /// Returns the text of a scan in its record.
+    pub fn scan_text(url: &str, filter: Option<&str>) -> String {
+        filter.map_or_else(|| excerpt(url).to_owned(), |filter| format!("{} where {}", excerpt(url), excerpt(filter)))
+    }
+}
+
+impl AnswerReport {
+    fn report(&self, record: &FinishedRequest) {
+        let FinishedRequest { id, user, outcome, stats, .. } = record;
+        let (seconds, method, what, urls, scan) = match &self.question {
+            Question::Scan { url, filter, columns } => (
+                &self.metrics.scan_seconds,
+                "do_get",
+                "scan",
+                url.clone(),
+                Some((filter.as_deref().unwrap_or_default(), *columns)),
+            ),
+            Question::Statement { text, urls } => (&self.metrics.statement_seconds, "sql", text.as_str(), urls.join(" "), None),
         };
-        active.dec();
-        seconds.observe(elapsed.as_secs_f64());
-        metrics.requests.with_label_values(&[method, status]).inc();
-        match &self.question {
-            Question::Scan { url, filter, columns } => {
-                // Log a scan that another node forwarded only if it failed, because the forwarding node already logs the user's
-                // request.
-                if !self.meter.is_forwarded() || self.outcome.is_some_and(|kind| kind != ErrorKind::Cancelled) {
-                    crate::log!(
-                        info,
-                        url = excerpt(url),
-                        columns = *columns,
-                        filter = &*without_constants(filter.as_deref().unwrap_or_default()),
-                        status,
-                        rows = stats.rows,
-                        bytes = stats.bytes,
-                        chunks_hit = stats.chunks_hit,
-                        chunks_missed = stats.chunks_missed,
-                        row_groups = stats.row_groups,
-                        row_groups_as_chunks = stats.row_groups_as_chunks,
-                        row_groups_pruned = stats.row_groups_pruned,
-                        masks_reused = stats.masks_reused,
-                        states_reused = stats.states_reused,
-                        store_requests = stats.store_requests,
-                        store_bytes = stats.store_bytes,
-                        fetch_us = stats.fetch_us,
-                        decode_us = stats.decode_us,
-                        filter_us = stats.filter_us,
-                        aggregate_us = stats.aggregate_us,
-                        encode_us = stats.encode_us,
-                        stale = stats.stale.then_some(true),
-                        elapsed_us = elapsed.as_micros() as u64,
-                        "do_get"
-                    );
-                }
-                let filter = filter.as_ref().map_or(String::new(), |filter| format!(" where {}", excerpt(filter)));
-                let text = format!("{}{filter}", excerpt(url));
-                self.slow_requests.add(&text, &self.caller, status, elapsed, self.meter.snapshot());
-                self.caller.audit("scan", url, stats.rows, stats.bytes, status);
-            }
-            Question::Statement { text, urls } => {
-                crate::log!(
-                    info,
-                    sql = &*without_constants(text),
-                    tables = excerpt(&urls.join(" ")),
-                    status,
-                    rows = stats.rows,
-                    bytes = stats.bytes,
-                    chunks_hit = stats.chunks_hit,
-                    chunks_missed = stats.chunks_missed,
-                    row_groups = stats.row_groups,
-                    row_groups_pruned = stats.row_groups_pruned,
-                    masks_reused = stats.masks_reused,
-                    states_reused = stats.states_reused,
-                    answers_reused = stats.answers_reused,
-                    store_requests = stats.store_requests,
-                    stale = stats.stale.then_some(true),
-                    elapsed_us = elapsed.as_micros() as u64,
-                    "sql"
-                );
-                self.slow_requests.add(text, &self.caller, status, elapsed, self.meter.snapshot());
-                self.caller.audit(text, &urls.join(" "), stats.rows, stats.bytes, status);
-            }
+        seconds.observe(record.elapsed_us as f64 / 1e6);
+        self.metrics.requests.with_label_values(&[method, outcome]).inc();
+        self.caller.audit_lasting(record.elapsed_us, what, &urls, (stats.rows, stats.bytes), outcome);
+        // The node that forwarded a scan logs the user's request.
+        if self.meter.is_forwarded() && scan.is_some() && self.outcome.is_none_or(|kind| kind == ErrorKind::Cancelled) {
+            return;
         }
+        let of_scan = |count: u64| scan.map(|_| count);
+        crate::log!(
+            info,
+            url = scan.map(|_| excerpt(&urls)),
+            columns = scan.map(|(_, columns)| columns),
+            filter = scan.map(|(filter, _)| without_constants(filter)).as_deref(),
+            sql = scan.is_none().then(|| without_constants(what)).as_deref(),
+            tables = scan.is_none().then(|| excerpt(&urls)),
+            status = outcome.as_str(),
+            rows = stats.rows,
+            bytes = stats.bytes,
+            chunks_hit = stats.chunks_hit,
+            chunks_missed = stats.chunks_missed,
+            row_groups = stats.row_groups,
+            row_groups_as_chunks = of_scan(stats.row_groups_as_chunks),
+            row_groups_pruned = stats.row_groups_pruned,
+            masks_reused = stats.masks_reused,
+            states_reused = stats.states_reused,
+            answers_reused = scan.is_none().then_some(stats.answers_reused),
+            store_requests = stats.store_requests,
+            store_bytes = stats.store_bytes,
+            fetch_us = of_scan(stats.fetch_us),
+            decode_us = of_scan(stats.decode_us),
+            filter_us = of_scan(stats.filter_us),
+            aggregate_us = of_scan(stats.aggregate_us),
+            encode_us = of_scan(stats.encode_us),
+            stale = stats.stale.then_some(true),
+            elapsed_us = record.elapsed_us,
+            cpu_us = stats.cpu_us,
+            user = user.as_str(),
+            id = id.as_str(),
+            "{method}"
+        );
     }
 }

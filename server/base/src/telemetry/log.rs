@@ -149,6 +149,26 @@ pub fn without_constants(sql: &str) -> Cow<'_, str> {
     TOKENS.replace_all(excerpt(sql), |found: &Captures<'_>| found.get(1).map_or("?", |name| name.as_str()).to_owned())
 }
 
+/// Returns a statement or a URL with `***` for what looks like a token, a key, a signature or a password.
+pub(super) fn without_secrets(text: &str) -> Cow<'_, str> {
+    // Each alternative has one group, which is the text before the secret. An excerpt may end within a secret.
+    static SECRETS: LazyLock<Regex> = LazyLock::new(|| {
+        let name = r"(?:secret|password|token|credential|signature|(?:access|account|api|private)_?key)\w*|\bsig";
+        let kinds = [
+            &format!(r#"((?:{name})['"]?\s*(?:=>?|\s)\s*')(?:''|[^'])*"#),
+            r"([?&][\w-]*(?:signature|sig|token|credential)=)[^&'\s]*",
+            r"(\bpassword=)[^&;'\s]+",
+            r"(//[^\s/:]*:)[^\s/]*@",
+            r"(\b)(?:fct_[\w-]{8,}|eyJ[\w-]{8,}\.[\w.-]*)",
+        ];
+        Regex::new(&format!("(?i){}", kinds.join("|")).replace(r"\b", r"(?-u:\b)")).expect("it is valid")
+    });
+    SECRETS.replace_all(text, |found: &Captures<'_>| {
+        let before = found.iter().skip(1).flatten().next().map_or("", |before| before.as_str());
+        format!("{before}***{}", if found[0].ends_with('@') { "@" } else { "" })
+    })
+}
+
 /// Like [`without_constants`], for an error's message, which may also show a value in double quotes.
 pub fn without_values(message: &str) -> String {
     let quoted = message.find('"').zip(message.rfind('"')).filter(|_| !tracing::enabled!(tracing::Level::DEBUG));
@@ -207,6 +227,21 @@ mod tests {
         assert_eq!(on_one_line(b"", false), b"\n");
         assert_eq!(excerpt(&"é".repeat(2_000)).chars().count(), 1_000);
         assert_eq!(excerpt("short"), "short");
+    }
+
+    #[test]
+    fn only_secrets_are_redacted() {
+        for (text, expected) in [
+            ("OPTIONS ('aws.secret_access_key' 'it''s', a 'b')", "OPTIONS ('aws.secret_access_key' '***', a 'b')"),
+            ("WHERE password = 'cut off", "WHERE password = '***"),
+            ("FROM 's3://b/a?X-Amz-Signature=12&x=1'", "FROM 's3://b/a?X-Amz-Signature=***&x=1'"),
+            ("'postgres://ann:p@ss@host/db' 'host=a password=b'", "'postgres://ann:***@host/db' 'host=a password=***'"),
+            ("SELECT 'fct_0123456789', 'eyJhbGciOiJI.e30.x'", "SELECT '***', '***'"),
+        ] {
+            assert_eq!(without_secrets(text), expected);
+        }
+        let harmless = "WHERE dept = 'Design' AND kind IN ('token', 'signal') AND design = 'a'";
+        assert_eq!(without_secrets(harmless), harmless);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! the scheduler and the ledger.
 
 mod account;
+mod course;
 mod demand;
 mod raw_stats;
 mod warnings;
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use self::account::Account;
 pub(super) use self::account::charge_current;
 pub use self::account::with_current_payer;
+use self::course::Course;
 pub use self::demand::RequestDemand;
 pub use self::raw_stats::RawStats;
 pub use self::warnings::OFF_SHAPE;
@@ -134,6 +136,8 @@ macro_rules! meter {
             /// The request's tables, its warnings, and the store reads that it would need without a cache. The lock guards only
             /// this field.
             charges: Mutex<Charges>,
+            /// The lock guards only this field.
+            course: Mutex<Course>,
             /// The counts of named events for `EXPLAIN ANALYZE`. The lock guards only this field.
             events: Mutex<BTreeMap<&'static str, u64>>,
         }
@@ -191,6 +195,12 @@ meter!(
     filter_us,
     aggregate_us,
     encode_us,
+    chunks_evicted,
+    chunks_rewritten,
+    states_new,
+    states_too_large,
+    states_uncacheable,
+    cpu_us,
     versions
 );
 
@@ -332,7 +342,11 @@ impl ScanMeter {
     /// Returns the statistics so far, limited to what the caller may see.
     pub fn snapshot(&self) -> ScanStats {
         let RawStats(stats) = self.raw();
-        if self.is_concealed() { ScanStats { rows: stats.rows, stale: stats.stale, ..ScanStats::default() } } else { stats }
+        if self.is_concealed() {
+            ScanStats { rows: stats.rows, stale: stats.stale, ..ScanStats::default() }
+        } else {
+            ScanStats { cpu_us: 0, ..stats }
+        }
     }
 
     /// Returns the same statistics as [`Self::snapshot`].

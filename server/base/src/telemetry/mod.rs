@@ -3,12 +3,12 @@
 //! at the end of a response.
 
 pub mod answer_report;
+pub mod history;
 pub mod ledger;
 pub mod log;
 pub mod meter;
 pub mod metrics;
 pub mod record;
-pub mod slow_requests;
 pub mod spans;
 pub mod store_use;
 pub mod table_problems;

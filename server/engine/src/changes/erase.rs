@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use flightcache_base::caller::Caller;
 use flightcache_base::clock::now_ms;
+use flightcache_base::telemetry::history::RequestHistory;
 use flightcache_object::UrlTarget;
 use flightcache_proto::action::{self, Erased, TablesRequest};
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -41,6 +42,7 @@ type Locations = BTreeMap<String, String>;
 
 pub struct Eraser {
     changes: Arc<Changes>,
+    history: Arc<RequestHistory>,
     /// The ids of the applied erasures. The lock is held across awaits, for as long as erasures are being applied.
     applied: tokio::sync::Mutex<HashSet<u64>>,
     /// The nodes that have left the cluster, oldest first. Each entry holds the node's id, its address, and the time at which
@@ -49,8 +51,13 @@ pub struct Eraser {
 }
 
 impl Eraser {
-    pub(crate) fn among(changes: &Arc<Changes>) -> Self {
-        Self { changes: Arc::clone(changes), applied: tokio::sync::Mutex::default(), lost: Mutex::default() }
+    pub(crate) fn among(changes: &Arc<Changes>, history: &Arc<RequestHistory>) -> Self {
+        Self {
+            changes: Arc::clone(changes),
+            history: Arc::clone(history),
+            applied: tokio::sync::Mutex::default(),
+            lost: Mutex::default(),
+        }
     }
 
     /// Erases a table, an object, a prefix or a glob on all nodes. An error names the running nodes that failed to erase it.
@@ -175,6 +182,9 @@ impl Eraser {
         // The stored scans may be older than any erasure, whatever the disks hold.
         let removals = known.iter().flat_map(|erasure| erasure.urls.iter().map(|url| (url.clone(), erasure.at_ms))).collect();
         self.changes.prefetcher.remove(removals).await;
+        if !known.is_empty() {
+            self.history.erase(digest(&known)).await;
+        }
         self.changes.prefetcher.forget(&urls).await;
         let ids: Vec<u64> = known.iter().map(|erasure| erasure.id).collect();
         let erased = Arc::new(ErasedUrls::new(urls.iter().copied(), sources));

@@ -13,11 +13,19 @@ use flightcache_table::Refresh;
 use super::invalidate::Changes;
 
 impl Changes {
-    /// Refreshes a table on all nodes. The table is the first of the names or URLs in `candidates` that resolves.
+    /// Refreshes a table on all nodes. The table is the first of the names or URLs in `candidates` that resolves. A view
+    /// stands for its tables.
     ///
     /// If some nodes cannot be notified, the error names them, and the refresh still takes effect on the other nodes.
     pub async fn refresh(&self, candidates: &[String], caller: &Caller) -> Result<()> {
-        let refresh = Refresh { id: Some(rand::random()), ..self.parts.tables.find_refresh(candidates, caller).await? };
+        let mut result = Ok(());
+        for refresh in self.parts.tables.find_refreshes(candidates, caller).await? {
+            result = result.and(self.refresh_one(Refresh { id: Some(rand::random()), ..refresh }, caller).await);
+        }
+        result
+    }
+
+    async fn refresh_one(&self, refresh: Refresh, caller: &Caller) -> Result<()> {
         self.record_refresh(&refresh).await;
         let table = refresh.catalog_table.as_deref().or(refresh.url.as_deref()).unwrap_or_default();
         let failed = self.tell_of_refresh(&refresh).await?;

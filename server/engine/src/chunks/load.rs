@@ -216,14 +216,14 @@ impl ChunkLoader {
     }
 
     fn count(&self, group: &RowGroupRef, columns: &[usize], found: &[FoundChunk]) {
-        for entry in found {
+        for (entry, &column) in found.iter().zip(columns) {
             match entry {
                 Ok(entry) => {
                     entry.uses.fetch_add(group.meter.as_demand(1) as u32, Ordering::Relaxed);
                     group.meter.chunks_hit.fetch_add(1, Ordering::Relaxed);
                     self.tiers.metrics.hit_bytes.inc_by(group.meter.as_demand(entry.weight_bytes()));
                 }
-                Err(_) => drop(group.meter.chunks_missed.fetch_add(1, Ordering::Relaxed)),
+                Err(_) => self.usage.count_miss(group, column),
             }
         }
         group.looked_up(columns, found.iter().map(Result::is_ok));

@@ -103,8 +103,13 @@ impl Store {
             surveys: Surveys::default(),
             metrics: Arc::clone(metrics),
         });
-        let usage =
-            Arc::new(Usage { tiers: tiers.clone(), sizing, encoded_sizes: EncodedSizes::default(), reused_bytes: 0.into() });
+        let usage = Arc::new(Usage {
+            tiers: tiers.clone(),
+            sizing,
+            encoded_sizes: EncodedSizes::default(),
+            reused_bytes: 0.into(),
+            missed: crate::sightings::Sightings::new(1 << 18),
+        });
         let encoder = Arc::new(Encoder {
             tiers: tiers.clone(),
             usage: usage.clone(),

@@ -11,10 +11,12 @@
 //! included.
 
 use std::cmp::Reverse;
+use std::hash::{BuildHasher as _, BuildHasherDefault};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::sightings::Sightings;
 use flightcache_base::telemetry::meter::{RequestDemand, ScanMeter};
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::record::{RequestRecord, RowGroupRecord};
@@ -23,6 +25,7 @@ use flightcache_proto::action::StoreReads;
 use flightcache_proto::relay::{ByteRange, StoreDemand};
 use flightcache_tiers::sizing::Sizing;
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use super::row_group::RowGroupRef;
 use super::runs::Run;
@@ -158,6 +161,8 @@ pub(crate) struct Usage {
     pub(super) sizing: Sizing,
     pub(super) encoded_sizes: EncodedSizes,
     pub(super) reused_bytes: AtomicU64,
+    /// The chunks that were missed lately, with and without their versions.
+    pub(super) missed: Sightings,
 }
 
 impl Usage {
@@ -209,6 +214,20 @@ impl Usage {
         meter.add_needed(reads, reads.bytes);
         count_needed(&self.tiers.metrics, reads, reads.bytes);
         self.reused_bytes.fetch_add(reads.bytes, Ordering::Relaxed);
+    }
+
+    /// Counts a missed chunk, and its cause if this node remembers an earlier miss of the chunk or of another version of it.
+    pub(super) fn count_miss(&self, group: &RowGroupRef, column: usize) {
+        let meter = &group.meter;
+        meter.chunks_missed.fetch_add(1, Ordering::Relaxed);
+        let Some(id) = &group.footer.id else { return };
+        let hasher = BuildHasherDefault::<Xxh3Default>::default();
+        let place = hasher.hash_one((&id.url, group.row_group, column));
+        match (self.missed.note(hasher.hash_one((place, &id.version))), self.missed.note(place)) {
+            (true, _) => meter.chunks_evicted.fetch_add(1, Ordering::Relaxed),
+            (false, true) => meter.chunks_rewritten.fetch_add(1, Ordering::Relaxed),
+            (false, false) => 0,
+        };
     }
 
     /// Counts the reads that a reused statement result has saved on all nodes.

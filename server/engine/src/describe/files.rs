@@ -295,6 +295,7 @@ impl DescribedSnapshot {
 
     /// Attributes a request's usage to the table. `url` is the URL in the request.
     pub(crate) fn note_use(&self, url: &str, meter: &ScanMeter) {
+        self.summary.as_ref().inspect(|it| meter.reads_snapshot(&it.location, it.snapshot.as_deref()));
         let location = self.summary.as_ref().map(|summary| summary.location.as_str());
         match location.or_else(|| self.definition.as_ref().map(TableDefinition::url)) {
             Some(url) => meter.reads(url),

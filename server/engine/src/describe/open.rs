@@ -120,6 +120,8 @@ impl Opener {
         let table =
             self.tables.open(table, caller, &footers).await.inspect_err(|error| footers.note_failure_of(OPENING, error))?;
         footers.note_success(table.definition(), |problem| problem.subject == OPENING);
+        self.tables.known().note(&table);
+        table.note_snapshot(meter);
         if !meter.is_speculative() {
             self.seen_states.note(&table, arrived_at);
         }
@@ -137,6 +139,7 @@ impl Opener {
         let mut footers = FooterReads::new(self, meter).since(arrived_at);
         let table = kept.reopen(&self.tables, caller, &footers).await?;
         footers.kept = Some(kept);
+        table.note_snapshot(meter);
         Ok(OpenTable { table, footers })
     }
 

@@ -78,7 +78,9 @@ impl Reports {
         let mut named: Vec<_> = registry.names(caller).into_iter().filter_map(located).collect();
         // If a location has several names, the first declared one is kept.
         named.sort_by_key(|(is_discovered, _)| *is_discovered);
-        named.into_iter().rev().map(|(_, located)| located).collect()
+        let opened = self.parts.tables.known().visible(registry, caller).into_iter();
+        let of_catalogs = opened.filter_map(|table| Some((table_key(&table.url).to_owned(), table.name?)));
+        of_catalogs.chain(named.into_iter().rev().map(|(_, located)| located)).collect()
     }
 
     fn known_tables(&self, caller: &Caller) -> KnownTables {

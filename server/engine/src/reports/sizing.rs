@@ -42,7 +42,11 @@ impl Reports {
     fn curves(&self, history: &SizingHistory) -> (StoreUse, Curves) {
         let used = self.ledger.store_use(self.parts.store.metrics()).zip(history.before_resizing, u64::saturating_sub);
         let extra = self.parts.store.usage.sizing().extra_misses();
-        (used, [extra.memory, extra.disk].map(|extra| extra.map(|bytes| used.bytes as f64 + bytes)))
+        let real = used.bytes as f64;
+        // The model of the real size may miss more than the real cache. A larger cache still has its own model's misses, such as
+        // first reads.
+        let estimate = |bytes: f64| (real + bytes).max(real.min(extra.modelled + bytes));
+        (used, [extra.memory, extra.disk].map(|extra| extra.map(estimate)))
     }
 
     /// Resets the estimates of object store traffic at other cache sizes. Call this when the capacity changes, because the

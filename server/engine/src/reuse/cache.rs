@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 use super::key::{ResultKey, ResultKind, Urls};
-use super::sightings::Sightings;
+use crate::sightings::Sightings;
 
 /// Cached results may take at most `1 / SHARE_DIVISOR` of the memory capacity, so that they cannot push all column data out of
 /// the cache.
@@ -129,7 +129,7 @@ impl ResultCache {
             is_on,
             admission: Mutex::default(),
             crowded_requests: AtomicU64::new(0),
-            sightings: Sightings::new(),
+            sightings: Sightings::new(1 << 16),
             counters,
         })
     }

@@ -17,14 +17,13 @@
 //! - **Locks.** A mutex serializes insertions, so that the memory limit is never exceeded. Partition locks are taken while it
 //!   is held. It is never held across an await.
 //!
-//! Reading order: `key`, `cache`, `sightings`, `mask`, `compact`.
+//! Reading order: `key`, `cache`, `mask`, `compact`.
 
 mod cache;
 mod compact;
 mod key;
 mod layout;
 mod mask;
-mod sightings;
 #[cfg(test)]
 mod tests;
 

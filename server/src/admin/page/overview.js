@@ -24,10 +24,10 @@ function showVerdicts(figures) {
   verdict("wrong", ...wrong(figures));
 }
 
-function helps({ tiers, stats, bill, sizing, nodes, history, prefetch }) {
+function helps({ tiers, stats, bill, sizing, nodes, history }) {
   // Only the sizing curve has the totals of a cluster. Its point at scale 1 (the current capacity) is measured, not estimated.
   const all = nodes.length > 1 && sizing.points.find((point) => point.scale === 1 && point.asked_bytes);
-  const asked = all ? all.asked_bytes : tiers.saved_bytes + missedBytes(stats, prefetch);
+  const asked = all ? all.asked_bytes : tiers.saved_bytes + stats.store_bytes;
   const saved = all ? Math.max(0, asked - all.store_bytes) : tiers.saved_bytes;
   if (!asked || isUnused({ tiers, nodes })) return ["quiet", "Too early to tell", "No rows were read from a source yet. Run a query twice."];
   const where = all ? ` on ${counted(nodes.length - sizing.missing_nodes.length, "node")}` : nodes.length > 1 ? " on this node" : "";
@@ -85,7 +85,7 @@ function wrong({ sources, problems, stats, warm, history, nodes, missing_nodes, 
     [damaged, "dataset is", "datasets are", `degraded or unavailable${orMore}`, "#health"],
     [stats.disk_directories_off, "disk directory is", "disk directories are", "switched off after errors", "#cache"],
     [warm.filter((rule) => ["failing", "partial"].includes(rule.state)).length, "warm rule is", "warm rules are", "failing or short of room", "#cache"],
-    [failed, "request", "requests", `met a limit or a fault in the last ${span}`, "#activity"],
+    [failed, "request", "requests", `met a limit or a fault in the last ${span}`, "#failures"],
   ].filter(([number]) => number > 0).map(([number, one, many, rest, href]) => make("a", `${counted(number, one, many)} ${rest}`, { href }));
   troubles.unshift(...sick.map((node) => make("a", `Node ${node.id.slice(0, 8)} is set aside: it ${node.set_aside}`, { href: "#health" })));
   const room = `The disks have room for ${bytes(stats.disk_capacity_bytes)} of the ${bytes(stats.disk_capacity_bytes + disk_shortfall_bytes)} in --disk-capacity`;

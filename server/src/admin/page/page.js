@@ -64,6 +64,8 @@ const clock = (ms) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", min
 
 /** Replaces the content of `place` with a table, or with the text `none` if there are no rows. Cells are text, numbers or elements. */
 function table(place, heads, rows, none) {
+  // A refresh would clear the selected text, so it waits until the selection has gone.
+  if (place.id !== "answer" && !getSelection().isCollapsed && place.contains(getSelection().anchorNode)) return;
   // The focus stays with the button of the same id, and never moves to another.
   const focused = place.contains(document.activeElement) && document.activeElement.id;
   if (!rows.length) return place.replaceChildren(...(none ? [make("p", none, { class: "quiet" })] : []));
@@ -90,11 +92,6 @@ function table(place, heads, rows, none) {
   if (focused) (byId(focused) ?? place).focus({ preventScroll: true });
 }
 
-/** The bytes that were read from the store, except for those that nobody had requested. */
-function missedBytes(stats, prefetch) {
-  return Math.max(0, stats.store_bytes - (prefetch?.store_bytes ?? 0));
-}
-
 /** The share of the requested bytes that did not come from the store. */
 function hitRate(saved, read) {
   return saved !== null && saved + read ? `${((saved / (saved + read)) * 100).toFixed(1)} %` : "–";
@@ -102,7 +99,7 @@ function hitRate(saved, read) {
 
 function showTiles({ tiers, stats, bill, prefetch }) {
   const tiles = [
-    ["hit-rate", hitRate(tiers.saved_bytes, missedBytes(stats, prefetch)), "of the bytes asked for came from the cache"],
+    ["hit-rate", hitRate(tiers.saved_bytes, stats.store_bytes), "of the bytes came from the cache"],
     ["saved-bytes", bytes(tiers.saved_bytes), "came from the cache"],
     ["store-requests", count(stats.store_requests), `requests to the store, with ${counted(bill.listings, "listing")}`],
     ["store-cost", dollars(bill.cost), "paid to the store"],
@@ -182,6 +179,8 @@ function folded(id, text) {
   return details;
 }
 
+const missing = (nodes) => nodes.length ? `Missing, as they did not respond: ${nodes.map(shortNode).join(", ")}.` : "";
+
 function showUsage({ users, table_usage, missing_nodes }) {
   const heads = ["processor", "sent", "from store", "requests", "cost", "saved", "hit rate", "resident"];
   const cells = (totals) => [
@@ -190,7 +189,7 @@ function showUsage({ users, table_usage, missing_nodes }) {
   ].map((number) => ({ number }));
   table(byId("users"), ["user", "statements", "reads", ...heads], users.map(([user, totals]) => [{ long: user }, totals.statements, totals.reads, ...cells(totals)]), "None yet.");
   table(byId("table-usage"), ["table", "reads", ...heads], table_usage.map((used) => [{ long: used.name ?? used.url }, used.reads, ...cells(used)]), "None yet.");
-  byId("missing-nodes").textContent = missing_nodes.length ? `Missing, as they did not respond: ${missing_nodes.map(shortNode).join(", ")}.` : "";
+  byId("missing-nodes").textContent = missing(missing_nodes);
 }
 
 function showWarmRules(rules) {
@@ -212,24 +211,26 @@ function cancelButton(statement) {
 }
 
 function showStatements(statements) {
-  table(byId("statements"), ["running", "processor", "who", "node", "statement", ""], statements.map((statement) => {
+  table(byId("statements"), ["statement", "", "running", "processor", "who", "node"], statements.map((statement) => {
     const button = byId(`cancel-${statement.id}`) ?? cancelButton(statement);
-    return [{ number: duration(statement.running_ms) }, { number: duration(statement.cpu_us / 1000) }, statement.user, shortNode(statement.node), folded(`text-${statement.id}`, statement.sql), button];
+    return [folded(`text-${statement.id}`, statement.sql), button, { number: duration(statement.running_ms) }, { number: duration(statement.cpu_us / 1000) }, statement.user, shortNode(statement.node)];
   }), "None.");
 }
 
-function showSlow(requests) {
+async function loadFinished() {
+  const choice = byId("finished-choice").value;
+  const { requests, missing_nodes } = await call("api/requests", { failed: choice === "failed", slowest: choice === "slowest" }, AbortSignal.timeout(PATIENCE_MS));
+  if (choice !== byId("finished-choice").value) return;
   const ms = (us) => ({ number: us ? duration(us / 1000) : "–" });
-  // The server omits these three counters when they are zero.
+  // The server omits some counters when they are zero.
   const reused = (stats) => stats.answers_reused ? { number: "answer" } : (stats.masks_reused ?? 0) + (stats.states_reused ?? 0);
-  table(byId("slow"), ["took", "at", "who", "request", "rows", "hit", "missed", "reused", "fetch", "decode", "filter", "encode", "ended"], requests.map((request) => {
-    const { stats } = request;
-    return [
-      { number: duration(request.elapsed_ms) }, clock(request.ended_at_ms), request.caller, folded(`slow-${request.ended_at_ms}-${request.elapsed_ms}`, request.text), stats.rows,
-      stats.chunks_hit, stats.chunks_missed, reused(stats), ms(stats.fetch_us), ms(stats.decode_us), ms(stats.filter_us + stats.aggregate_us), ms(stats.encode_us),
-      stats.stale ? `${request.status}, stale` : request.status,
-    ];
-  }), "None yet.");
+  const heads = ["request", "ended", "took", "at", "who", "node", "waiting", "planning", "processor", "rows", "hit", "missed", "reused", "from store"];
+  table(byId("finished"), heads, requests.map(({ stats, ...request }) => [
+    folded(`finished-${request.id}`, request.text), stats.stale ? `${request.outcome}, stale` : request.outcome, ms(request.elapsed_us),
+    make("span", clock(request.began_ms), { title: new Date(request.began_ms).toLocaleString() }), request.user, shortNode(request.node),
+    ms(request.waiting_us), ms(request.planning_us), ms(stats.cpu_us), stats.rows, stats.chunks_hit, stats.chunks_missed, reused(stats), { number: bytes(stats.store_bytes) },
+  ]), "None.");
+  byId("finished-missing").textContent = missing(missing_nodes);
 }
 
 function show(figures) {
@@ -247,7 +248,6 @@ function show(figures) {
   showWarmRules(figures.warm);
   showStatements(figures.statements);
   showUsage(figures);
-  showSlow(figures.slow);
   table(byId("hot-objects"), ["uses", "bytes", "table"],
     hottest.objects.map((object) => [object.uses, { number: bytes(object.bytes) }, { long: object.url }]), "Nothing is in memory.");
   table(byId("hot-columns"), ["uses", "bytes", "column", "table"],
@@ -278,10 +278,16 @@ async function refresh() {
   }
   complain();
   show(latest);
+  if (location.hash === "#activity") await loadFinished().catch(complain);
 }
 
 /** Shows the view that the page's URL selects. */
 function showView() {
+  if (location.hash === "#failures") {
+    byId("finished-choice").value = "failed";
+    history.replaceState(null, "", "#activity");
+  }
+  if (location.hash === "#activity") refresh();
   const links = [...document.querySelectorAll("nav a")];
   const current = links.find((link) => link.hash === location.hash) ?? links[0];
   for (const link of links) link.setAttribute("aria-current", link === current ? "page" : "false");
@@ -293,6 +299,7 @@ function showView() {
 
 addEventListener("DOMContentLoaded", showView);
 addEventListener("hashchange", showView);
+byId("finished-choice").addEventListener("change", () => loadFinished().catch(complain));
 document.addEventListener("visibilitychange", () => { if (!document.hidden) refresh(); });
 setInterval(() => { if (!document.hidden) refresh(); }, INTERVAL_MS);
-refresh();
+const firstFigures = refresh();

@@ -4,19 +4,20 @@ const MAX_LISTED_TABLES = 500;
 const MAX_HISTORY = 100;
 const MAX_HISTORY_CHARS = 20000;
 /** A statement that may hold a token, a key, a signed URL or a URL with a password stays out of the history. */
-const SECRET = /fct_[\w-]{8}|eyJ[\w-]{8,}\.|(?:secret|password|token|credential|signature|sig|(?:access|account|api|private)_?key)\w*['"]?\s*(?:=>?\s*)?'|[?&][\w-]*(?:signature|sig|token)=|\/\/[^\s/:]*:[^\s/]*@/i;
+const SECRET = /fct_[\w-]{8}|eyJ[\w-]{8,}\.|(?:secret|password|token|credential|signature|(?<![a-z])sig(?![a-z])|(?:access|account|api|private)_?key)\w*(?:['"]?\s*=>?\s*|['"]?\s+)'|[?&][\w-]*(?:signature|sig|token)=|\/\/[^\s/:]*:[^\s/]*@/i;
 
 const quoted = (...names) => names.map((name) => `"${name.replaceAll('"', '""')}"`).join(".");
 
-/** A button that types `text` into the editor: at the cursor, or in place of everything. */
+/** A button that types `text` into the editor: at the cursor, or in place of everything. A name after a name gets a comma. */
 function inserter(content, text, replacesAll = false) {
   const button = make("button", content, { type: "button", title: text, class: "entry" });
   button.addEventListener("click", () => {
     const editor = byId("statement");
     editor.focus();
     if (replacesAll) editor.select();
+    const typed = editor.value[editor.selectionStart - 1] === '"' ? `, ${text}` : text;
     // Only this command keeps the editor's undo history.
-    if (!document.execCommand("insertText", false, text)) editor.setRangeText(text, editor.selectionStart, editor.selectionEnd, "end");
+    if (!document.execCommand("insertText", false, typed)) editor.setRangeText(typed, editor.selectionStart, editor.selectionEnd, "end");
   });
   return button;
 }
@@ -76,22 +77,38 @@ function showTables() {
 }
 
 /** Updates and shows the history. If users log in, the history lasts only until the tab closes, so that the next user cannot see it. */
-function changeHistory(change) {
-  let statements = [];
+async function changeHistory(change) {
+  // The figures say whether users log in, and so which storage has the history.
+  await firstFigures;
+  let requests = [];
   try {
     const storage = latest?.needs_token === false ? localStorage : sessionStorage;
-    statements = change(JSON.parse(storage.getItem("flightcache-history")) ?? []).slice(0, MAX_HISTORY);
-    storage.setItem("flightcache-history", JSON.stringify(statements));
+    const stored = (JSON.parse(storage.getItem("flightcache-history")) ?? []).map((entry) => entry.statement ? entry : { statement: entry });
+    requests = change(stored).slice(0, MAX_HISTORY);
+    storage.setItem("flightcache-history", JSON.stringify(requests));
   } catch {
     // A browser may refuse storage. Statements still run then.
   }
-  const entries = statements.map((statement) => inserter(make("code", statement), statement, true));
+  const entries = requests.map(({ statement, dialect }) => {
+    const button = inserter(make("code", statement), statement, true);
+    if (dialect) button.addEventListener("click", () => ((byId("dialect").value = dialect), keepDialect()));
+    return button;
+  });
   byId("history").replaceChildren(...(entries.length ? entries : [make("p", "No statements yet.", { class: "quiet" })]));
 }
 
-function remember(statement) {
-  if (statement.length > MAX_HISTORY_CHARS || SECRET.test(statement)) return;
-  changeHistory((statements) => [statement, ...statements.filter((other) => other !== statement)]);
+const mayStore = (statement) => statement.length <= MAX_HISTORY_CHARS && !SECRET.test(statement);
+
+function remember(request) {
+  if (mayStore(request.statement)) changeHistory((requests) => [request, ...requests.filter(({ statement }) => statement !== request.statement)]);
+  else byId("sql-notices").append(notice("The history omits this statement, as it is very long or may hold a secret."));
+}
+
+/** Keeps the editor's text across a reload of this tab. */
+function keepDraft() {
+  const editor = byId("statement");
+  editor.value = sessionStorage.getItem("flightcache-draft") ?? editor.value;
+  addEventListener("pagehide", () => sessionStorage.setItem("flightcache-draft", SECRET.test(editor.value) ? "" : editor.value));
 }
 
 function showConnections({ ports, has_tls, needs_token }) {
@@ -122,5 +139,7 @@ function showConnections({ ports, has_tls, needs_token }) {
 }
 
 byId("table-filter").addEventListener("input", showTables);
-byId("history-panel").addEventListener("toggle", () => changeHistory((statements) => statements));
+byId("history-panel").addEventListener("toggle", () => changeHistory((requests) => requests));
 byId("clear-history").addEventListener("click", () => changeHistory(() => []));
+// This comes last, because it throws if the browser refuses storage.
+keepDraft();

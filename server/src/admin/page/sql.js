@@ -1,5 +1,6 @@
 // The SQL view: it runs one statement at a time, and shows or saves its rows.
 
+const MAX_ERROR_BYTES = 1 << 20;
 const FORMATS = { csv: "text/csv", json: "application/json" };
 /** A download runs its statement again, so only one that starts as a query may be downloaded. Comments may come first, unless they nest. */
 const QUERY = /^(?:[\s(]|--[^\n]*\n|\/\*(?:(?!\/\*|\*\/)[^])*\*\/)*(?:select|with|from|values|table|show|describe|desc|explain)\b/i;
@@ -62,8 +63,8 @@ function showOrigins(stats) {
 async function run(statement, signal) {
   shownQuery = undefined;
   for (const id of ["answer", "origins", "sql-notices"]) byId(id).replaceChildren();
-  remember(statement);
   const request = { statement, dialect: byId("dialect").value };
+  remember(request);
   const answer = await call("api/sql", request, signal);
   const { columns, rows } = answer;
   // Values arrive as text, so no digit is lost to a JavaScript number.
@@ -79,15 +80,16 @@ async function run(statement, signal) {
   return `${columns.length ? `${answer.is_cut ? "First " : ""}${counted(rows.length, "row")}` : "Done"} in ${duration(answer.elapsed_ms)}`;
 }
 
-/** Saves a file only once it is complete: the server cuts the connection after a late error. */
+/** Saves a file only once it is complete. */
 async function download(format, signal) {
-  byId("guarded")?.remove();
+  for (const old of document.querySelectorAll("#guarded, #sql-notices .failing")) old.remove();
   const response = await sendWhole(shownQuery, format, signal, { "flightcache-count-guarded": "true" });
   const body = await response.blob().catch(() => {
-    throw new Error("No file was saved: the statement failed after its first rows, or the connection broke.");
+    throw new Error("No file was saved: the connection to the server broke.");
   });
-  // The number of cells that the guard against formulas has changed follows the file's last line break.
-  const [guarded] = (await body.slice(-20).text()).match(/\d*$/);
+  // The body's last line is not part of the file. It has a late error, or the number of cells that the guard against formulas changed.
+  const guarded = (await body.slice(-MAX_ERROR_BYTES).text()).split("\n").at(-1);
+  if (/\D/.test(guarded)) throw new Error(`No file was saved. ${JSON.parse(guarded)}`);
   const file = body.slice(0, body.size - guarded.length, body.type);
   if (guarded) {
     const text = `The saved file has an apostrophe (') added to ${counted(Number(guarded), "cell")}, whose text a spreadsheet would run as a formula. A JSON download has the text unchanged.`;
@@ -108,7 +110,8 @@ byId("editor").addEventListener("submit", (event) => {
 });
 // The URL holds the dialect, so that links and reloads keep it. An unknown dialect leaves the selection empty, which the server rejects.
 byId("dialect").value = new URLSearchParams(location.search).get("dialect") ?? "flightcache";
-byId("dialect").addEventListener("change", ({ target }) => history.replaceState(null, "", `?dialect=${target.value}#sql`));
+const keepDialect = () => history.replaceState(null, "", `?dialect=${byId("dialect").value}#sql`);
+byId("dialect").addEventListener("change", keepDialect);
 byId("stop").addEventListener("click", () => running?.abort());
 for (const format in FORMATS) byId(`download-${format}`).addEventListener("click", () => perform("Downloading", (signal) => download(format, signal)));
 document.addEventListener("keydown", (event) => {

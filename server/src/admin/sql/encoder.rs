@@ -24,8 +24,8 @@ pub(super) struct Encoder {
     text: Option<RowWriter>,
     arrow: Option<StreamWriter<Vec<u8>>>,
     out: Vec<u8>,
-    /// Whether a CSV body ends with the number of guarded cells, if there are any.
-    counts_guarded: bool,
+    /// Whether the body is for the page, and so ends with an error or the number of guarded cells, if there are any.
+    is_download: bool,
     has_sent_batch: bool,
 }
 
@@ -35,9 +35,9 @@ fn failed(error: ArrowError) -> Error {
 }
 
 impl Encoder {
-    pub(super) fn new(format: Format, running: Running, counts_guarded: bool) -> Self {
+    pub(super) fn new(format: Format, running: Running, is_download: bool) -> Self {
         let schema = Arc::clone(&running.response.schema);
-        Self { format, running, schema, text: None, arrow: None, out: Vec::new(), counts_guarded, has_sent_batch: false }
+        Self { format, running, schema, text: None, arrow: None, out: Vec::new(), is_download, has_sent_batch: false }
     }
 
     pub(super) fn begin(&mut self) -> Result<()> {
@@ -85,7 +85,7 @@ impl Encoder {
                 let warnings = if warnings.is_empty() { String::new() } else { format!(",\"warnings\":{}", json!(warnings)) };
                 self.out.extend(format!("],\"row_count\":{}{warnings}}}\n", running.response.rows()).bytes());
             }
-            if let Some(cells @ 1..) = self.text.as_ref().filter(|_| self.counts_guarded).map(RowWriter::guarded_cells) {
+            if let Some(cells @ 1..) = self.text.as_ref().filter(|_| self.is_download).map(RowWriter::guarded_cells) {
                 self.out.extend(cells.to_string().bytes());
             }
             return self.arrow.as_mut().map_or(Ok(()), StreamWriter::finish).map(|()| false).map_err(failed);
@@ -108,6 +108,7 @@ impl Encoder {
     pub(super) fn fail(&mut self, error: &Error) {
         let message = json!(error.message);
         let ending = match self.format {
+            _ if self.is_download => format!("\n{message}").into_bytes(),
             Format::Json => format!("],\"error\":{message}\n").into_bytes(),
             Format::JsonLines => format!("{{\"error\":{message}\n").into_bytes(),
             Format::Csv => format!("\"error: {}\n", error.message.replace('"', "'")).into_bytes(),

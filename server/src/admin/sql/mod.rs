@@ -36,7 +36,8 @@ const JSON_TYPE: &str = "application/json";
 /// The response header that carries the code of each warning raised before the first rows are sent.
 const WARNING_HEADER: &str = "flightcache-warning";
 /// The request header of the status page's downloads. If the guard against formulas changes cells, their number then follows the
-/// last line of the CSV, and the page removes it. The number is known only at the end, and browsers cannot read trailers.
+/// last line of the CSV, and the page removes it. The number is known only at the end, and browsers cannot read trailers. A late
+/// error takes the same place, as a JSON string, because a browser discards what it has buffered when the connection is cut.
 const COUNT_GUARDED_HEADER: &str = "flightcache-count-guarded";
 
 #[derive(Default, Deserialize)]
@@ -125,7 +126,8 @@ pub(super) async fn respond(
         Err(error) => return refusal(&error),
     };
     let warnings: Vec<_> = running.response.warnings().into_iter().map(|warning| (WARNING_HEADER, warning.code)).collect();
-    let mut encoder = Encoder::new(format, running, headers.contains_key(COUNT_GUARDED_HEADER));
+    let is_download = headers.contains_key(COUNT_GUARDED_HEADER);
+    let mut encoder = Encoder::new(format, running, is_download);
     let chunks = async_stream::stream! {
         let mut has_more = encoder.begin().map(|()| true);
         while has_more == Ok(true) {
@@ -137,7 +139,7 @@ pub(super) async fn respond(
             }
             yield Ok(encoder.take());
         }
-        if let Err(error) = has_more {
+        if let (Err(error), false) = (has_more, is_download) {
             // Yield before failing, because the connection flushes its buffer only while the body is pending.
             tokio::task::yield_now().await;
             yield Err(error);

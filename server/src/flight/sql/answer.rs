@@ -27,7 +27,6 @@ pub(in super::super) async fn open(
     caller: &Caller,
     meter: &Arc<ScanMeter>,
 ) -> Result<BoxStream<'static, Result<Message>>> {
-    let started_at = Instant::now();
     let command = command(ticket)?;
     let (text, answer) = match &command {
         Command::TicketStatementQuery(statement) => {
@@ -53,7 +52,7 @@ pub(in super::super) async fn open(
             )
         }
     };
-    messages(sql, text, answer, None, caller, meter, started_at)
+    messages(sql, text, answer, None, caller, meter)
 }
 
 /// Encodes a statement's result as Flight messages. `text` is the SQL text to show in logs.
@@ -64,12 +63,11 @@ pub(in super::super) fn messages(
     compression: Option<Compression>,
     caller: &Caller,
     meter: &Arc<ScanMeter>,
-    started_at: Instant,
 ) -> Result<BoxStream<'static, Result<Message>>> {
     let mut encoder = Encoder::new(&answer.schema, compression)?;
     let metrics = Arc::clone(sql.engine().metrics());
     let question = Question::Statement { text, urls: answer.urls };
-    let report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().slow_requests(), caller, meter, started_at);
+    let report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().history(), caller, meter);
     let meter = Arc::clone(meter);
     let mut batches = answer.batches;
     let messages = async_stream::stream! {

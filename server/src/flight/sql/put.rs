@@ -1,7 +1,6 @@
 //! Handles `DoPut` for Flight SQL: binding parameters, running statements without a result set, and bulk ingestion.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use arrow::ipc::root_as_message;
 use arrow_flight::FlightData;
@@ -96,12 +95,12 @@ async fn run_unless_write(
     }
     let mut answer = sql.run(prepared.handle, caller, meter).await?;
     while answer.batches.try_next().await?.is_some() {}
+    meter.finish_unreported(sql.engine().history(), caller, None);
     Ok(None)
 }
 
 /// Runs a writing statement once for all the parameter rows of the call. Returns the number of rows written.
 async fn write(mut call: PutCall, prepared: PreparedStatement) -> Result<u64> {
-    let started_at = Instant::now();
     let sql = Arc::clone(&call.sql);
     let caller = call.caller.clone();
     let meter = Arc::clone(&call.meter);
@@ -113,8 +112,7 @@ async fn write(mut call: PutCall, prepared: PreparedStatement) -> Result<u64> {
         schema.filter(|schema| !schema.fields().is_empty()).map(|schema| call.into_batches(schema, planned.request()));
     let written = sql.write(planned, parameters, &caller, &meter).await;
     let question = Question::Statement { text, urls: written.as_ref().map(|(_, urls)| urls.clone()).unwrap_or_default() };
-    let mut report =
-        AnswerReport::new(question, sql.engine().metrics(), sql.engine().slow_requests(), &caller, &meter, started_at);
+    let mut report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().history(), &caller, &meter);
     report.ended(written.as_ref().err().map(|error| error.kind));
     written.map(|(rows, _)| rows)
 }

@@ -1,7 +1,8 @@
-//! Activity and usage on this node and in its cluster: statements, connections, usage totals and the sizing curve.
+//! Activity and usage on this node and in its cluster: running and finished statements, connections, usage totals and the sizing curve.
 
 mod connection_registry;
 mod connections;
+mod history;
 mod statement_registry;
 mod statements;
 mod usage;
@@ -46,7 +47,7 @@ impl Activity {
     }
 
     /// Runs `work` on the I/O runtime, because a statement's own threads must not connect to other nodes.
-    async fn outside_job<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Result<T> {
+    pub(crate) async fn outside_job<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Result<T> {
         let task = flightcache_guard::exempt(|| AbortOnDropHandle::new(self.io.spawn(work)));
         task.await.map_err(Error::internal_from)
     }

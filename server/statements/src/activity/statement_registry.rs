@@ -51,6 +51,7 @@ impl StatementRegistry {
     pub(crate) fn register(self: &Arc<Self>, request: &StatementRequest, began: Instant) -> RegisteredStatement {
         let StatementRequest { handle, caller, meter, .. } = request;
         let id = if handle.id.is_empty() { Uuid::new_v4().into_bytes().to_vec() } else { handle.flight_id().to_vec() };
+        meter.set_id(Uuid::from_slice(&id).unwrap_or_default().to_string());
         let mut running = self.0.lock();
         let statement = running.entry(id.clone()).or_insert_with(|| RunningStatement {
             caller: caller.clone(),

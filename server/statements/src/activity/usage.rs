@@ -11,17 +11,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use datafusion::common::runtime::SpawnedTask;
 use flightcache_base::caller::Caller;
 use flightcache_proto::action::{self, Sizing, TableUsage, Totals, Usage, UsageRequest, UsageRow};
 use flightcache_proto::{Error, Result};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Activity, PATIENCE};
 
 /// Maximum number of resident tables that a node reports. The most used tables are reported.
 const MAX_RESIDENT_TABLES: usize = 10_000;
+const PASSED_ON: UsageRequest = UsageRequest { passed_on: true };
 
 impl Activity {
     /// Returns the cluster's usage, as far as the caller may see it. A request from another node gets all usage of this node.
@@ -36,7 +39,7 @@ impl Activity {
     pub(crate) async fn usage(&self) -> Result<Usage> {
         let view = self.clone();
         let collect = async move {
-            let (own, others) = tokio::join!(view.of_this_node(), view.reports_of_others(action::USAGE));
+            let (own, others) = tokio::join!(view.of_this_node(), view.reports_of_others(action::USAGE, &PASSED_ON, PATIENCE));
             let (parts, missing_nodes) = others?;
             let mut usage = Usage { missing_nodes, ..own? };
             usage.extend(parts);
@@ -59,7 +62,7 @@ impl Activity {
         let view = self.clone();
         let collect = async move {
             let mut sizing = view.own_sizing();
-            let (curves, missing_nodes) = view.reports_of_others::<Sizing>(action::SIZING).await?;
+            let (curves, missing_nodes) = view.reports_of_others::<Sizing>(action::SIZING, &PASSED_ON, PATIENCE).await?;
             sizing.add(curves.into_iter().flat_map(|curve| curve.points).collect());
             sizing.missing_nodes = missing_nodes;
             sizing.points.retain(|point| point.capacity_bytes > 0);
@@ -97,11 +100,16 @@ impl Activity {
 
     /// Sends `action` to all other nodes.
     /// Returns the parts of their responses, and the ids of the nodes without a readable response.
-    async fn reports_of_others<T: DeserializeOwned>(&self, action: &str) -> Result<(Vec<T>, Vec<String>)> {
-        let body = serde_json::to_vec(&UsageRequest { passed_on: true }).map_err(Error::internal_from)?;
+    pub(super) async fn reports_of_others<T: DeserializeOwned>(
+        &self,
+        action: &str,
+        request: &(impl Serialize + Sync),
+        patience: Duration,
+    ) -> Result<(Vec<T>, Vec<String>)> {
+        let body = serde_json::to_vec(request).map_err(Error::internal_from)?;
         let mut reports = Vec::new();
         let mut missing_nodes = Vec::new();
-        for (node, response) in self.engine.peers().ask_all(action, &body, PATIENCE).await {
+        for (node, response) in self.engine.peers().ask_all(action, &body, patience).await {
             match response.ok().and_then(|parts| parts.iter().map(|part| serde_json::from_slice(part).ok()).collect()) {
                 Some::<Vec<T>>(parts) => reports.extend(parts),
                 None => missing_nodes.push(node.id),

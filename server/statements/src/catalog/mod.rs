@@ -8,6 +8,7 @@ mod pg_columns;
 mod show;
 mod system;
 mod system_activity;
+mod system_history;
 
 use std::sync::{Arc, OnceLock};
 

@@ -7,6 +7,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
 
 use super::definition_text::{create_table, create_view, identifier, literal, qualified};
+use super::system::{SYSTEM_SCHEMA, SYSTEM_TABLES};
 use crate::parse::{Listed, Show};
 use crate::request::settings::{DEFAULT_READ_ONLY, DIALECT, TIME_ZONE, dialect_of};
 use crate::resolve::{Names, Tables};
@@ -94,6 +95,15 @@ fn listing(listed: Listed, catalog: Option<&str>, schema: Option<&str>, pattern:
         Listed::Schemas => {
             let filter = filter(&[("catalog_name =", catalog), ("schema_name LIKE", pattern)]);
             format!("SELECT schema_name, catalog_name FROM {schemas}{filter} ORDER BY 2, 1")
+        }
+        // Tools that list all tables would take these for the user's own, so only this statement shows them.
+        Listed::Tables if schema == Some(SYSTEM_SCHEMA) => {
+            let rows = SYSTEM_TABLES.map(|name| format!("('{CATALOG}', '{SYSTEM_SCHEMA}', '{name}', 'VIEW')")).join(", ");
+            format!(
+                "WITH own AS (SELECT * FROM information_schema.tables{of_tables}) SELECT * FROM own UNION ALL \
+                 SELECT * FROM (SELECT * FROM (VALUES {rows}) AS listed (table_catalog, table_schema, table_name, table_type){of_tables}) AS built_in \
+                 WHERE table_name NOT IN (SELECT table_name FROM own) ORDER BY table_name"
+            )
         }
         Listed::Tables => format!("SELECT * FROM information_schema.tables{of_tables}"),
         Listed::Views => format!("SELECT table_catalog, table_schema, table_name FROM information_schema.views{of_tables}"),

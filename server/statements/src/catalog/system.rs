@@ -1,4 +1,4 @@
-//! `system.usage`, `system.cache`, `system.statements`, `system.sizing` and `pg_stat_activity`.
+//! The tables of the schema `system`, `table_snapshots` and `pg_stat_activity`.
 //!
 //! Only a scan sends requests to the nodes, so preparing a statement sends none.
 
@@ -8,18 +8,22 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{MemTable, Session, TableProvider};
-use datafusion::common::Result;
-use datafusion::logical_expr::{Expr, TableType};
+use datafusion::common::{ResolvedTableReference, Result};
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::to_datafusion;
+use flightcache_engine::describe::OpenTable;
 use flightcache_macros::async_impl;
-use flightcache_proto::action::{Sizing, SizingPoint, Totals, Usage};
+use flightcache_proto::action::{History, HistoryRequest, Sizing, SizingPoint, Totals, Usage};
 use flightcache_proto::{Error, ErrorKind};
 
-use super::system_activity;
+use super::information_schema::passing;
+use super::{StatementCatalog, system_activity, system_history};
 use crate::activity::Activity;
+use crate::resolve::Tables;
 
 pub(crate) const SYSTEM_SCHEMA: &str = "system";
+pub(super) const SYSTEM_TABLES: [&str; 6] = ["cache", "history", "sizing", "statements", "tables", "usage"];
 
 pub(super) type Columns = Vec<(&'static str, ArrayRef)>;
 
@@ -30,21 +34,26 @@ struct SystemTable {
 }
 
 /// The report that a system table requests from the nodes. `Usage` holds the function that converts its report to columns.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Source {
     Usage(fn(&Usage) -> Columns),
     Sizing,
     Statements,
     Connections,
+    History,
+    Tables(Arc<Tables>),
+    Snapshots(Arc<OpenTable>),
 }
 
-impl Activity {
+impl StatementCatalog {
     pub(crate) fn system_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
         let source = match name {
             "usage" => Source::Usage(usage),
             "cache" => Source::Usage(cache),
             "statements" => Source::Statements,
             "sizing" => Source::Sizing,
+            "history" => Source::History,
+            "tables" => Source::Tables(Arc::clone(&self.tables)),
             _ => return Ok(None),
         };
         self.table_of(source)
@@ -54,14 +63,26 @@ impl Activity {
         self.table_of(Source::Connections)
     }
 
+    /// Returns the list of a table's snapshots, or `None` if the caller can see no such table.
+    pub(crate) async fn snapshots(&self, name: &ResolvedTableReference) -> Result<Option<Arc<dyn TableProvider>>> {
+        self.tables
+            .open_latest(name)
+            .await
+            .map_err(to_datafusion)?
+            .map_or(Ok(None), |open| self.table_of(Source::Snapshots(open)))
+    }
+
     fn table_of(&self, source: Source) -> Result<Option<Arc<dyn TableProvider>>> {
-        let empty = match source {
+        let empty = match &source {
             Source::Usage(columns) => columns(&Usage::default()),
             Source::Sizing => sizing(&[]),
             Source::Statements => system_activity::statements(&[], &[]),
             Source::Connections => system_activity::pg_stat_activity(&[]),
+            Source::History => system_history::history(&[]),
+            Source::Tables(_) => system_history::tables(&[]),
+            Source::Snapshots(_) => system_history::snapshots(&[]),
         };
-        Ok(Some(Arc::new(SystemTable { activity: self.clone(), source, schema: batch(empty)?.schema() })))
+        Ok(Some(Arc::new(SystemTable { activity: self.activity.clone(), source, schema: batch(empty)?.schema() })))
     }
 }
 
@@ -144,6 +165,10 @@ impl TableProvider for SystemTable {
         TableType::View
     }
 
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
     async fn scan(
         &self,
         state: &dyn Session,
@@ -151,7 +176,7 @@ impl TableProvider for SystemTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (columns, missing_nodes) = match self.source {
+        let (columns, missing_nodes) = match &self.source {
             Source::Usage(columns) => {
                 let usage = self.activity.usage().await.map_err(to_datafusion)?;
                 (columns(&usage), usage.missing_nodes)
@@ -165,15 +190,35 @@ impl TableProvider for SystemTable {
                 let (connections, missing_nodes) = self.activity.visible_connections().await.map_err(to_datafusion)?;
                 (system_activity::pg_stat_activity(&connections), missing_nodes)
             }
+            Source::History => {
+                let History { requests, missing_nodes } =
+                    self.activity.history(HistoryRequest::default()).await.map_err(to_datafusion)?;
+                let is_wanted = passing(state, filters, &batch(vec![("node", texts(&missing_nodes, |node| Some(node)))])?)?;
+                let wanted = missing_nodes.into_iter().zip(is_wanted).filter_map(|(node, is_wanted)| is_wanted.then_some(node));
+                (system_history::history(&requests), wanted.collect())
+            }
+            Source::Tables(tables) => {
+                let known = flightcache_guard::exempt(|| {
+                    tables.cache.tables().known().visible(&tables.names.registry, &tables.names.caller)
+                });
+                (system_history::tables(&known), Vec::new())
+            }
+            Source::Snapshots(open) => {
+                let open = Arc::clone(open);
+                let versions = self.activity.outside_job(async move { open.table().versions().await }).await;
+                (system_history::snapshots(&versions.flatten().map_err(to_datafusion)?), Vec::new())
+            }
             Source::Sizing => {
                 let Sizing { points, missing_nodes, .. } = self.activity.sizing().await.map_err(to_datafusion)?;
                 (sizing(&points), missing_nodes)
             }
         };
         if let Some(node) = missing_nodes.first() {
-            let message = format!("node {node} did not respond, so rows would be missing: `flightcache stats` shows the rest");
+            let command = if matches!(self.source, Source::History) { "statements --history" } else { "stats" };
+            let message =
+                format!("node {node} did not respond, so rows would be missing: `flightcache {command}` shows the rest");
             return Err(to_datafusion(Error::new(ErrorKind::Unavailable, message)));
         }
-        MemTable::try_new(self.schema(), vec![vec![batch(columns)?]])?.scan(state, projection, filters, limit).await
+        MemTable::try_new(self.schema(), vec![vec![batch(columns)?]])?.scan(state, projection, &[], limit).await
     }
 }

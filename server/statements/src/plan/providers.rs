@@ -5,6 +5,7 @@ use std::sync::Arc;
 use datafusion::catalog::information_schema::INFORMATION_SCHEMA;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
 use datafusion::common::Result as PlanResult;
+use flightcache_frontend::time_travel::{ALL_VERSIONS, AsOf, split_name};
 use flightcache_macros::async_impl;
 use flightcache_postgres::catalog::PG_CATALOG;
 
@@ -83,18 +84,23 @@ impl SchemaProvider for StatementCatalogs {
         // precedence. Resolve it here instead.
         if name == "pg_stat_activity" && (self.schema == PG_CATALOG || scope.caller().postgres().is_some()) {
             let own = if self.schema == PG_CATALOG { None } else { self.resolver.table(&resolved).await? };
-            return own.map_or_else(|| scope.catalog.activity.pg_stat_activity(), |own| Ok(Some(own)));
+            return own.map_or_else(|| scope.catalog.pg_stat_activity(), |own| Ok(Some(own)));
         }
         if self.catalog == CATALOG && self.schema == PG_CATALOG {
             return scope.catalog.pg_table(name, Arc::clone(scope) as _).await;
         }
         if self.catalog == CATALOG
             && self.schema == SYSTEM_SCHEMA
-            && let Some(table) = scope.catalog.activity.system_table(name)?
+            && let Some(table) = scope.catalog.system_table(name)?
         {
-            // Earlier releases had no `system.sizing`, so a user's table may have that name.
-            let own = if name == "sizing" { self.resolver.table(&resolved).await? } else { None };
+            // Earlier releases had none of these, so a user's table may have that name.
+            let own = if matches!(name, "sizing" | "history" | "tables") { self.resolver.table(&resolved).await? } else { None };
             return Ok(own.or(Some(table)));
+        }
+        if let (table, Some(AsOf::Version(version))) = split_name(name)
+            && version == ALL_VERSIONS
+        {
+            return self.resolver.snapshots(&reference([&self.catalog, &self.schema, table])).await;
         }
         self.resolver.table(&resolved).await
     }

@@ -86,6 +86,15 @@ impl NameResolver {
         Ok(Some(table))
     }
 
+    /// Returns the list of a table's snapshots. The table counts as a source of the view that is being planned.
+    pub(super) async fn snapshots(&self, name: &ResolvedTableReference) -> PlanResult<Option<Arc<dyn TableProvider>>> {
+        if self.find_view(name).await.map_err(labelled)?.is_some() {
+            return Err(labelled(Error::invalid(format!("{:?} is a view, which has no snapshots", name.table))));
+        }
+        let list = self.scope.catalog.snapshots(name).await?;
+        Ok(list.inspect(|_| _ = self.resolved.lock().insert(name.clone(), 0)))
+    }
+
     async fn find_view(&self, reference: &ResolvedTableReference) -> Result<Option<FoundView>> {
         if &*reference.catalog != CATALOG {
             return Ok(None);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use datafusion::catalog::TableProvider;
 use datafusion::common::{ResolvedTableReference, Result as PlanResult};
 use flightcache_datafusion::{CachedTable, to_datafusion};
+use flightcache_engine::describe::OpenTable;
 use flightcache_frontend::error::hint::near_tables;
 use flightcache_frontend::time_travel;
 use flightcache_proto::Result;
@@ -121,6 +122,12 @@ impl Tables {
         }
         self.opened.lock().by_name.insert(name.clone(), Arc::clone(&table));
         Ok(Some(table))
+    }
+
+    /// Opens the newest state of a table by its SQL name, without describing its files.
+    pub(crate) async fn open_latest(&self, name: &ResolvedTableReference) -> Result<Option<Arc<OpenTable>>> {
+        let Some((text, _)) = self.locate(&name.catalog, &name.schema, &name.table, false).await? else { return Ok(None) };
+        self.cache.open(&text).await.map(Some)
     }
 
     /// Resolves an SQL name. Returns the serialized definition with which the table is opened, and the table's URL.

@@ -4,14 +4,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use arrow::array::{RecordBatch, RecordBatchOptions};
+use arrow::array::{AsArray as _, RecordBatch, RecordBatchOptions, StringArray};
 use arrow::datatypes::SchemaRef;
 use datafusion::common::DataFusionError;
 use datafusion::common::tree_node::TreeNode as _;
+use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::explain::ExplainExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::{ExecutionPlan, collect, execute_stream};
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::rules::skip_sorted_row_groups;
 use flightcache_datafusion::{OnlyScan, ScanOutline, spread, to_datafusion};
 use flightcache_engine::guard;
@@ -113,7 +115,9 @@ impl Execution<'_> {
             }
         };
         let report = physical.report.take();
+        let is_analyzed = physical.plan.is::<AnalyzeExec>();
         let (_running, ready, unconfirmed) = self.ready(&planned, physical).await.map_err(failed)?;
+        meter.note_planned();
         let ReadyPlan { plan, context, analysis, .. } = ready;
         let report = report.filter(|_| self.nodes.is_empty()).and_then(|report| Some((report, OnlyScan::of(&plan)?)));
         let schema = planned.schema();
@@ -121,6 +125,10 @@ impl Execution<'_> {
         let mut batches = execute_stream(Arc::clone(&plan), context).map_err(failed)?.boxed();
         if let Some((analysis, plan)) = analysis.zip(Some(plan)) {
             batches = futures::stream::once(analysis.of(plan, batches, Arc::clone(&schema))).boxed();
+        }
+        if is_analyzed {
+            let meter = Arc::clone(&meter);
+            batches = batches.map(move |batch| with_summary(batch?, &meter)).boxed();
         }
         if let Some(plan) = unconfirmed {
             batches = held_back(batches, self.confirm(&planned, &plan)).await.map_err(failed)?;
@@ -331,6 +339,19 @@ impl Execution<'_> {
     fn check_running(&self) -> Result<()> {
         self.guard.cause().map_or(Ok(()), |cause| Err(guard::stopped("the statement", cause)))
     }
+}
+
+/// Appends the request's times and costs to the plan in the result of `EXPLAIN ANALYZE`, unless that plan is JSON.
+fn with_summary(batch: RecordBatch, meter: &ScanMeter) -> Result<RecordBatch, DataFusionError> {
+    let plans = batch.columns().last().and_then(|plans| plans.as_string_opt::<i32>());
+    let (Some(plans), Some(record)) = (plans, meter.so_far()) else { return Ok(batch) };
+    let summed = plans.iter().enumerate().map(|(row, plan)| match plan {
+        Some(plan) if row == 0 && !plan.starts_with(['[', '{']) => Some(format!("{}\n{}", plan.trim_end(), record.summary())),
+        other => other.map(str::to_owned),
+    });
+    let columns =
+        batch.columns()[..batch.num_columns() - 1].iter().cloned().chain([Arc::new(summed.collect::<StringArray>()) as _]);
+    Ok(RecordBatch::try_new(batch.schema(), columns.collect())?)
 }
 
 /// Buffers the first batches of a result, so that a statement with a small result can restart until its end. `if_long` runs only

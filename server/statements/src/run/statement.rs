@@ -178,6 +178,7 @@ impl Run {
 
     async fn attempt(self: Arc<Self>, attempt: Attempt, guard: Arc<Guard>) -> Result<(), Failure> {
         let Some((request, query)) = self.query().boxed().await? else { return Ok(()) };
+        request.meter.clear_snapshots();
         if let Some(snapshots) = Snapshots::of(&request.caller) {
             snapshots.release(request.meter.number());
         }

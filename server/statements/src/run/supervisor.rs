@@ -66,7 +66,10 @@ impl Supervisor {
         let (queue, what) = if purpose == Purpose::Planning { (&self.planning, "are planned") } else { (&self.running, "run") };
         let SqlConfig { statements, wait, .. } = self.config;
         let limit = request.caller.limits().statements.filter(|_| purpose != Purpose::Planning);
-        tokio::time::timeout(wait, queue.acquire(share, limit)).await.map_err(|_| {
+        let began = std::time::Instant::now();
+        let permit = tokio::time::timeout(wait, queue.acquire(share, limit)).await;
+        request.meter.note_waited(began.elapsed());
+        permit.map_err(|_| {
             let full = match limit.filter(|&limit| queue.held_by(&share.user) >= limit) {
                 Some(limit) => format!("{limit} of your statements run already, which is your role's sql_statements"),
                 None => format!("{statements} statements {what} already"),

@@ -18,4 +18,5 @@ pub(crate) use self::directory::{
     is_usual_copy, of_files,
 };
 pub(crate) use self::ducklake::{FoundTable, Lake, LakeDirectory, NamedTable, When};
+pub use self::versioned::TableVersion;
 pub(crate) use self::versioned::{Format, MetadataCache, MetadataReader, ReadContext, VersionedTable, is_metadata_file};

@@ -53,6 +53,15 @@ impl TableRegistry {
         self.urls_except(text, &|_, _| false)
     }
 
+    /// Like `urls_of`, but returns the name of a catalog's table instead of its former location.
+    pub(crate) fn tables_of(&self, text: &str) -> Result<BTreeSet<String>> {
+        let names = std::cell::RefCell::new(Vec::new());
+        let of_catalog =
+            |name: &str| name.strip_prefix(ViewDefinition::OF_CATALOG).map(|name| names.borrow_mut().push(name.to_owned()));
+        let urls = self.urls_except(text, &|name, _| of_catalog(name).is_some())?;
+        Ok(urls.into_iter().chain(names.take()).collect())
+    }
+
     /// Like `urls_of`, but skips each name for which `is_left_out` returns true. `is_left_out` receives the name, and its
     /// definition's text if there is one.
     fn urls_except(&self, text: &str, is_left_out: &dyn Fn(&str, Option<&str>) -> bool) -> Result<BTreeSet<String>> {

@@ -2,6 +2,7 @@
 
 mod explain;
 mod kept;
+mod known;
 mod open;
 mod refresh;
 mod runs;
@@ -18,6 +19,7 @@ use flightcache_tiers::memory::Memory;
 use tokio::time::Instant;
 
 pub use self::kept::KeptTable;
+pub use self::known::{KnownTable, KnownTables};
 pub use self::refresh::Refresh;
 pub use self::table::Table;
 use crate::catalogs::Catalogs;
@@ -36,6 +38,7 @@ pub struct Tables {
     metadata: Arc<MetadataCache>,
     names: Arc<TableRegistry>,
     catalogs: Catalogs,
+    known: KnownTables,
 }
 
 impl Tables {
@@ -50,6 +53,7 @@ impl Tables {
             metadata,
             catalogs: Catalogs::new(&changes),
             changes,
+            known: KnownTables::new(),
         }
     }
 
@@ -57,6 +61,10 @@ impl Tables {
     /// valid.
     pub fn changes(&self) -> &Arc<ChangeLog> {
         &self.changes
+    }
+
+    pub fn known(&self) -> &KnownTables {
+        &self.known
     }
 
     pub fn directories(&self) -> &Directories {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::Tables;
 use crate::definition::TableDefinition;
+use crate::names::NameKind;
 
 /// The target of a refresh, as sent to each node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -32,12 +33,38 @@ fn may_refresh(url: &str, caller: &Caller) -> bool {
 }
 
 impl Tables {
+    /// Like `find_refresh`, but a view that the caller can see stands for all its tables. The caller must be allowed to refresh each.
+    pub async fn find_refreshes(&self, candidates: &[String], caller: &Caller) -> Result<Vec<Refresh>> {
+        let named = candidates.iter().find_map(|name| self.names.get(name, caller));
+        let Some(view) = named.filter(|named| NameKind::of(&named.text) == NameKind::View) else {
+            return Ok(vec![self.find_refresh(candidates, caller).await?]);
+        };
+        // The tables of a granted view are hidden from its readers, so an error must not name them.
+        let denied = || {
+            caller.denied(
+                &view.name,
+                &format!("{}: you may not refresh its tables: that needs `write` on each, or `manage`", view.name),
+            )
+        };
+        let mut refreshes = Vec::new();
+        for table in self.names.tables_of(&view.text)? {
+            match self.locate_refresh(&table, &caller.unrestricted()).await {
+                Ok(refresh) if caller.may_manage() || refresh.url.as_ref().is_some_and(|url| may_refresh(url, caller)) => {
+                    refreshes.push(refresh)
+                }
+                Err(error) if caller.may_manage() => return Err(error),
+                _ => return Err(denied()),
+            }
+        }
+        Ok(refreshes)
+    }
+
     /// Returns the refresh target for the first name or URL in `candidates` that is a table and that the caller may refresh. The
     /// caller needs no right to read the table.
     ///
     /// Only a caller with the `manage` right learns that a name is unknown. All other callers get the same denial as for a table
     /// that they may not write.
-    pub async fn find_refresh(&self, candidates: &[String], caller: &Caller) -> Result<Refresh> {
+    async fn find_refresh(&self, candidates: &[String], caller: &Caller) -> Result<Refresh> {
         let shown = candidates.first().map_or("", String::as_str);
         let denied =
             || caller.denied(shown, &format!("{shown}: you may not refresh this: that needs `write` on it, or `manage`"));

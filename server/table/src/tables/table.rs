@@ -5,14 +5,15 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, SchemaRef};
 use datafusion::common::ScalarValue;
+use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::schema::SnapshotHeader;
 use flightcache_object::ObjectRef;
-use flightcache_proto::Result;
+use flightcache_proto::{Error, Result};
 use tokio::time::Instant;
 
 use crate::definition::TableDefinition;
 use crate::formats::Directory;
-use crate::formats::{Ends, Format, ListedDirectory, PartialDirectory, VersionedTable};
+use crate::formats::{Ends, Format, ListedDirectory, PartialDirectory, TableVersion, VersionedTable};
 use crate::snapshot::{FooterReader, PartitionFilter, Snapshot, Wanted};
 
 /// An open table. All its snapshots come from the same listing, or from the same state of its metadata.
@@ -47,6 +48,21 @@ impl Table {
             Format::DuckLake => "DUCKLAKE",
         };
         (format, &pinned.location)
+    }
+
+    /// Adds the table and its snapshot to a request's record.
+    pub fn note_snapshot(&self, meter: &ScanMeter) {
+        let summary = if let TableFiles::Versioned(table) = &self.files { Some(&table.state.header().summary) } else { None };
+        meter.reads_snapshot(self.format_and_location().1, summary.and_then(|summary| summary.snapshot.as_deref()));
+    }
+
+    /// Returns the snapshots that time travel can open, the oldest first.
+    pub async fn versions(&self) -> Result<Vec<TableVersion>> {
+        let TableFiles::Versioned(table) = &self.files else {
+            let url = self.definition.url();
+            return Err(Error::invalid(format!("{url}: it has no snapshots, as it is no Iceberg, Delta or DuckLake table")));
+        };
+        table.state.versions(&table.reader).await
     }
 
     /// Returns a hash of a directory table's listings, and the time of the oldest listing. Returns `None` unless the listings

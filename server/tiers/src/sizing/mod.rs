@@ -82,6 +82,8 @@ pub struct ExtraMisses {
     /// For each simulated disk capacity, how many more bytes would have been read from the object store than with the real
     /// capacity. The memory capacity is unchanged.
     pub disk: [f64; 6],
+    /// The bytes that the model of the real capacities would have read.
+    pub modelled: f64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -160,8 +162,9 @@ impl Sizing {
     /// estimate covers the time since the simulation was started or reset.
     pub fn extra_misses(&self) -> ExtraMisses {
         let state = self.state.lock();
-        let whole = |extra: [f64; 6]| extra.map(|bytes| bytes * state.offered_bytes / state.taken_bytes.max(1.0));
-        ExtraMisses { memory: whole(state.extra.memory), disk: whole(state.extra.disk) }
+        let whole = |bytes: f64| bytes * state.offered_bytes / state.taken_bytes.max(1.0);
+        let ExtraMisses { memory, disk, modelled } = state.extra;
+        ExtraMisses { memory: memory.map(whole), disk: disk.map(whole), modelled: whole(modelled) }
     }
 }
 
@@ -202,6 +205,7 @@ impl SizingState {
             }
         }
         let missed = |memory: usize, disk: usize| f64::from(found[memory].is_none() && !on_disk[disk]) * used.store_bytes as f64;
+        self.extra.modelled += missed(REAL, REAL);
         for at in 0..SCALES.len() {
             self.extra.memory[at] += missed(at, REAL) - missed(REAL, REAL);
             self.extra.disk[at] += missed(REAL, at) - missed(REAL, REAL);

@@ -19,11 +19,14 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
-    Ident, ObjectName, ObjectNamePart, Query, Statement as Sql, TableAlias, TableFactor, VisitorMut,
+    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, ObjectNamePart, Query, Statement as Sql, TableAlias, TableFactor,
+    VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
+use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Span, TokenWithSpan};
 use flightcache_dialect::Grammar;
+use flightcache_dialect::nodes::is_named;
 use flightcache_dialect::walk::visit_mut;
 use flightcache_proto::Error;
 use flightcache_proto::table::{at_timestamp, at_version};
@@ -33,6 +36,9 @@ use crate::to_datafusion;
 
 const VERSION: &str = " VERSION AS OF '";
 const TIMESTAMP: &str = " TIMESTAMP AS OF '";
+
+/// The version that stands for the list of a table's snapshots. `table_snapshots('orders')` becomes `orders` at this version.
+pub const ALL_VERSIONS: &str = "(table_snapshots)";
 
 const NOT_A_LITERAL: &str = "time travel takes a literal, and no expression or parameter: a whole 64-bit number or a string after \
                              VERSION AS OF, a string such as '2026-12-01 00:00:00' after TIMESTAMP AS OF";
@@ -172,6 +178,18 @@ impl VisitorMut for TableRenamer {
                     alias.get_or_insert(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
                 }
             }
+            TableFactor::Table { name, alias, args, .. } if is_named(name, "table_snapshots") => {
+                let Some(table) = args.take().and_then(|args| listed_table(&args.args)) else {
+                    return ControlFlow::Break(invalid("table_snapshots takes a table's name or URL in quotes"));
+                };
+                *name = table;
+                alias.get_or_insert(TableAlias {
+                    explicit: true,
+                    name: Ident::new("table_snapshots"),
+                    columns: Vec::new(),
+                    at: None,
+                });
+            }
             _ => {}
         }
         ControlFlow::Continue(())
@@ -183,6 +201,20 @@ impl VisitorMut for TableRenamer {
         }
         ControlFlow::Continue(())
     }
+}
+
+/// Returns the name under which the snapshots of the table in the arguments of `table_snapshots` are opened.
+fn listed_table(arguments: &[FunctionArg]) -> Option<ObjectName> {
+    let [FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Value(value)))] = arguments else { return None };
+    let text = value.value.clone().into_string()?;
+    let mut parts = if text.contains("://") {
+        vec![Ident::with_quote('"', text)]
+    } else {
+        Parser::new(&GenericDialect {}).try_with_sql(&text).ok()?.parse_multipart_identifier().ok()?
+    };
+    let table = normalized(&parts.pop()?);
+    parts.push(Ident::with_quote('"', format!("{table}{VERSION}{ALL_VERSIONS}'")));
+    Some(parts.into())
 }
 
 /// Normalizes an identifier as the planner does: it is converted to lower case unless it is quoted.

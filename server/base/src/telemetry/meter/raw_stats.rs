@@ -22,7 +22,9 @@ impl ScanMeter {
     /// that would be needed without a cache.
     pub fn for_response(&self) -> NodeScanStats {
         if self.bill().is_some_and(|bill| bill.is_forwarded) {
-            NodeScanStats { stats: self.raw().0, demand: Some(self.charges.lock().demand.total()) }
+            let mut stats = self.raw().0;
+            stats.cpu_us += self.as_ref().used().as_micros() as u64;
+            NodeScanStats { stats, demand: Some(self.charges.lock().demand.total()) }
         } else {
             NodeScanStats { stats: self.snapshot(), demand: None }
         }

@@ -170,19 +170,27 @@ impl Run {
         if reuses_states && let Some(states) = self.widened(unit, group).await? {
             return Ok(Progress::Mergeable(states));
         }
+        let meter = &self.reader.meter;
+        let mut cause = if self.reuses { &meter.states_too_large } else { &meter.states_uncacheable };
+        if self.reuses && !reuses_states {
+            cause = &meter.states_new;
+        }
         if reuses_states && self.states_may_fit() {
             let publisher = match scanner.states.reused_states(plan, unit.object, group).await {
                 Reuse::Hit(states) => return Ok(Progress::Mergeable(states)),
                 Reuse::Compute(publisher) => publisher,
             };
+            cause = if publisher.is_wanted() { &meter.states_new } else { cause };
             let ignores_hints = publisher.ignores_hints() && plan.predicate.as_ref().is_some_and(|filter| filter.has_hints());
             match self.select_and_compute(unit, group.clone(), Some(publisher)).await {
                 // This attempt ignored the optional dynamic filters, so that its result could be cached. It may have failed on
                 // a row that those filters remove. Caching must not make a statement fail, so retry with the filters.
                 Err(error) if ignores_hints && error.kind == ErrorKind::InvalidRequest => {}
-                progress => return progress,
+                progress => return progress.inspect(|_| _ = cause.fetch_add(1, Ordering::Relaxed)),
             }
         }
+        // A scan of newly deleted rows is part of a reuse.
+        cause.fetch_add(u64::from(self.reuses || !self.reader.reuses_states()), Ordering::Relaxed);
         self.select_and_compute(unit, group.clone(), None).await
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flightcache_object::ListedName;
 use flightcache_proto::Result;
 
-use crate::formats::versioned::{DELTA_LOG, MetadataReader};
+use crate::formats::versioned::{DELTA_LOG, MetadataReader, TableVersion};
 
 /// Maximum number of recent commits that are listed again and compared. Commits before the last checkpoint are not compared.
 const COMPARED_COMMITS: u64 = 64;
@@ -38,6 +38,20 @@ impl LogListing {
     pub(super) fn continues(&self, earlier: &Self) -> bool {
         !earlier.files.is_empty()
             && earlier.files.iter().all(|file| file.version.is_some() && self.find(&file.name) == Some(file))
+    }
+
+    /// Returns the versions up to `current` that a listing of the whole log can rebuild: those from the first commit or checkpoint on.
+    pub(super) fn versions(&self, current: u64) -> Vec<TableVersion> {
+        let is_complete = |file: &&ListedName| version_of(file) == Some(0) || file.name.contains(CHECKPOINT);
+        let first = self.files.iter().find(is_complete).and_then(version_of).unwrap_or(current);
+        let version = |version: u64| TableVersion {
+            version: version.cast_signed(),
+            committed_at_ms: self.find(&format!("{version:020}.json")).map(|file| file.modified_ms),
+            is_current: version == current,
+        };
+        let mut listed: Vec<u64> = self.files.iter().filter_map(version_of).filter(|it| (first..=current).contains(it)).collect();
+        listed.dedup();
+        listed.into_iter().map(version).collect()
     }
 
     pub(super) fn latest_version(&self) -> Option<u64> {

@@ -12,7 +12,7 @@ use super::layer::{LayerContents, LayerIndex, is_superseded, kept_blocks};
 use super::state::DeltaState;
 use super::statistics::Rows;
 use super::{FORMAT, state_at};
-use crate::formats::versioned::{Cached, MetadataReader, Pruner, Selection, StateHeader, StatedRows, TableState};
+use crate::formats::versioned::{Cached, MetadataReader, Pruner, Selection, StateHeader, StatedRows, TableState, TableVersion};
 use crate::snapshot::{DataFile, PartitionValues};
 
 /// Factor by which the number of blocks grows from one round of pruning to the next. Blocks are pruned in rounds because a
@@ -149,6 +149,10 @@ impl DeltaState {
 }
 
 impl TableState for DeltaState {
+    fn versions<'a>(&'a self, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Vec<TableVersion>>> {
+        async move { Ok(super::listing::LogListing::of_store(reader, String::new()).await?.versions(self.version)) }.boxed()
+    }
+
     fn header(&self) -> &StateHeader {
         &self.header
     }

@@ -39,7 +39,7 @@ pub(crate) struct NamedTable {
     /// The table's folder. Several tables may share it.
     pub(crate) location: String,
     /// The first snapshot at which the table has this name.
-    begin: i64,
+    pub(super) begin: i64,
     /// The snapshot that dropped or renamed the table.
     end: Option<i64>,
 }

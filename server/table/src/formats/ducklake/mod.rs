@@ -77,7 +77,8 @@ pub(crate) async fn open(reader: MetadataReader, found: &FoundTable, as_of: Opti
     // A missing file normally means that maintenance has replaced it, and the request starts again. It is reported as missing
     // once the catalog has confirmed the same state after that failure.
     let was_missed = dropped_at(reader.location()).max(outside_dropped_at) > Some(state.loaded_at);
-    let reader = if was_missed { reader.confirmed_at(found.asked_at) } else { reader };
+    let mut reader = if was_missed { reader.confirmed_at(found.asked_at) } else { reader };
+    reader.checked_at = Some(found.asked_at);
     Ok(VersionedTable { state: state.into_state(), reader })
 }
 

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::FoundTable;
 use super::head::Head;
 use super::lake::{Reading, damaged};
-use crate::formats::versioned::MetadataReader;
+use crate::formats::versioned::{MetadataReader, TableVersion};
 
 /// Maximum number of commits whose changes are read. After more commits, the table is read again instead.
 const MAX_COMMITS: i64 = 100_000;
@@ -68,6 +68,27 @@ pub(super) async fn first_from(reading: &mut Reading, from: i64, to: i64) -> Res
     let rest = format!("WHERE snapshot_id >= {from} AND snapshot_id <= {to} ORDER BY snapshot_id LIMIT 1");
     let Some(mut row) = reading.select(&columns, "snapshot", &rest).await?.pop() else { return Ok(None) };
     Ok(Some((row.integer()?, row.time_us())))
+}
+
+/// Returns the first snapshot at which a table has its name, and the later ones that may have changed the table.
+pub(super) async fn versions(found: &FoundTable, max_bytes: u64) -> Result<Vec<TableVersion>> {
+    let mut reading = found.lake.begin(max_bytes).await?;
+    let columns = format!("snapshot_id, {}, changes_made", found.lake.snapshot_time());
+    let (changes, first, last) = (found.lake.table("snapshot_changes"), found.table.begin, found.directory.head.snapshot);
+    let rest =
+        format!("LEFT JOIN {changes} USING (snapshot_id) WHERE snapshot_id >= {first} AND snapshot_id <= {last} ORDER BY 1");
+    let mut versions = Vec::new();
+    for mut row in reading.select(&columns, "snapshot", &rest).await? {
+        let (version, committed_at_ms) = (row.integer()?, row.time_us().map(|time_us| time_us.div_euclid(1_000)));
+        if versions.is_empty() || effect(&row.optional_text().unwrap_or_default(), found.table.id) != Effect::Nothing {
+            versions.push(TableVersion { version, committed_at_ms, is_current: false });
+        }
+    }
+    reading.transaction.finish().await;
+    if let Some(last) = versions.last_mut() {
+        last.is_current = true;
+    }
+    Ok(versions)
 }
 
 /// Returns the snapshot that was the newest at a time, in microseconds since 1970.

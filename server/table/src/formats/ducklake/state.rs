@@ -22,7 +22,7 @@ use super::lake::{Reading, visible};
 use super::snapshots::{self, Effect};
 use super::{FoundTable, changed, statistics};
 use crate::definition::{PinnedAt, PinnedState};
-use crate::formats::versioned::{Cached, MetadataReader, Pruner, Selection, StateHeader, StatedRows, TableState};
+use crate::formats::versioned::{Cached, MetadataReader, Pruner, Selection, StateHeader, StatedRows, TableState, TableVersion};
 use crate::snapshot::{DataFile, PartitionValues};
 
 /// Estimated memory size of one version of a column, in bytes.
@@ -277,6 +277,11 @@ async fn partitioning(reading: &mut Reading, table: i64, snapshot: i64, columns:
 }
 
 impl TableState for LakeState {
+    fn versions<'a>(&'a self, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Vec<TableVersion>>> {
+        let listed = async move { super::snapshots::versions(&self.found, reader.max_bytes()).await };
+        listed.map(|listed| listed.map_err(|error| self.found.lake.named_in(&error))).boxed()
+    }
+
     fn header(&self) -> &StateHeader {
         &self.header
     }

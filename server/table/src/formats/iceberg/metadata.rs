@@ -18,7 +18,7 @@ use super::FORMAT;
 use super::paths::{Paths, normalized};
 use super::transform::PartitionField;
 use crate::definition::TimeTravel;
-use crate::formats::versioned::{Cached, MetadataReader};
+use crate::formats::versioned::{Cached, MetadataReader, TableVersion};
 
 const GZIP_MAGIC: [u8; 2] = [0x1F, 0x8B];
 /// Upper bound on the memory size of parsed metadata, in bytes per byte of JSON.
@@ -242,6 +242,17 @@ fn parse(url: String, bytes: &[u8], max_bytes: u64, is_moved: bool) -> Result<(T
 }
 
 impl TableMetadata {
+    pub(super) fn versions(&self) -> Vec<TableVersion> {
+        let version = |entry: &SnapshotEntry| TableVersion {
+            version: entry.snapshot_id,
+            committed_at_ms: Some(entry.timestamp_ms),
+            is_current: self.current_snapshot == Some(entry.snapshot_id),
+        };
+        let mut versions: Vec<_> = self.snapshots.iter().map(version).collect();
+        versions.sort_by_key(|version| version.committed_at_ms);
+        versions
+    }
+
     /// Returns the ids of the snapshot and the schema that `travel` selects. The latest state and all branches use the current
     /// schema. Any other snapshot uses its own schema.
     pub(super) fn resolve(&self, travel: &TimeTravel) -> Result<(Option<i64>, i32)> {

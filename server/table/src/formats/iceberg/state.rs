@@ -22,7 +22,7 @@ use super::ranges::CachingPruner;
 use super::transform::{PartitionField, Transform};
 use super::{FORMAT, values};
 use crate::definition::{PinnedAt, PinnedState};
-use crate::formats::versioned::{Cached, MetadataReader, Pruner, Selection, StateHeader, StatedRows, TableState};
+use crate::formats::versioned::{Cached, MetadataReader, Pruner, Selection, StateHeader, StatedRows, TableState, TableVersion};
 use crate::schema::file_rules;
 use crate::snapshot::{DataFile, PartitionValues};
 
@@ -259,6 +259,10 @@ fn identity_sources(metadata: &TableMetadata, schema: &Schema) -> HashMap<i32, (
 }
 
 impl TableState for IcebergState {
+    fn versions<'a>(&'a self, _: &'a MetadataReader) -> BoxFuture<'a, Result<Vec<TableVersion>>> {
+        std::future::ready(Ok(self.metadata.versions())).boxed()
+    }
+
     fn header(&self) -> &StateHeader {
         &self.header
     }

@@ -53,12 +53,23 @@ pub(crate) struct StateHeader {
     /// The names of the partition columns, whose values the metadata may state for each file.
     pub(super) partitions: Vec<String>,
     /// The table summary that the `info` command shows, without the values that are computed from data files.
-    pub(super) summary: TableSummary,
+    pub(crate) summary: TableSummary,
+}
+
+/// A snapshot that `VERSION AS OF` can name.
+pub struct TableVersion {
+    pub version: i64,
+    pub committed_at_ms: Option<i64>,
+    /// Whether the table has this snapshot's rows now.
+    pub is_current: bool,
 }
 
 /// One state of an Iceberg, Delta or `DuckLake` table.
 pub(crate) trait TableState: Send + Sync {
     fn header(&self) -> &StateHeader;
+
+    /// Returns the snapshots of the table, the oldest first. This state must be the newest.
+    fn versions<'a>(&'a self, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Vec<TableVersion>>>;
 
     /// Adds the files that may have matching rows to `selection`, until the selection is full.
     fn select<'a>(

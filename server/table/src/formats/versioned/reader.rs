@@ -62,6 +62,8 @@ pub(crate) struct MetadataReader {
     /// Whether the table's newest metadata version was confirmed after the request arrived, so that a retry would find no newer
     /// state.
     is_current: bool,
+    /// When the state was last known to be the newest.
+    pub(crate) checked_at: Option<Instant>,
 }
 
 /// The bytes of a metadata file, which are charged to the memory budget while they are parsed.
@@ -84,6 +86,7 @@ impl MetadataReader {
             source: Arc::clone(inside.source()),
             is_of_now: now,
             is_current: false,
+            checked_at: None,
         })
     }
 
@@ -96,13 +99,14 @@ impl MetadataReader {
             source: Arc::clone(file.source()),
             is_of_now: false,
             is_current: false,
+            checked_at: None,
         }
     }
 
     /// Records that the table version being read was known to be the newest at the time `at`. The version counts as current
     /// unless `at` is before the request's arrival.
     pub(crate) fn confirmed_at(self, at: Instant) -> Self {
-        Self { is_current: at >= self.context.arrived_at, ..self }
+        Self { is_current: at >= self.context.arrived_at, checked_at: Some(at), ..self }
     }
 
     pub(crate) fn context(&self) -> &ReadContext {

@@ -1,18 +1,16 @@
-//! Hashes of recently seen keys, for results that are worth caching only if they are requested again.
+//! Hashes of recently seen keys, for results that are worth caching only if they are requested again, and for the causes of misses.
 //!
 //! This is a fixed table of fingerprints, in which later keys overwrite earlier keys. A false hit or miss affects only when a
-//! result is cached, never its value.
+//! result is cached or how a miss is counted, and never a row.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-
-/// Number of fingerprints in the table, which takes 256 KiB.
-const SLOTS: usize = 1 << 16;
 
 pub(crate) struct Sightings(Box<[AtomicU32]>);
 
 impl Sightings {
-    pub(super) fn new() -> Self {
-        Self((0..SLOTS).map(|_| AtomicU32::new(0)).collect())
+    /// Creates a table of `slots` fingerprints, of four bytes each.
+    pub(crate) fn new(slots: usize) -> Self {
+        Self((0..slots).map(|_| AtomicU32::new(0)).collect())
     }
 
     pub(crate) fn contains(&self, key: impl Into<u64>) -> bool {
@@ -29,8 +27,8 @@ impl Sightings {
     /// Returns a key's two slots, one in each half of the table. With a single slot per key, two colliding keys that are
     /// requested alternately would keep overwriting each other.
     fn slots(&self, key: u64) -> [&AtomicU32; 2] {
-        const HALF: usize = SLOTS / 2;
-        [&self.0[key as usize % HALF], &self.0[HALF + (key >> 16) as usize % HALF]]
+        let half = self.0.len() / 2;
+        [&self.0[key as usize % half], &self.0[half + (key >> 16) as usize % half]]
     }
 }
 
