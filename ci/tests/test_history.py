@@ -74,6 +74,10 @@ def test_a_record_has_the_requests_of_planning(store):
         recorded = lambda: clients.sql("SELECT store_requests FROM system.history WHERE statement LIKE 'SELECT sum%'")  # noqa: E731
         until(recorded, "the statement has a record")
         assert recorded() == [(clients.stat("store_requests") - before,)]
+        table.append(pa.table({"id": range(10)}))
+        before = clients.stat("store_requests")
+        summary = clients.sql(f"EXPLAIN ANALYZE SELECT max(id) FROM {table.table.sql}")[0][1]
+        assert f"Store: {clients.stat('store_requests') - before} requests" in summary
 
 
 def test_users_see_their_own_records_and_nothing_of_a_granted_view(lake):
@@ -164,7 +168,7 @@ def test_a_cluster_has_one_history_and_names_a_silent_node(tmp_path):
 def check_snapshots(clients, name, argument, append):
     """The table has got one row in each commit so far, and `append` commits one more."""
     listed = f"SELECT version, is_current FROM table_snapshots('{argument}') WHERE committed_at <= now() ORDER BY version::BIGINT"
-    known = f"SELECT snapshot, committed_at <= checked_at + INTERVAL '1 second' FROM system.tables WHERE '{argument}' IN (table_name, rtrim(url, '/'))"
+    known = f"SELECT snapshot, committed_at <= checked_at + INTERVAL '1 second' FROM system.tables WHERE '{argument}' IN (table_name, url)"
     for rows in (2, 3):
         counts = {version: (clients.sql(f"SELECT count(*) FROM {name} VERSION AS OF {version}")[0][0], is_current) for version, is_current in clients.sql(listed)}
         assert sorted(count for count in counts.values() if count[0]) == [(count, count == rows) for count in range(1, rows + 1)]
@@ -201,7 +205,7 @@ def test_refreshing_a_view_refreshes_its_tables_if_the_caller_may(tmp_path):
         pq.write_table(pq.read_table(tmp_path / "lake/members.parquet").slice(1), tmp_path / "lake/members.parquet")
         assert "members" not in lake.user("acme").refusal("REFRESH TABLE masked")
         assert "members" not in lake.user("acme").refusal("FROM table_snapshots('masked')")
-        assert "not found" in lake.user("acme").refusal("FROM table_snapshots('members')")
+        assert "members' not found" in lake.user("acme").refusal("FROM table_snapshots('members')")
         assert admin.rows("FROM outer_view") == [(2,)]
         admin.run("REFRESH TABLE outer_view")
         assert admin.rows("FROM outer_view") == [(1,)]

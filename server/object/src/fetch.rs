@@ -88,7 +88,7 @@ impl ObjectRef {
         match &answer {
             Ok(_) => self.source.health.note_read(),
             Err(object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. }) => {
-                self.source.health.denied.notify_one()
+                self.source.health.denied.notify_one();
             }
             Err(_) => {}
         }

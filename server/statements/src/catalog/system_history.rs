@@ -60,7 +60,7 @@ pub(super) fn history(rows: &[FinishedRequest]) -> Columns {
 pub(super) fn tables(rows: &[KnownTable]) -> Columns {
     vec![
         ("table_name", texts(rows, |row| row.name.as_deref())),
-        ("url", texts(rows, |row| Some(&row.url))),
+        ("url", texts(rows, |row| Some(row.url.trim_end_matches('/')))),
         ("format", texts(rows, |row| row.format.as_deref())),
         ("snapshot", texts(rows, |row| row.snapshot.as_deref())),
         ("committed_at", times(rows, |row| row.committed_at_ms)),

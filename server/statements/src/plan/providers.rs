@@ -100,7 +100,9 @@ impl SchemaProvider for StatementCatalogs {
         if let (table, Some(AsOf::Version(version))) = split_name(name)
             && version == ALL_VERSIONS
         {
-            return self.resolver.snapshots(&reference([&self.catalog, &self.schema, table])).await;
+            let table = reference([&self.catalog, &self.schema, table]);
+            let found = self.resolver.snapshots(&table).await?;
+            return found.map(Some).ok_or_else(|| datafusion::common::plan_datafusion_err!("table '{table}' not found"));
         }
         self.resolver.table(&resolved).await
     }

@@ -127,6 +127,7 @@ impl Execution<'_> {
             batches = futures::stream::once(analysis.of(plan, batches, Arc::clone(&schema))).boxed();
         }
         if is_analyzed {
+            meter.adopt_planning(self.runner.engine.history(), planned.scope.caller());
             let meter = Arc::clone(&meter);
             batches = batches.map(move |batch| with_summary(batch?, &meter)).boxed();
         }

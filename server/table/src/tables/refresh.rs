@@ -50,7 +50,7 @@ impl Tables {
         for table in self.names.tables_of(&view.text)? {
             match self.locate_refresh(&table, &caller.unrestricted()).await {
                 Ok(refresh) if caller.may_manage() || refresh.url.as_ref().is_some_and(|url| may_refresh(url, caller)) => {
-                    refreshes.push(refresh)
+                    refreshes.push(refresh);
                 }
                 Err(error) if caller.may_manage() => return Err(error),
                 _ => return Err(denied()),

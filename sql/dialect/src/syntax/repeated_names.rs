@@ -48,8 +48,8 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
     // Maps each generated name to the distinct calls that share it. A call without casts comes first, and is left unchanged.
     let mut variants: HashMap<String, Vec<String>> = HashMap::new();
     for_calls(&mut |call| {
-        let name = plain_text(call, false);
-        let exact = plain_text(call, true);
+        let name = compared_text(call, false);
+        let exact = compared_text(call, true);
         let has_cast = name != exact;
         let known = variants.entry(name).or_default();
         if !known.contains(&exact) {
@@ -57,8 +57,8 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
         }
     });
     for_calls(&mut |call| {
-        let exact = plain_text(call, true);
-        let position = variants.get(&plain_text(call, false)).and_then(|known| known.iter().position(|known| *known == exact));
+        let exact = compared_text(call, true);
+        let position = variants.get(&compared_text(call, false)).and_then(|known| known.iter().position(|known| *known == exact));
         // The subquery of `ANY` or `ALL` must not be wrapped in `coalesce`, so check whether the call contains these operators.
         let mut has_any = false;
         for_own_expressions(call, |expr| has_any |= matches!(expr, Expr::AnyOp { .. } | Expr::AllOp { .. }));
@@ -70,4 +70,12 @@ pub(super) fn separate_calls(select: &mut Select, order_by: &mut Option<OrderBy>
             }
         });
     });
+}
+
+/// Returns the text of a call, with or without its casts. `PostgreSQL`'s dialect plans `avg` as `sum` and `count`, so these three
+/// count as one function.
+fn compared_text(call: &Function, has_casts: bool) -> String {
+    let text = plain_text(call, has_casts);
+    let name = text.split('(').next().filter(|name| ["avg", "sum", "count"].iter().any(|own| own.eq_ignore_ascii_case(name)));
+    text[name.map_or(0, str::len)..].to_owned()
 }

@@ -63,7 +63,7 @@ impl HistoryFile {
                 lines.push(b'\n');
             }
             if erasures.is_some() {
-                return private_files::replace(&self.path, &lines).map(|()| lines.len());
+                return private_files::replace(&self.path, &lines).map(|_| lines.len());
             }
             if !lines.is_empty() {
                 OpenOptions::new().append(true).open(&self.path)?.write_all(&lines)?;

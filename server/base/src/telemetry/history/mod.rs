@@ -46,6 +46,8 @@ struct Records {
     unwritten: usize,
     /// A digest of the erasures that were applied to the texts.
     erasures: u64,
+    /// When the texts were last blanked, in milliseconds since 1970.
+    erased_ms: u64,
 }
 
 #[derive(Default)]
@@ -106,8 +108,12 @@ impl RequestHistory {
         *self.records.lock() = records;
     }
 
-    pub(super) fn add(&self, record: FinishedRequest) {
-        self.records.lock().add(Arc::new(record));
+    pub(super) fn add(&self, mut record: FinishedRequest) {
+        let mut records = self.records.lock();
+        if record.began_ms < records.erased_ms {
+            record.text = String::new();
+        }
+        records.add(Arc::new(record));
     }
 
     /// Returns the records that a request selects, whoever may see them.
@@ -136,7 +142,8 @@ impl RequestHistory {
             if records.erasures == erasures {
                 return;
             }
-            let mut blank = Records { max_bytes: records.max_bytes, erasures, ..Records::default() };
+            let mut blank =
+                Records { max_bytes: records.max_bytes, erasures, erased_ms: crate::clock::now_ms(), ..Records::default() };
             records
                 .all()
                 .for_each(|old| blank.add(Arc::new(FinishedRequest { text: String::new(), ..FinishedRequest::clone(old) })));
@@ -199,7 +206,9 @@ mod tests {
         assert!(stored().lines().count() < 30);
         history.erase(7).await;
         assert!(!stored().contains("xxx"));
+        // The first of these was running during the erasure.
         history.add(record(200));
+        history.add(record(u64::MAX));
         history.store().await;
         let history = opened();
         history.erase(7).await;

@@ -19,6 +19,8 @@ const MAX_APPLICATION_CHARS: usize = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Course {
+    /// The measurements of the earlier calls that planned the same statement.
+    earlier: Option<Box<FinishedRequest>>,
     /// The text, whether it is a scan's, and when it arrived. It is taken when the request gets its record.
     asked: Option<(String, bool, Instant)>,
     id: Option<String>,
@@ -75,9 +77,17 @@ impl ScanMeter {
         self.course(|course| course.snapshots.clear());
     }
 
-    /// Returns the times and costs so far, limited to what the caller may see.
+    /// Returns the times and costs so far, unless the caller may not see them.
     pub fn so_far(&self) -> Option<FinishedRequest> {
-        (!self.is_concealed()).then(|| self.of_request().measured())?
+        self.of_request().measured().filter(|record| !record.is_concealed && !self.is_concealed())
+    }
+
+    /// Adds the measurements of the earlier calls that planned the same statement to those of this request.
+    pub fn adopt_planning(&self, history: &RequestHistory, caller: &Caller) {
+        self.course(|course| {
+            let key = course.asked.as_ref().filter(|_| course.earlier.is_none()).map(|(text, ..)| planning_key(caller, text));
+            course.earlier = course.earlier.take().or_else(|| history.take_planning(key?).map(Box::new));
+        });
     }
 
     /// Returns a record with the times, costs and tables so far, or `None` if no text is waiting for its record.
@@ -88,39 +98,36 @@ impl ScanMeter {
             let began = course.asked.as_ref()?.2;
             let now = Instant::now();
             let planning = course.planned_at.unwrap_or(now).duration_since(began).saturating_sub(course.waited);
+            let earlier = course.earlier.as_deref().cloned().unwrap_or_default();
+            let elapsed_us = (now - began).as_micros() as u64 + earlier.elapsed_us;
             Some(FinishedRequest {
-                began_ms: now_ms().saturating_sub((now - began).as_millis() as u64),
-                elapsed_us: (now - began).as_micros() as u64,
-                waiting_us: course.waited.as_micros() as u64,
-                planning_us: planning.as_micros() as u64,
-                stats,
+                began_ms: now_ms().saturating_sub(elapsed_us / 1_000),
+                elapsed_us,
+                waiting_us: course.waited.as_micros() as u64 + earlier.waiting_us,
+                planning_us: planning.as_micros() as u64 + earlier.planning_us,
+                stats: ScanStats { versions: stats.versions, ..[stats, earlier.stats].into_iter().sum() },
                 tables: course.snapshots.clone(),
-                is_concealed: self.is_concealed(),
+                is_concealed: self.is_concealed() || earlier.is_concealed,
                 ..FinishedRequest::default()
             })
         })
     }
 
-    /// Takes the request's text and its measurements, together with those of the earlier calls that planned the same statement.
-    fn take_measured(&self, history: &RequestHistory, caller: &Caller) -> Option<(FinishedRequest, u64)> {
+    /// Takes the request's text and its measurements.
+    fn take_measured(&self, history: &RequestHistory, caller: &Caller) -> Option<FinishedRequest> {
+        self.adopt_planning(history, caller);
         let mut record = self.measured()?;
         (record.text, record.is_scan, _) = self.course(|course| course.asked.take())?;
-        let key = planning_key(caller, &record.text);
-        if let Some(earlier) = history.take_planning(key) {
-            record.elapsed_us += earlier.elapsed_us;
-            record.waiting_us += earlier.waiting_us;
-            record.planning_us += earlier.planning_us;
-            record.began_ms = record.began_ms.saturating_sub(earlier.elapsed_us / 1_000);
-            record.stats = ScanStats { versions: record.stats.versions, ..[record.stats, earlier.stats].into_iter().sum() };
-            record.is_concealed |= earlier.is_concealed;
-        }
-        Some((record, key))
+        Some(record)
     }
 
     /// Ends a call that only planned its statement. Its costs become part of the record of the statement's next run on this node.
     pub fn finish_planning(&self, history: &RequestHistory, caller: &Caller) {
-        if let Some((spent, key)) = self.take_measured(history, caller) {
-            history.note_planning(key, FinishedRequest { text: String::new(), tables: Vec::new(), ..spent });
+        if let Some(spent) = self.take_measured(history, caller) {
+            history.note_planning(
+                planning_key(caller, &spent.text),
+                FinishedRequest { text: String::new(), tables: Vec::new(), ..spent },
+            );
         }
     }
 
@@ -137,7 +144,7 @@ impl ScanMeter {
         outcome: &str,
         report: impl FnOnce(&FinishedRequest),
     ) {
-        let Some((measured, _)) = self.take_measured(history, caller) else { return };
+        let Some(measured) = self.take_measured(history, caller) else { return };
         let (id, agent) = self.course(|course| (course.id.take(), course.application.clone()));
         let named =
             caller.postgres().and_then(|session| session.settings.get("application_name")).filter(|name| !name.is_empty());
