@@ -39,7 +39,7 @@ def test_a_log_that_nobody_reads_stops_no_request(tmp_path):
     answered = [line for line in lines if "do_get" in line]
     assert len(answered) > 100
     assert all("INFO" in line and "\x1b" not in line and len(line) < 2_500 for line in lines[:-1]), lines[:5]
-    assert 'filter="a <\\n3 ' in answered[0], answered[0]
+    assert 'filter="a <\\n? ' in answered[0], answered[0]
 
 
 def test_a_filter_selects_the_events_of_an_inner_crate(tmp_path):

@@ -31,7 +31,7 @@ FORMS = {
     "german": "id;name;price\n1;Zoë €;1.234,50\n2;b;-0,25\n",
     "french": "id;name;price\n1;Zoë €;1\u202f234,5\n2;b;\u22120,25\n",
     "quoted": '"id","name","price"\n"1", "Zoë €" ,"1,234.5"\n"2","b","-2.5E-01"\n',
-    **{encoding: PLAIN.encode(encoding) for encoding in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be")},
+    **{encoding: f"\ufeff{PLAIN}".encode(encoding) for encoding in ("utf-8", "utf-16-le", "utf-16-be")},
 }
 
 
@@ -121,7 +121,8 @@ def test_a_csv_file_may_begin_like_a_json_array(cli):
     ("2025,2026\n1,2\n", "--header", [1], ""),
     ("Report\na;b\n1;2\n", "--skip-lines 1", [1], ""),
     ('a\n"x, y\n', "--format tsv --no-quotes", ['"x, y'], ""),
-    ("a\nGröße – 5 €\n".encode("cp1252"), "", ["Größe – 5 €"], "Windows-1252"),
+    ("a\nGröße – 5 €\n".encode("cp1252"), "--encoding windows-1252", ["Größe – 5 €"], ""),
+    ("a\nŁódź\n".encode("utf-16-be"), "--encoding utf-16be", ["Łódź"], ""),
     ('\ufeff{"a": 1}\r\n\r\n{"b": 0}\r\n{"a": 2.5}'.encode("utf-16-le"), "", [1.0, None, 2.5], ""),
     (f'{{"a": null}}\n{{"-1\\"2\\\\": "3", "a": {2**70 + 1}}}', "", [None, Decimal(2**70 + 1)], ""),
     ('{"a": [{"x": 1}, null]}\n{"a": []}\n{}\n{"a": [{"y": {}}]}', "", [[{"x": 1, "y": None}, None], [], None, [{"x": None, "y": "{}"}]], ""),
@@ -150,6 +151,8 @@ def test_the_first_column(cli, text, flags, values, warning):
     ("a,b\n1\n", "", 2, "--short-rows"),
     *[(f"a,b\n{other},01/02/2026\n", "", 2, "--date-order") for other in ("31.12.2026", "31-12-2026")],
     ("a\n31.12.2026\n01/02/2026\n", "", 3, "--date-order"),
+    ("a\nŁódź\n".encode("cp1250"), "", 2, "--encoding"),
+    ('{"a": 1}'.encode("utf-16-le"), "", 1, "--encoding"),
     (b"a\n\x82\n", "--encoding shift_jis", 2, "Shift_JIS"),
     ("Report\n\na;b\n1;2\n", "", 3, "--skip-lines"),
     ("Report,,\na,b,c\n1,2,3\n", "", 1, "--skip-lines"),
@@ -160,7 +163,7 @@ def test_the_first_column(cli, text, flags, values, warning):
     ("a\né\n".encode() + b"\xe9\n", "", 3, "UTF-8"),
     (b"a\n\xe9\n" + "é\n".encode(), "", 2, "UTF-8"),
     ("a\nМосква\n".encode("cp1251"), "", 2, "UTF-8"),
-    (b"\x00\x00\x01\x02", "", 1, "no text"),
+    (b"ab\x00\x01\x02", "", 1, "no text"),
     ("a\n1\n", "--type b=int", None, '"b"'),
     *[(f"a\n{value}\n", f"--type a={name}", 2, "does not fit") for value, name in [
         ("1.5", "int"), ("128", "Int8"), ("1e39", "Float32"), ("0.125", "decimal(5,2)"), ("1000", "decimal(5,2)"), ("2026-01-02 03:00", "date"),

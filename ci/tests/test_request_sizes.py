@@ -64,6 +64,14 @@ def test_the_first_small_object_of_a_directory_takes_one_request() -> None:
         assert lake.store.served == [("t.parquet", len(data))]
 
 
+def test_a_tiny_object_takes_one_request_whichever_columns_come_first() -> None:
+    table = noise(200)
+    with recording_lake() as lake:
+        url = lake.put("t.parquet", parquet(table, row_group_size=100))
+        assert [lake.scan(url, columns=[name]) for name in "ba"] == [table.select([name]) for name in "ba"]
+        assert len(lake.store.served) == 1
+
+
 def test_other_requests_read_only_the_footer_first() -> None:
     with recording_lake() as lake:
         in_one_request(lake, lake.put("known/large.parquet", parquet(LARGE)))

@@ -1,4 +1,4 @@
-"""All text that users save is read alike: with any line end, with a byte order mark, and in UTF-16."""
+"""All text that users save is read alike: with any line end, with a byte order mark, and in UTF-16 with its mark."""
 
 import json
 import ssl
@@ -10,7 +10,7 @@ from access import Authority, new_token, section
 from conftest import BIN, Server, free_ports
 from doors import until
 
-FORMS = [("\r", "utf-8"), ("\r\n", "utf-8-sig"), ("\r\n", "utf-16"), ("\n", "utf-16-be")]
+FORMS = [("\r", "utf-8"), ("\r\n", "utf-8-sig"), ("\r\n", "utf-16"), ("\n", "utf-16")]
 SCRIPT = "-- Größe; first\n\\format csv\nSELECT count(*) AS n FROM range(5) AS t(id) -- all?\nWHERE id < 2;\nSELECT 'é' AS s\n"
 
 
@@ -39,7 +39,7 @@ def test_joined_scripts_and_line_ends_within_quotes(server):
     assert flightcache("--server", server.uri, "sql", "--format", "csv", input=script.encode()) == (0, "n\n1\nn,cr\n5,13\n", "")
 
 
-@pytest.mark.parametrize(("encoding", "cause"), [("cp1252", "line 2: the text is not UTF-8"), ("utf-32", "UTF-32")])
+@pytest.mark.parametrize(("encoding", "cause"), [("cp1252", "line 2: the text is not UTF-8"), ("utf-32", "as UTF-8"), ("utf-16-le", "as UTF-8")])
 def test_nothing_of_a_script_in_another_encoding_runs(server, encoding, cause):
     code, output, errors = flightcache("--server", server.uri, "sql", input="SELECT 1;\rSELECT 'é';".encode(encoding))
     assert (code, output) == (1, "") and cause in errors

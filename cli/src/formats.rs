@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::io::Write;
+use std::pin::pin;
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
@@ -13,6 +14,7 @@ use arrow::record_batch::RecordBatchWriter;
 use flightcache::text::HEADING_METADATA;
 use flightcache::{Error, Result};
 use flightcache_server::export::{RowWriter, TextFormat};
+use futures::StreamExt as _;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::basic::Compression;
@@ -28,7 +30,7 @@ pub(crate) async fn write_csv(rows: &mut Rows, out: impl Write + Send, guards_fo
     if schema.fields().is_empty() {
         return Err(Error::invalid("CSV needs at least one column"));
     }
-    if let cells @ 1.. = write_text(rows, schema, TextFormat::Csv { guards_formulas }, out).await?.guarded_cells() {
+    if let cells @ 1.. = write_text(rows, schema, TextFormat::Csv { guards_formulas }, out).await? {
         print_note(&format!(
             "warning: text that a spreadsheet would run as a formula begins with ' in the file (cells: {cells}); --exact-csv leaves it as it is"
         ));
@@ -41,14 +43,23 @@ pub(crate) async fn write_json(rows: &mut Rows, out: impl Write + Send) -> Resul
     write_text(rows, schema, TextFormat::JsonLines, out).await.map(drop)
 }
 
-/// Writes all rows under the column names of `schema`, and returns the writer that did so.
-async fn write_text(rows: &mut Rows, schema: SchemaRef, format: TextFormat, mut out: impl Write + Send) -> Result<RowWriter> {
+/// Writes all rows under the column names of `schema`, and returns the number of guarded cells. Each core formats its own batch.
+async fn write_text(rows: &mut Rows, schema: SchemaRef, format: TextFormat, mut out: impl Write + Send) -> Result<u64> {
     let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
-    let mut writer = RowWriter::new(format, Arc::clone(&schema), &names, &mut out).map_err(failed)?;
-    while let Some(batch) = rows.next().await? {
-        writer.write(&batch, &mut out).map_err(failed)?;
+    let writer = RowWriter::new(format, Arc::clone(&schema), &names, &mut out).map_err(failed)?;
+    let mut guarded_cells = 0;
+    let batches = futures::stream::try_unfold(rows, async |rows| Ok(rows.next().await?.map(|batch| (batch, rows))));
+    let format = |batch: Result<RecordBatch>| {
+        let (mut writer, mut text) = (writer.clone(), Vec::new());
+        tokio::task::spawn_blocking(move || writer.write(&batch?, &mut text).map_err(failed).map(|()| (text, writer)))
+    };
+    let mut texts = pin!(batches.map(format).buffered(std::thread::available_parallelism().map_or(1, usize::from)));
+    while let Some(formatted) = texts.next().await {
+        let (text, own) = formatted.map_err(Error::internal_from)??;
+        guarded_cells += own.guarded_cells() - writer.guarded_cells();
+        out.write_all(&text).map_err(|error| failed(error.into()))?;
     }
-    Ok(writer)
+    Ok(guarded_cells + writer.guarded_cells())
 }
 
 pub(crate) async fn write_arrow(rows: &mut Rows, out: impl Write + Send, is_file: bool) -> Result<()> {

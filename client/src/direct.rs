@@ -86,7 +86,7 @@ pub(crate) fn read(
             back_off(attempt).await;
             stats.lock().unwrap_or_else(PoisonError::into_inner).clear();
             let Some(again) = deadline.bound(retrying(|| open(&client, &request, transfer))).await? else {
-                let info = retrying(|| planned::plan(&client, &request)).await?;
+                let info = retrying(|| planned::plan(&client, &request, false)).await?;
                 if planned::schema_of(&info)?.fields() != schema.fields() {
                     Err(overwritten(&request))?;
                 }

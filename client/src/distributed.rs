@@ -29,7 +29,7 @@ impl ScanBuilder {
     /// # }
     /// ```
     pub async fn shares(self) -> Result<Vec<Vec<u8>>> {
-        let FlightInfo { schema, endpoint, .. } = retrying(|| planned::plan(&self.client, &self.request)).await?;
+        let FlightInfo { schema, endpoint, .. } = retrying(|| planned::plan(&self.client, &self.request, false)).await?;
         let flight_of = |endpoint| FlightInfo { schema: schema.clone(), endpoint: vec![endpoint], ..FlightInfo::default() };
         Ok(endpoint.into_iter().map(|endpoint| flight_of(endpoint).encode_to_vec()).collect())
     }

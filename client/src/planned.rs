@@ -8,6 +8,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 use arrow_flight::{FlightDescriptor, FlightEndpoint, FlightInfo};
+use flightcache_proto::accept::{ACCEPT_HEADER, SMALL_SCAN};
 use flightcache_proto::{Error, ErrorKind, Part, Result, ScanRequest, Slot};
 use futures::{Stream, StreamExt as _, TryFutureExt as _};
 use serde::Deserialize;
@@ -27,7 +28,7 @@ struct EndpointRoute {
 
 /// Requests the plan of a scan from a server that owns the URL's hash slot. If those servers are unavailable, tries the server
 /// that would take over the slot, and then any server.
-pub(crate) async fn plan(client: &Client, request: &ScanRequest) -> Result<FlightInfo> {
+pub(crate) async fn plan(client: &Client, request: &ScanRequest, is_small: bool) -> Result<FlightInfo> {
     let (routes, slot) = (&client.routes, Slot::of(&request.url, Part::Footer));
     let owners = routes.owners(slot).await?.connections.into_iter();
     let (suspects, owners): (Vec<_>, Vec<_>) = owners.partition(|owner| routes.is_set_aside(owner));
@@ -41,7 +42,11 @@ pub(crate) async fn plan(client: &Client, request: &ScanRequest) -> Result<Fligh
             continue;
         }
         let mut flight = flight(client.channel(&server));
-        let info = flight.get_flight_info(FlightDescriptor::new_cmd(request.to_protobuf()));
+        let mut asking = tonic::Request::new(FlightDescriptor::new_cmd(request.to_protobuf()));
+        if is_small {
+            asking.metadata_mut().insert(ACCEPT_HEADER, tonic::metadata::MetadataValue::from_static(SMALL_SCAN));
+        }
+        let info = flight.get_flight_info(asking);
         let error = match deadline.bound(routes.unless_sick(&server, true, info.map_err(|status| from_status(&status)))).await {
             Ok(info) => return Ok(info.into_inner()),
             Err(error) => error,
@@ -128,7 +133,7 @@ pub(crate) fn read(
                 }
                 attempt += 1;
                 back_off(attempt).await;
-                info = retrying(|| plan(&client, &request)).await?;
+                info = retrying(|| plan(&client, &request, false)).await?;
                 if schema_of(&info)?.fields() != schema.fields() {
                     Err(overwritten(&request))?;
                 }

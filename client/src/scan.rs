@@ -145,7 +145,7 @@ impl ScanBuilder {
             let batches = direct::read(client, request, transfer, opened, Arc::clone(&stats)).boxed();
             return Ok(ScanStream { schema, stats, batches, is_planned_stale: false, warnings });
         }
-        let info = retrying(|| planned::plan(&client, &request)).await?;
+        let info = retrying(|| planned::plan(&client, &request, is_direct)).await?;
         let schema = Arc::new(planned::schema_of(&info)?);
         let is_planned_stale = serde_json::from_slice::<ScanStats>(&info.app_metadata).is_ok_and(|planning| planning.stale);
         let batches = planned::read(client, request, transfer, info, Arc::clone(&schema), Arc::clone(&stats)).boxed();

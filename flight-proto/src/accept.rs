@@ -20,6 +20,10 @@ pub const EXACT_TYPES: &str = "exact-types";
 /// endpoint per cluster node, in no particular order.
 pub const PARTITIONS: &str = "partitions";
 
+/// A value of the accept header for `GetFlightInfo` of a scan that its client expects to be small. The server may then read the
+/// whole object together with its footer.
+pub const SMALL_SCAN: &str = "small-scan";
+
 /// The request header that limits the bytes of encoded column chunks that are sent as one set. If a set would be larger, its
 /// rows are sent as Arrow batches instead.
 pub const MAX_SET_HEADER: &str = "flightcache-max-set-bytes";

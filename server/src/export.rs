@@ -47,6 +47,7 @@ pub enum TextFormat {
 }
 
 /// Writes the batches of one result as CSV or JSON.
+#[derive(Clone)]
 pub struct RowWriter {
     format: TextFormat,
     schema: SchemaRef,

@@ -43,10 +43,7 @@ pub fn run(flags: &Flags) -> ExitCode {
         Err(error) => return fail(&format!("--log {:?}: {error}", settings.log), 2),
     };
     let has_colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let lines = match LogWriter::new(std::io::stderr(), has_colours) {
-        Ok(lines) => lines,
-        Err(error) => return fail(&format!("the log cannot be written: {error}"), 1),
-    };
+    let (lines, log_thread) = LogWriter::new(std::io::stderr(), has_colours);
     let log = tracing_subscriber::fmt::layer().with_writer(lines.clone()).with_ansi(has_colours);
     let log = match settings.log_format {
         LogFormat::Text => log.boxed(),
@@ -81,7 +78,7 @@ pub fn run(flags: &Flags) -> ExitCode {
     let code = runtime.block_on(serve(flags, &settings, &lines));
     // Do not wait for decoding tasks that are still running, because no request needs their results.
     runtime.shutdown_background();
-    lines.flush();
+    flightcache_base::telemetry::log::finish(log_thread);
     code
 }
 

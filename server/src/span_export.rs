@@ -1,4 +1,6 @@
 //! Exports trace spans to an OTLP collector in batches, from a background task that never blocks requests.
+//!
+//! `opentelemetry-otlp` 0.33 cannot feed `flightcache_spans_dropped_total`: it only logs the spans that a collector rejects.
 
 use std::error::Error as _;
 use std::sync::Arc;

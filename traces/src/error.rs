@@ -33,8 +33,8 @@ impl Error {
 /// The reason why a line of a trace is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    /// The line is longer than 1 MiB.
-    #[error("longer than 1 MiB")]
+    /// The line is longer than 1 MiB, or has too many cells.
+    #[error("longer than 1 MiB, or than 20,000 cells")]
     TooLong,
     /// The line is not valid UTF-8.
     #[error("not UTF-8: save the file as UTF-8")]
@@ -94,7 +94,7 @@ pub enum Problem {
     #[error("the header is not in the order time, object, size: set `time-col`, `obj-id-col` and `obj-size-col`")]
     ColumnOrder,
     /// A quoted cell is not closed before the end of the file, or within 1 MiB.
-    #[error("a quote is never closed")]
+    #[error("a quote is not closed at the end of its cell")]
     OpenQuote,
     /// An unquoted comma within a value seems to have split the value into several cells.
     #[error("{cells} cells instead of {expected}: put quotes around a value that contains a comma, such as \"1,024\"")]

@@ -38,7 +38,7 @@ pub struct ObjectSize {
 /// Reads a CSV trace with the header [`TWO_COLUMN_HEADER`], in which each row has a time in milliseconds and a file index.
 ///
 /// `size_of` returns the size of the file with a given index. The first column may also be called `timestamp_ms`.
-pub fn two_column(input: impl BufRead, size_of: impl Fn(u64) -> Option<ObjectSize>) -> Result<Trace> {
+pub fn two_column(input: impl BufRead + Send, size_of: impl Fn(u64) -> Option<ObjectSize>) -> Result<Trace> {
     let format = Format {
         names: &TWO_COLUMN_NAMES,
         columns: Columns { time: 1, object: 2, size: None },
@@ -129,7 +129,7 @@ impl LibCacheSim {
 }
 
 /// Reads a libCacheSim CSV trace with the given `layout`. The format has no row counts, so `rows` is 0 in every access.
-pub fn lib_cache_sim(input: impl BufRead, layout: &LibCacheSim) -> Result<Trace> {
+pub fn lib_cache_sim(input: impl BufRead + Send, layout: &LibCacheSim) -> Result<Trace> {
     let format = Format {
         names: &LIB_CACHE_SIM_NAMES,
         columns: layout.columns(),
@@ -179,7 +179,7 @@ impl Format {
     /// given a row's id and the value of its integer column.
     fn read(
         &self,
-        input: impl BufRead,
+        input: impl BufRead + Send,
         header: impl Fn(&Row<'_>) -> Result<Option<Columns>, Problem>,
         object: impl Fn(String, u64) -> Result<(String, ObjectSize), Problem>,
     ) -> Result<Trace> {

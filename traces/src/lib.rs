@@ -22,6 +22,5 @@ pub mod simulate;
 pub mod trace;
 
 pub use error::{Error, Problem, Result};
-pub use flightcache_proto::saved::Utf16;
 pub use simulate::{Belady, HitRates, ItemKey, Lru, Policy, footprint_bytes, simulate};
 pub use trace::{Access, ColumnNames, Request, Trace, WHOLE_OBJECT};

@@ -169,7 +169,7 @@ impl Trace {
     ///
     /// The lines of one request keep their order from the file. Fails if a line has an earlier time than its request's first
     /// line.
-    pub fn read(input: impl BufRead) -> Result<Self> {
+    pub fn read(input: impl BufRead + Send) -> Result<Self> {
         let mut trace = Self::default();
         let mut shared = AccessInterner::default();
         let mut starts_us = HashMap::new();

@@ -90,8 +90,8 @@ fn read(options: &Options) -> Result<Trace, ImportError> {
         _ => {}
     }
     let path = shown(input, "standard input");
-    let reader: Box<dyn io::BufRead> = if is_standard(input) {
-        Box::new(stdin().lock())
+    let reader: Box<dyn io::BufRead + Send> = if is_standard(input) {
+        Box::new(BufReader::new(stdin()))
     } else {
         Box::new(BufReader::new(File::open(input).map_err(|source| ImportError::File { path: path.clone(), source })?))
     };

@@ -10,7 +10,7 @@ use flightcache_table::column_position;
 
 use super::convert::Spelling;
 use super::date::DateOrder;
-use super::number::DecimalMark;
+use flightcache_text::number::DecimalMark;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum InputFormat {
@@ -58,7 +58,7 @@ pub(crate) struct InputArgs {
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<char>,
     /// CSV: whether the decimal mark is a point or a comma. The other character then separates thousands.
-    #[arg(long, value_enum)]
+    #[arg(long, value_name = "point|comma", value_parser = decimal_mark)]
     pub(super) decimal: Option<DecimalMark>,
     /// CSV: a text that means NULL in every column. May be repeated.
     #[arg(long = "null", value_name = "TEXT", allow_hyphen_values = true)]
@@ -187,4 +187,12 @@ fn column_type(text: &str) -> Result<(String, DataType), String> {
         validate_decimal_precision_and_scale::<Decimal128Type>(precision, scale).map_err(|e| e.to_string())?;
     }
     Ok((column.to_owned(), data_type))
+}
+
+fn decimal_mark(name: &str) -> Result<DecimalMark, &'static str> {
+    match name {
+        "point" | "." => Ok(DecimalMark::Point),
+        "comma" | "," => Ok(DecimalMark::Comma),
+        _ => Err("it is neither point nor comma"),
+    }
 }

@@ -12,11 +12,8 @@ use chrono::{NaiveTime, Offset as _, TimeZone as _, Timelike as _};
 use flightcache::{Error, Result};
 
 use super::date::{DateOrder, Moment, time_of_day};
-use super::number::{DecimalMark, Number, is_digits, is_non_finite};
 use super::{Place, at_line, quoted};
-
-/// Common spellings of NULL. They do not apply in text columns, where `NA` may be the country code of Namibia.
-const NULL_WORDS: [&str; 9] = ["", "NA", "N/A", "n/a", "#N/A", "NULL", "null", "None", "\\N"];
+use flightcache_text::number::{DecimalMark, Number, after_digits, is_digits, is_non_finite};
 
 /// The options for parsing the numbers and dates of one column.
 #[derive(Clone, Copy)]
@@ -31,13 +28,10 @@ pub(super) struct Spelling {
     pub(super) is_strict: bool,
 }
 
+/// Returns whether `text` is a common spelling of NULL. These do not apply in text columns, where `NA` may be the country code of
+/// Namibia.
 pub(super) fn is_null_word(text: &str) -> bool {
-    text.len() <= 4 && NULL_WORDS.contains(&text)
-}
-
-/// Returns `text` as a static string if it is a non-empty spelling of NULL, such as `N/A`.
-pub(super) fn null_word(text: &str) -> Option<&'static str> {
-    NULL_WORDS[1..].iter().copied().find(|word| *word == text)
+    matches!(text.as_bytes(), b"" | b"NA" | b"N/A" | b"n/a" | b"#N/A" | b"NULL" | b"null" | b"None" | b"\\N")
 }
 
 pub(super) fn is_text(data_type: &DataType) -> bool {
@@ -124,10 +118,17 @@ impl Spelling {
         use DataType::{Boolean, Date32, Date64, Decimal32, Decimal64, Decimal128, Decimal256, Float32, Float64, Time32, Time64};
 
         let number = || Number::parse(text, self.mark);
+        // Most files already have the form of the cast, so their text is not copied.
+        let has_at_most =
+            |scale: i8| plain_scale(text).is_some_and(|own| own <= scale && (own == 0 || self.mark == DecimalMark::Point));
         let respelled = match data_type {
             Boolean => return Some(text.into()),
-            Float32 | Float64 if is_non_finite(text) => return Some(text.into()),
-            _ if data_type.is_integer() && is_digits(text) => return Some(text.into()),
+            Float32 | Float64 if has_at_most(i8::MAX) || is_non_finite(text) => return Some(text.into()),
+            Decimal128(_, scale) if has_at_most(*scale) => return Some(text.into()),
+            _ if data_type.is_integer() && has_at_most(0) => return Some(text.into()),
+            Date32 if matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _]) => {
+                return self.moment(text).map(|_| text.into());
+            }
             _ if data_type.is_integer() => number()?.fixed(0)?,
             Decimal32(_, scale) | Decimal64(_, scale) | Decimal128(_, scale) | Decimal256(_, scale) => {
                 number()?.fixed(usize::try_from(*scale).ok()?)?
@@ -158,11 +159,19 @@ impl Spelling {
         if let Some(order) = self.order {
             return Moment::parse(text, order);
         }
-        match (Moment::parse(text, DateOrder::Dmy), Moment::parse(text, DateOrder::InferredMdy)) {
-            (Some(one), Some(other)) => (one == other).then_some(one),
-            (one, other) => one.or(other),
+        match Moment::parse_both(text, None) {
+            [Some(one), Some(other)] => (one == other).then_some(one),
+            [one, other] => one.or(other),
         }
     }
+}
+
+/// Returns the number of fractional digits of a short number such as `-12.50`, which has no exponent and no thousands separator.
+fn plain_scale(text: &str) -> Option<i8> {
+    let (whole, rest) = after_digits(text.strip_prefix('-').unwrap_or(text));
+    let fraction = rest.strip_prefix('.').filter(|fraction| !fraction.is_empty() && is_digits(fraction));
+    let scale = if rest.is_empty() { 0 } else { fraction?.len() };
+    (!whole.is_empty() && text.len() <= f32::MAX_10_EXP as usize).then_some(scale as i8)
 }
 
 fn holds(unit: TimeUnit, nanoseconds: u32) -> bool {

@@ -6,7 +6,7 @@ use std::fmt;
 use chrono::{FixedOffset, NaiveDate, NaiveTime, Timelike as _};
 use clap::ValueEnum;
 
-use super::number::is_digits;
+use flightcache_text::number::{after_digits, is_digits};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum DateOrder {
@@ -20,7 +20,7 @@ pub(super) enum DateOrder {
 }
 
 /// A parsed date, with an optional time and UTC offset. `Display` formats it as ISO 8601.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Moment {
     pub(super) date: NaiveDate,
     pub(super) time: Option<NaiveTime>,
@@ -30,13 +30,21 @@ pub(super) struct Moment {
 }
 
 impl Moment {
+    /// Parses a date with the day first and with the month first, or twice in `order` if that is given.
+    pub(super) fn parse_both(text: &str, order: Option<DateOrder>) -> [Option<Self>; 2] {
+        let first = Self::parse(text, order.unwrap_or(DateOrder::Dmy));
+        let is_settled = order.is_some() || first.is_some_and(|moment| moment.separator.is_none());
+        [first, if is_settled { first } else { Self::parse(text, DateOrder::InferredMdy) }]
+    }
+
     /// Parses a date with an optional time. The year must have four digits. If it comes last, `order` gives the order of day and
     /// month.
     pub(super) fn parse(text: &str, order: DateOrder) -> Option<Self> {
-        let (date, rest) = text.split_once([' ', 'T']).map_or((text, None), |(date, rest)| (date, Some(rest)));
-        let separator = date.chars().find(|c| !c.is_ascii_digit()).filter(|c| matches!(c, '-' | '/' | '.'))?;
-        let (first, others) = date.split_once(separator)?;
-        let (second, third) = others.split_once(separator)?;
+        let (first, rest) = after_digits(text);
+        let separator = rest.chars().next().filter(|c| matches!(c, '-' | '/' | '.'))?;
+        let (second, rest) = after_digits(&rest[1..]);
+        let (third, rest) = after_digits(rest.strip_prefix(|next| next == separator)?);
+        let rest = if rest.is_empty() { None } else { Some(rest.strip_prefix([' ', 'T'])?) };
         let [year, month, day] = match (first.len(), third.len(), order) {
             (4, ..) if separator != '.' => [first, second, third],
             (_, 4, DateOrder::InferredMdy) if separator == '.' => [third, second, first],

@@ -12,10 +12,10 @@ use std::net::Ipv4Addr;
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, TimeUnit};
 
-use super::convert::{is_null_word, null_word};
+use super::convert::is_null_word;
 use super::date::{DateOrder, Moment};
-use super::number::{DecimalMark, Number, is_digits, is_non_finite};
 use super::quoted;
+use flightcache_text::number::{DecimalMark, Number, is_digits, is_non_finite};
 
 pub(super) const MARKS: [DecimalMark; 2] = [DecimalMark::Point, DecimalMark::Comma];
 pub(super) const ORDERS: [DateOrder; 2] = [DateOrder::Dmy, DateOrder::InferredMdy];
@@ -161,7 +161,7 @@ pub(super) struct Evidence {
     pub(super) values: u64,
     pub(super) null_word: Example,
     /// The spellings of NULL, such as `N/A`, that occur in the column.
-    pub(super) null_words: BTreeSet<&'static str>,
+    pub(super) null_words: BTreeSet<String>,
     /// The first cell that equals the column's header, which suggests that the header is really data.
     pub(super) repeated_name: Example,
     /// The [`character_pattern`] of the first value, such as `xxx-xxx` for `SKU-001`.
@@ -197,7 +197,9 @@ impl Evidence {
     /// order.
     pub(super) fn observe(&mut self, line: u64, text: &str, order: Option<DateOrder>) {
         if is_null_word(text) {
-            self.null_words.extend(null_word(text));
+            if !text.is_empty() && !self.null_words.contains(text) {
+                self.null_words.insert(text.to_owned());
+            }
             return self.null_word.note(!text.is_empty(), line, text);
         }
         if self.values == 0 {
@@ -206,7 +208,7 @@ impl Evidence {
         self.values += 1;
         self.booleans += u64::from(text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false"));
         let is_word = text.starts_with(char::is_alphabetic);
-        let numbers = MARKS.map(|mark| if is_word { None } else { Number::parse(text, mark) });
+        let numbers = if is_word { [None, None] } else { [Number::parse(text, MARKS[0]), Number::parse(text, MARKS[1])] };
         let is_number = numbers.iter().any(Option::is_some);
         if !is_number && is_non_finite(text) {
             for range in &mut self.ranges {
@@ -226,7 +228,7 @@ impl Evidence {
             self.addresses += u64::from(number.is_grouped() && text.parse::<Ipv4Addr>().is_ok());
             self.addresses += u64::from(way == 0 && text.strip_prefix('+').is_some_and(is_digits));
         }
-        let dates = ORDERS.map(|way| if is_word || is_number { None } else { Moment::parse(text, order.unwrap_or(way)) });
+        let dates = if is_word || is_number { [None, None] } else { Moment::parse_both(text, order) };
         self.dates.observe(&dates, line, text);
         if let Some(moment) = dates.iter().flatten().next() {
             self.separator = self.separator.or(moment.separator.filter(|separator| *separator != '.'));

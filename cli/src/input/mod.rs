@@ -17,7 +17,6 @@ mod infer;
 mod ipc;
 mod json;
 mod lines;
-mod number;
 mod parquet;
 mod progress;
 mod source;
@@ -42,7 +41,7 @@ use self::source::Source;
 pub(crate) use self::source::download;
 
 /// Maximum number of columns in CSV or JSON input, including nested columns.
-const MAX_COLUMNS: usize = 20_000;
+const MAX_COLUMNS: usize = flightcache_text::MAX_CELLS;
 /// Number of input bytes after which a batch is complete.
 const BATCH_BYTES: usize = 2 << 20;
 /// Number of values after which a batch is complete.

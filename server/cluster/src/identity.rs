@@ -86,7 +86,7 @@ impl Identity {
         let path = directory.join(NODE_FILE);
         let kept = NodeFile { uuid: self.uuid.to_string(), incarnation: self.incarnation, epoch };
         let json = serde_json::to_vec(&kept).map_err(Error::internal_from)?;
-        private_files::replace(&path, &json).map_err(|e| failed(&path, &e))
+        private_files::replace(&path, &json).map(drop).map_err(|e| failed(&path, &e))
     }
 }
 

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The checksum is the XXH3 of the JSON in hexadecimal. It is seeded with the version, so that a damaged version number is
-//! not mistaken for a newer format. A file is written with the extension `.tmp`, synced, and renamed.
+//! not mistaken for a newer format. A file is written with the extension `.tmp` or `.new`, synced, and renamed.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -61,7 +61,7 @@ pub(crate) fn open_directory(directory: &Path, extension: &str) -> Result<Vec<Pa
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             match path.extension() {
-                Some(found) if found == TEMPORARY => remove(&path),
+                Some(found) if found == TEMPORARY || found == "new" => remove(&path),
                 Some(found) if found == extension => paths.push(path),
                 _ => {}
             }
@@ -75,25 +75,9 @@ pub(crate) fn temporary(path: &Path) -> PathBuf {
     path.with_extension(TEMPORARY)
 }
 
-/// Syncs `file`, which is the temporary file of `path`, and renames it to `path` durably. On error, `path` is unchanged.
-pub(crate) fn finish(file: &File, path: &Path) -> io::Result<()> {
-    let directory = File::open(path.parent().unwrap_or(path))?;
-    file.sync_data()?;
-    fs::rename(temporary(path), path)?;
-    if let Err(error) = directory.sync_all() {
-        tracing::error!(path = %path.display(), %error, "a scratch file may not survive a loss of power");
-    }
-    Ok(())
-}
-
 /// Replaces a file durably.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<()> {
-    let write = || {
-        let mut file = File::create(temporary(path))?;
-        file.write_all(bytes)?;
-        finish(&file, path)
-    };
-    write().map_err(|e| failed(path, &e))
+    flightcache_base::private_files::replace(path, bytes).map(drop).map_err(|e| failed(path, &e))
 }
 
 /// Returns the free bytes of the file system that contains `directory`. Fails if a file cannot be written in the directory.

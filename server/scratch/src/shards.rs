@@ -307,5 +307,5 @@ fn append_to_file(path: &Path, record: Option<&[u8]>, frames: &[u8], seal: bool)
     let mut file = File::options().append(true).create_new(record.is_some()).open(files::temporary(path))?;
     file.write_all(record.unwrap_or_default())?;
     file.write_all(frames)?;
-    if seal { files::finish(&file, path) } else { Ok(()) }
+    if seal { flightcache_base::private_files::publish(&file, &files::temporary(path), path) } else { Ok(()) }
 }

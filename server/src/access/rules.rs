@@ -48,8 +48,7 @@ impl AccessFiles {
             certificate: read(settings.certificate.as_deref(), saved::lines)?,
             key: read(settings.key.as_deref(), saved::lines)?,
             ca: read(settings.ca.as_deref(), saved::lines)?,
-            // Decode strictly. Lossy decoding would turn a binary secret into replacement characters, which anybody can guess.
-            cluster_secret: read(settings.cluster_secret.as_deref(), |bytes| saved::text(bytes).and_then(saved::lines))?,
+            cluster_secret: read(settings.cluster_secret.as_deref(), saved::lines)?,
             settings,
         })
     }

@@ -83,6 +83,9 @@ impl FlightcacheService {
         if let Some(url) = self.sql.scanned_view(&request.url, caller) {
             return Box::pin(view_scans::info(&self.sql, descriptor, ScanRequest { url, ..request }, caller, meter)).await;
         }
+        if accepted.is_small_scan {
+            self.engine.opener.expect_small(&request, caller);
+        }
         let url = request.url.clone();
         let plan = self.engine.plan_to_read(flightcache_engine::plan::Purpose::Read, &Ticket::Scan(request), caller, meter).await;
         let plan = audited(caller, "describe", &url, plan)?;

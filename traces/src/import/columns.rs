@@ -1,6 +1,8 @@
 //! Locates the time, object and size columns, by position or by header name, and detects rows whose cells have shifted.
 
-use super::number::{Readings, is_digits};
+use flightcache_text::number::is_digits;
+
+use super::number::Readings;
 use super::rows::Row;
 use crate::error::{Problem, Result};
 

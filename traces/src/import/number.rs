@@ -3,8 +3,8 @@
 //! `1,024` means 1024 in a file that uses a decimal point, and 1.024 in a file that uses a decimal comma. Each cell is
 //! therefore parsed both ways, and [`DecimalMarks`] chooses between the results once the whole file has been read.
 
-/// Characters that are thousands separators with either decimal mark: spaces of four widths, and apostrophes.
-const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{2009}', '\u{202f}', '\'', '\u{2019}'];
+use flightcache_text::number::{self, DecimalMark, is_digits};
+
 /// The limit up to which an `f64` represents every integer exactly.
 const MAX_EXACT: f64 = (1_u64 << 53) as f64;
 
@@ -47,7 +47,7 @@ impl Readings {
     pub(super) fn of(cell: &str) -> Option<Self> {
         let (with_point, with_comma) = match cell.parse() {
             Ok(value) => (Some(Number::Integer(value)), Some(Number::Integer(value))),
-            Err(_) => (parse(cell, '.', ','), parse(cell, ',', '.')),
+            Err(_) => (parse(cell, DecimalMark::Point), parse(cell, DecimalMark::Comma)),
         };
         with_point.or(with_comma).map(|_| Self { with_point, with_comma })
     }
@@ -103,29 +103,12 @@ pub(super) fn is_rounded(cell: &str) -> bool {
         && exponent.parse().is_ok_and(|exponent: usize| exponent > fraction.len() && (exponent >= 11 || fraction.len() == 2))
 }
 
-fn parse(cell: &str, decimal_mark: char, group_mark: char) -> Option<Number> {
-    let cell = cell.strip_prefix('+').unwrap_or(cell);
-    let (mantissa, exponent) = cell.split_at(cell.find(['e', 'E']).unwrap_or(cell.len()));
-    let (whole, fraction) = mantissa.split_once(decimal_mark).unwrap_or((mantissa, ""));
-    let groups: Vec<&str> = whole.split(|c| c == group_mark || GROUP_MARKS.contains(&c)).collect();
-    let is_grouped_well = match groups[..] {
-        // Indian notation has groups of two digits in the middle, as in 10,48,576.
-        [first, ref middle @ .., last] => {
-            let is_first = (1..=3).contains(&first.len()) && !first.starts_with('0');
-            exponent.is_empty() && is_first && middle.iter().all(|group| matches!(group.len(), 2 | 3)) && last.len() == 3
-        }
-        _ => true,
-    };
-    let whole = groups.concat();
-    if !(is_grouped_well && is_digits(&whole) && is_digits(fraction)) {
-        return None;
+fn parse(cell: &str, mark: DecimalMark) -> Option<Number> {
+    let number = number::Number::parse(cell, mark)?;
+    let text = Some(number.to_string()).filter(|text| !text.starts_with('-'))?;
+    if number.is_integer() {
+        text.parse().ok().map(Number::Integer)
+    } else {
+        text.parse().ok().filter(|value: &f64| value.is_finite()).map(Number::Real)
     }
-    if exponent.is_empty() && !mantissa.contains(decimal_mark) {
-        return whole.parse().ok().map(Number::Integer);
-    }
-    format!("{whole}.{fraction}{exponent}").parse().ok().filter(|value: &f64| value.is_finite()).map(Number::Real)
-}
-
-pub(super) fn is_digits(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_digit())
 }

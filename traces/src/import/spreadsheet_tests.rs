@@ -34,7 +34,7 @@ fn assert_plain(bytes: impl AsRef<[u8]>, params: &str) {
 }
 
 fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
-    text.encode_utf16().flat_map(bytes).collect()
+    format!("\u{feff}{}", text.trim_start_matches('\u{feff}')).encode_utf16().flat_map(bytes).collect()
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn errors_name_line_and_cause() {
         ("0,a,\"1,04,8\"", 1, bytes.clone()),
         ("0.5,a,1.024", 1, bytes),
         ("0,a,1\n\n1,\"b,1\n2,c,1\n", 3, Problem::OpenQuote),
-        ("0,\"a,1\n1,\"b,1\n", 1, Problem::Field { column: 2, expected: "an object id" }),
+        ("0,\"a,1\n1,\"b,1\n", 1, Problem::OpenQuote),
         ("0,a,1,048,576", 1, split(5)),
         ("time,object,size\n0,a,1,500", 2, split(4)),
         ("0,a,1,500\n1,b,20", 1, split(4)),

@@ -8,8 +8,8 @@ use flightcache::Result;
 use super::rows::{Rows, positional_name};
 use crate::input::convert::{Spelling, is_null_word, is_text};
 use crate::input::infer::{Evidence, Example, MARKS, ORDERS, Ways, character_pattern};
-use crate::input::number::DecimalMark;
 use crate::input::{InputArgs, Progress, at_line, quoted};
+use flightcache_text::number::DecimalMark;
 
 const POINT: usize = DecimalMark::Point as usize;
 /// Maximum number of column names in each list of a warning.

@@ -2,9 +2,8 @@
 
 use flightcache::{Error, Result};
 
-use super::records::{Record, Records};
-use crate::input::lines::Lines;
-use crate::input::number::{DecimalMark, Number};
+use flightcache_text::number::{DecimalMark, Number};
+use flightcache_text::{Lines, Record, Records};
 
 /// The delimiters to try. If several fit equally well, the last one in this list is preferred.
 const CANDIDATES: [char; 4] = ['|', ';', ',', '\t'];
@@ -23,15 +22,8 @@ enum Fit {
     AllRows,
 }
 
-/// Returns the delimiter that a first line such as `sep=;` declares, which is a convention of Excel.
-pub(super) fn stated(line: &str) -> Option<char> {
-    let line = line.trim_end_matches(['\r', '\n']).replace('"', "");
-    let mut rest = line.strip_prefix("sep=").or_else(|| line.strip_prefix("SEP="))?.chars();
-    rest.next().filter(|delimiter| rest.all(|other| other == *delimiter))
-}
-
 /// Detects the delimiter by trying each candidate on the first rows. Each call of `open` must read the file from its first row.
-pub(super) fn detect(open: impl Fn() -> Result<Lines>, has_quotes: bool) -> Result<char> {
+pub(super) fn detect(open: impl Fn() -> Result<Lines<'static>>, has_quotes: bool) -> Result<char> {
     let mut fits = Vec::new();
     for delimiter in CANDIDATES {
         fits.push((fit(Records { lines: open()?, delimiter, has_quotes }), delimiter));
@@ -47,7 +39,7 @@ pub(super) fn detect(open: impl Fn() -> Result<Lines>, has_quotes: bool) -> Resu
     }
 }
 
-fn fit(mut records: Records) -> Option<Fit> {
+fn fit(mut records: Records<'_>) -> Option<Fit> {
     let mut record = Record::default();
     let mut widths = Vec::new();
     let mut is_broken = false;
@@ -74,8 +66,8 @@ fn fit(mut records: Records) -> Option<Fit> {
     })
 }
 
-fn has_commas_in_numbers(mut lines: Lines) -> bool {
-    let sample = std::iter::from_fn(|| lines.read().ok().flatten()).take(SAMPLE_ROWS);
+fn has_commas_in_numbers(mut lines: Lines<'_>) -> bool {
+    let sample = std::iter::from_fn(|| Some(lines.read().ok()??.to_owned())).take(SAMPLE_ROWS);
     let mut with_commas = sample.filter(|line| line.contains(',')).peekable();
     with_commas.peek().is_some() && with_commas.all(|line| is_number(&line))
 }

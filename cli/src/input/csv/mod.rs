@@ -1,71 +1,88 @@
-//! Reads CSV files, including those that spreadsheets export. `delimiter.rs` and `records.rs` split the text into cells,
+//! Reads CSV files, including those that spreadsheets export. `delimiter.rs` finds the delimiter,
 //! `rows.rs` finds the header and the data rows, and `columns.rs` chooses the types.
+//!
+//! In both passes, one thread splits the next batch of rows, while the other cores work on the columns of the current one.
 
 mod columns;
 mod delimiter;
-mod records;
 mod rows;
 
 use std::fs::File;
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, StringBuilder};
+use arrow::array::{RecordBatch, StringArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use flightcache::Result;
+use flightcache_text::{Records, stated_delimiter};
+use parking_lot::Mutex;
 
 use self::columns::Column;
-use self::records::Records;
-use self::rows::Rows;
+use self::rows::{Cells, Rows};
 use super::convert::{check_nulls, convert};
 use super::infer::Evidence;
-use super::lines::Lines;
-use super::{BATCH_BYTES, BATCH_VALUES, InputArgs, Progress, Table, unreadable};
+use super::lines;
+use super::{InputArgs, Progress, Table, unreadable};
 
 pub(super) fn read(file: &File, mut args: InputArgs, progress: &Progress) -> Result<Table> {
-    let first_line = Lines::new(progress.pass("checking", file)?, &args)?.read()?;
-    if let Some(stated) = first_line.as_deref().and_then(delimiter::stated) {
+    let mut first = lines::open(progress.pass("checking", file)?, &args)?;
+    if let Some(stated) = first.read().map_err(lines::failed)?.and_then(stated_delimiter) {
         args.delimiter.get_or_insert(stated);
         args.skip_lines += 1;
     }
-    let lines = |step| Lines::new(progress.pass(step, file)?, &args);
+    let lines = |step| lines::open(progress.pass(step, file)?, &args);
     let has_quotes = !args.no_quotes;
     let delimiter = args.delimiter.map_or_else(|| delimiter::detect(|| lines("checking"), has_quotes), Ok)?;
     let open = |step| Rows::new(Records { lines: lines(step)?, delimiter, has_quotes }, &args);
 
     let mut rows = open("checking")?;
     let mut evidence: Vec<Evidence> = rows.names.iter().map(|_| Evidence::default()).collect();
-    while let Some(line) = rows.advance()? {
-        for (index, evidence) in evidence.iter_mut().enumerate() {
-            let text = rows.value(index).unwrap_or("").trim();
-            evidence.observe(line, text, args.date_order);
-            evidence.repeated_name.note(!text.is_empty() && text == rows.names[index], line, text);
-        }
+    let names = rows.names.clone();
+    let mut next = rows.cells()?;
+    while let Some(Cells { places, columns }) = next {
+        let observe = |((evidence, texts), name): ((&mut Evidence, &StringArray), &String)| {
+            for (text, place) in texts.iter().zip(&places) {
+                let text = text.unwrap_or("").trim();
+                evidence.observe(place.line, text, args.date_order);
+                evidence.repeated_name.note(!text.is_empty() && text == name, place.line, text);
+            }
+        };
+        next = on_all_cores(evidence.iter_mut().zip(&columns).zip(&names), observe, || rows.cells())?;
     }
     let columns = columns::decide(&rows, &evidence, delimiter, &args, progress)?;
     rows.warn(progress);
 
     let schema = Arc::new(Schema::new(columns.iter().map(|column| column.field.clone()).collect::<Vec<_>>()));
     let mut rows = open("sending")?;
-    Ok((Arc::clone(&schema), Box::new(std::iter::from_fn(move || batch(&mut rows, &columns, &schema).transpose()))))
+    let mut next = rows.cells();
+    let of_batches = Arc::clone(&schema);
+    let batches = std::iter::from_fn(move || {
+        let cells = std::mem::replace(&mut next, Ok(None)).transpose()?;
+        Some(cells.and_then(|cells| batch(&cells, &columns, &of_batches, || next = rows.cells())))
+    });
+    Ok((schema, Box::new(batches)))
 }
 
-fn batch(rows: &mut Rows, columns: &[Column], schema: &SchemaRef) -> Result<Option<RecordBatch>> {
-    let mut texts: Vec<StringBuilder> = columns.iter().map(|_| StringBuilder::with_capacity(0, 0)).collect();
-    let mut lines = Vec::new();
-    let mut bytes = 0;
-    while bytes < BATCH_BYTES && lines.len() * columns.len() < BATCH_VALUES {
-        let Some(line) = rows.advance()? else { break };
-        lines.push(line.into());
-        bytes += rows.bytes();
-        for (column, texts) in columns.iter().zip(&mut texts) {
-            texts.append_option(rows.value(column.index));
+fn batch(cells: &Cells, columns: &[Column], schema: &SchemaRef, meanwhile: impl FnOnce()) -> Result<RecordBatch> {
+    let mut arrays: Vec<_> = columns.iter().map(|_| None).collect();
+    let fill = |(array, Column { index, field, spelling }): (&mut Option<_>, &Column)| {
+        let converted = convert(&cells.columns[*index], &cells.places, field, *spelling);
+        *array = Some(converted.and_then(|values| check_nulls(values, &cells.places, field)));
+    };
+    on_all_cores(arrays.iter_mut().zip(columns), fill, meanwhile);
+    RecordBatch::try_new(Arc::clone(schema), arrays.into_iter().flatten().collect::<Result<_>>()?).map_err(unreadable)
+}
+
+/// Calls `work` for each item on all cores. This thread first runs `meanwhile`, whose result is returned.
+fn on_all_cores<T, R>(items: impl Iterator<Item = T> + Send, work: impl Fn(T) + Sync, meanwhile: impl FnOnce() -> R) -> R {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(items.size_hint().0 + 1);
+    let items = Mutex::new(items);
+    let work_off = || std::iter::from_fn(|| items.lock().next()).for_each(&work);
+    std::thread::scope(|scope| {
+        for _ in 1..threads {
+            scope.spawn(work_off);
         }
-    }
-    if lines.is_empty() {
-        return Ok(None);
-    }
-    let arrays = columns.iter().zip(&mut texts).map(|(Column { field, spelling, .. }, texts)| {
-        check_nulls(convert(&texts.finish(), &lines, field, *spelling)?, &lines, field)
-    });
-    RecordBatch::try_new(Arc::clone(schema), arrays.collect::<Result<_>>()?).map(Some).map_err(unreadable)
+        let result = meanwhile();
+        work_off();
+        result
+    })
 }

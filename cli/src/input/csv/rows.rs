@@ -1,16 +1,24 @@
 //! Reads the header of a CSV file, and checks each data row against it.
 
+use arrow::array::{StringArray, StringBuilder};
 use flightcache::{Error, Result};
 
-use super::records::{Cell, Record, Records};
-use crate::input::{InputArgs, Progress, at_line};
+use crate::input::lines::failed;
+use crate::input::{BATCH_BYTES, BATCH_VALUES, InputArgs, Place, Progress, at_line};
+use flightcache_text::{Cell, Record, Records};
 
 /// Words in the first cell of the last row that suggest a spreadsheet's row of totals rather than data.
 const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
 
+/// The cells of consecutive rows, by column.
+pub(super) struct Cells {
+    pub(super) places: Vec<Place>,
+    pub(super) columns: Vec<StringArray>,
+}
+
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Rows {
-    records: Records,
+    records: Records<'static>,
     record: Record,
     /// The column names. An unnamed column has an empty string.
     pub(super) names: Vec<String>,
@@ -33,10 +41,10 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    pub(super) fn new(mut records: Records, args: &InputArgs) -> Result<Self> {
+    pub(super) fn new(mut records: Records<'static>, args: &InputArgs) -> Result<Self> {
         let mut record = Record::default();
         while record.is_blank() {
-            if !records.read(&mut record)? {
+            if !records.read(&mut record).map_err(failed)? {
                 return Err(Error::invalid("it has no rows and no header"));
             }
         }
@@ -69,8 +77,8 @@ impl Rows {
     }
 
     /// Advances to the next data row, and returns its line number. Returns `None` at the end of the input.
-    pub(super) fn advance(&mut self) -> Result<Option<u64>> {
-        while std::mem::take(&mut self.is_pending) || self.records.read(&mut self.record)? {
+    fn advance(&mut self) -> Result<Option<u64>> {
+        while std::mem::take(&mut self.is_pending) || self.records.read(&mut self.record).map_err(failed)? {
             let line = self.record.line;
             let width = self.width.unwrap_or_else(|| self.first_width());
             let has_all_cells = self.record.width() == width;
@@ -123,22 +131,31 @@ impl Rows {
     }
 
     /// Returns a cell of the current row, or `None` for NULL. An empty cell is NULL unless it is quoted.
-    pub(super) fn value(&self, index: usize) -> Option<&str> {
+    fn value(&self, index: usize) -> Option<&str> {
         let Cell { text, is_quoted } = (index < self.record.width()).then(|| self.record.cell(index))?;
         let text = if self.is_padded && !is_quoted { text.trim_matches(' ') } else { text };
         let is_null = (text.is_empty() && !is_quoted) || self.nulls.iter().any(|null| null == text);
         (!is_null).then_some(text)
     }
 
-    /// Returns the size of the current row's text in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        self.record.bytes()
+    /// Returns the cells of the next batch of rows, or `None` at the end of the input.
+    pub(super) fn cells(&mut self) -> Result<Option<Cells>> {
+        let mut columns: Vec<StringBuilder> = self.names.iter().map(|_| StringBuilder::with_capacity(0, 0)).collect();
+        let mut places = Vec::new();
+        let mut bytes = 0;
+        while bytes < BATCH_BYTES && places.len() * columns.len() < BATCH_VALUES {
+            let Some(line) = self.advance()? else { break };
+            places.push(line.into());
+            bytes += self.record.bytes();
+            for (index, texts) in columns.iter_mut().enumerate() {
+                texts.append_option(self.value(index));
+            }
+        }
+        Ok((!places.is_empty()).then(|| Cells { places, columns: columns.iter_mut().map(StringBuilder::finish).collect() }))
     }
 
-    /// Prints warnings about a guessed encoding, skipped empty rows and a row of totals. Call it after the last row has been
-    /// read.
+    /// Prints warnings about skipped empty rows and a row of totals. Call it after the last row has been read.
     pub(super) fn warn(&self, progress: &Progress) {
-        self.records.lines.warn_of_guess(progress);
         if let Some((count, line)) = self.left_out {
             progress.warn(&format!("empty rows are left out ({count}, from line {line} on); --keep-empty-rows keeps them"));
         }

@@ -6,8 +6,8 @@ use arrow::datatypes::{DataType, Field};
 
 use super::value::Value;
 use crate::input::infer::NumberRange;
-use crate::input::number::{DecimalMark, Number, is_non_finite};
 use crate::input::{MAX_COLUMNS, quoted};
+use flightcache_text::number::{DecimalMark, Number, is_non_finite};
 
 /// Maximum nesting depth of a JSON value. Arrow's readers reject schemas that are much deeper.
 const MAX_DEPTH: usize = 32;

@@ -17,15 +17,14 @@ use self::inferred_type::{InferredType, Members};
 use self::rows::{Row, Rows};
 use self::value::Value;
 use super::convert::{Spelling, check_nulls};
-use super::lines::Lines;
+use super::lines;
 use super::{BATCH_BYTES, BATCH_VALUES, InputArgs, Progress, Table, at_line, unreadable};
 
 pub(super) fn read(file: &File, args: &InputArgs, progress: &Progress) -> Result<Table> {
-    let lines = |step| Lines::new(progress.pass(step, file)?, args);
+    let lines = |step| lines::open(progress.pass(step, file)?, args);
     let is_array = rows::is_array(lines("checking")?)?;
     let mut rows = Rows::new(lines("checking")?, is_array);
     let schema = Arc::new(schema(&mut rows, args)?);
-    rows.lines.warn_of_guess(progress);
     let spellings: Vec<Spelling> = schema.fields().iter().map(|field| args.spelling(field.name())).collect();
     let mut rows = Rows::new(lines("sending")?, is_array);
     Ok((Arc::clone(&schema), Box::new(std::iter::from_fn(move || batch(&mut rows, &schema, &spellings).transpose()))))

@@ -1,10 +1,11 @@
 //! Reads one object at a time from newline-delimited JSON or from a JSON array.
 
 use flightcache::Result;
+use flightcache_text::Lines;
 
 use super::inferred_type::described;
 use super::value::Value;
-use crate::input::lines::{Lines, MAX_LINE_BYTES};
+use crate::input::lines::{MAX_LINE_BYTES, failed};
 use crate::input::{Place, at_line, quoted};
 
 const FORMS: &str = "JSON has to be an array of objects, or one object a line: \
@@ -17,7 +18,7 @@ pub(super) struct Row {
 }
 
 pub(super) struct Rows {
-    pub(super) lines: Lines,
+    lines: Lines<'static>,
     /// The state for splitting a top-level JSON array, or `None` if the input is newline-delimited.
     array: Option<Array>,
 }
@@ -33,8 +34,8 @@ struct Array {
 }
 
 /// Returns whether the first non-blank character of the input opens a JSON array.
-pub(super) fn is_array(mut lines: Lines) -> Result<bool> {
-    while let Some(part) = lines.read_part()? {
+pub(super) fn is_array(mut lines: Lines<'_>) -> Result<bool> {
+    while let Some(part) = lines.read_part().map_err(failed)? {
         if let Some(first) = part.chars().find(|c| !is_blank(*c)) {
             return Ok(first == '[');
         }
@@ -49,7 +50,7 @@ fn is_blank(c: char) -> bool {
 }
 
 impl Rows {
-    pub(super) fn new(lines: Lines, is_array: bool) -> Self {
+    pub(super) fn new(lines: Lines<'static>, is_array: bool) -> Self {
         Self { lines, array: is_array.then(Array::default) }
     }
 
@@ -58,17 +59,18 @@ impl Rows {
         if let Some(array) = &mut self.array {
             return array.next(&mut self.lines);
         }
-        while let Some(line) = self.lines.read()? {
+        loop {
+            let place = (self.lines.number + 1).into();
+            let Some(line) = self.lines.read().map_err(failed)? else { return Ok(None) };
             if !line.chars().all(is_blank) {
-                return parse(line.trim_start_matches('\u{feff}').trim_end(), self.lines.number.into()).map(Some);
+                return parse(line.trim_start_matches('\u{feff}').trim_end(), place).map(Some);
             }
         }
-        Ok(None)
     }
 }
 
 impl Array {
-    fn next(&mut self, lines: &mut Lines) -> Result<Option<Row>> {
+    fn next(&mut self, lines: &mut Lines<'_>) -> Result<Option<Row>> {
         let Some(place) = self.skip_to_item(lines)? else { return Ok(None) };
         let mut text = String::new();
         let mut depth = 0_usize;
@@ -102,7 +104,7 @@ impl Array {
     }
 
     /// Advances to the start of the array's next item, and returns its position. Returns `None` at the end of the input.
-    fn skip_to_item(&mut self, lines: &mut Lines) -> Result<Option<Place>> {
+    fn skip_to_item(&mut self, lines: &mut Lines<'_>) -> Result<Option<Place>> {
         while self.fill(lines)? {
             let rest = self.part[self.offset..].trim_start_matches(is_blank);
             self.offset = self.part.len() - rest.len();
@@ -122,9 +124,9 @@ impl Array {
     }
 
     /// Reads the next chunk of input if the current chunk is used up. Returns `false` at the end of the input.
-    fn fill(&mut self, lines: &mut Lines) -> Result<bool> {
+    fn fill(&mut self, lines: &mut Lines<'_>) -> Result<bool> {
         if self.offset == self.part.len() {
-            self.part = lines.read_part()?.unwrap_or_default();
+            lines.read_part().map_err(failed)?.unwrap_or_default().clone_into(&mut self.part);
             self.offset = 0;
         }
         Ok(!self.part.is_empty())

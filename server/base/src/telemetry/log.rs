@@ -1,7 +1,7 @@
 //! The log: lines that a thread writes to standard error, so that no request waits for whoever reads them.
 //!
 //! ```text
-//!  events --tracing-subscriber--> LogWriter: a bounded queue, which drops lines when it is full --thread--> standard error
+//!  events --tracing-subscriber--> LogWriter --> tracing-appender's queue, which drops lines when full --> standard error
 //! ```
 //!
 //! Tests: `ci/tests/test_log.py`.
@@ -10,12 +10,12 @@ use regex::{Captures, Regex};
 use std::borrow::Cow;
 use std::io::{self, Write};
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus::IntCounter;
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Maximum number of lines that wait to be written.
@@ -28,77 +28,45 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// A writer that queues log lines for a background thread. It never blocks.
 #[derive(Clone, Debug)]
 pub struct LogWriter {
-    queue: SyncSender<LogEntry>,
-    dropped: Arc<DroppedLines>,
+    queue: NonBlocking,
+    dropped: Arc<Mutex<Option<IntCounter>>>,
     /// Whether the output shows escape sequences as colours, in which case the escape character is written unchanged.
     has_colours: bool,
 }
 
-/// A message to the thread that writes the log.
-#[derive(Debug)]
-enum LogEntry {
-    Line(Vec<u8>),
-    /// A request to flush. The thread replies on the channel once all earlier lines are written.
-    Flush(SyncSender<()>),
-}
-
-/// Counts the lines that were dropped because the queue was full.
-#[derive(Debug, Default)]
-struct DroppedLines {
-    /// Number of lines that were dropped before `metric` was set.
-    early: AtomicU64,
-    metric: OnceLock<IntCounter>,
-}
-
 impl LogWriter {
-    /// Starts a thread that writes log lines to `output`. `has_colours` says whether `output` shows escape sequences as
-    /// colours.
-    pub fn new(output: impl Write + Send + 'static, has_colours: bool) -> io::Result<Self> {
-        let (queue, entries) = sync_channel(MAX_LINES);
-        std::thread::Builder::new().name("log".to_owned()).spawn(move || write(output, &entries))?;
-        Ok(Self { queue, dropped: Arc::default(), has_colours })
+    /// Starts a thread that writes log lines to `output`, until [`finish`] gets the returned guard.
+    pub fn new(output: impl Write + Send + 'static, has_colours: bool) -> (Self, WorkerGuard) {
+        let (queue, guard) = NonBlockingBuilder::default().buffered_lines_limit(MAX_LINES).thread_name("log").finish(output);
+        (Self { queue, dropped: Arc::default(), has_colours }, guard)
     }
 
     /// Counts dropped lines in `metric`, including the lines that were dropped before this call.
     pub fn count_dropped(&self, metric: IntCounter) {
-        metric.inc_by(self.dropped.early.swap(0, Ordering::Relaxed));
-        // A second server in the same process shares the log, so the first server's metric is kept.
-        let _ = self.dropped.metric.set(metric);
+        *self.dropped.lock() = Some(metric);
+        self.update_metric();
     }
 
-    /// Waits at most one second for the queued lines to be written.
-    pub fn flush(&self) {
-        let (written, is_written) = sync_channel(1);
-        if self.queue.try_send(LogEntry::Flush(written)).is_ok() {
-            let _ = is_written.recv_timeout(FLUSH_TIMEOUT);
+    fn update_metric(&self) {
+        if let Some(metric) = &*self.dropped.lock() {
+            metric.inc_by((self.queue.error_counter().dropped_lines() as u64).saturating_sub(metric.get()));
         }
     }
 }
 
-/// Writes entries to `output` until all senders have been dropped.
-fn write(mut output: impl Write, entries: &Receiver<LogEntry>) {
-    for entry in entries {
-        match entry {
-            // Write errors are ignored, because there is nowhere to report them.
-            LogEntry::Line(line) => drop(output.write_all(&line)),
-            LogEntry::Flush(written) => {
-                let _ = output.flush();
-                let _ = written.send(());
-            }
-        }
-    }
+/// Waits at most one second for the queued lines to be written.
+pub fn finish(guard: WorkerGuard) {
+    // If the queue is full, the guard prints to standard output, which may be the same blocked pipe.
+    let (done, is_done) = mpsc::channel::<()>();
+    std::thread::spawn(move || drop((guard, done)));
+    let _ = is_done.recv_timeout(FLUSH_TIMEOUT);
 }
 
 /// Each call of `write` must pass one whole event, as `tracing-subscriber` does.
 impl Write for LogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let line = LogEntry::Line(on_one_line(event, self.has_colours));
-        if self.queue.try_send(line).is_err() {
-            match self.dropped.metric.get() {
-                Some(metric) => metric.inc(),
-                None => drop(self.dropped.early.fetch_add(1, Ordering::Relaxed)),
-            }
-        }
+        self.queue.write_all(&on_one_line(event, self.has_colours))?;
+        self.update_metric();
         Ok(event.len())
     }
 
@@ -158,7 +126,7 @@ pub(super) fn without_secrets(text: &str) -> Cow<'_, str> {
             &format!(r#"((?:{name})['"]?\s*(?:=>?|\s)\s*')(?:''|[^'])*"#),
             r"([?&][\w-]*(?:signature|sig|token|credential)=)[^&'\s]*",
             r"(\bpassword=)[^&;'\s]+",
-            r"(//[^\s/:]*:)[^\s/]*@",
+            r"(//[^\s/:]*:)(?:[^\s/0-9][^\s']*|[^\s/]*)@",
             r"(\b)(?:fct_[\w-]{8,}|eyJ[\w-]{8,}\.[\w.-]*)",
         ];
         Regex::new(&format!("(?i){}", kinds.join("|")).replace(r"\b", r"(?-u:\b)")).expect("it is valid")
@@ -179,7 +147,7 @@ pub fn without_values(message: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::{Sender, channel};
+    use std::sync::mpsc::{Receiver, Sender, channel};
 
     use super::*;
 
@@ -204,7 +172,7 @@ mod tests {
     #[test]
     fn lines_that_nobody_takes_are_dropped_and_counted() {
         let ((go, go_on), (written, lines)) = (channel(), channel());
-        let mut log = LogWriter::new(StalledOutput { go_on, written }, false).unwrap();
+        let (mut log, _guard) = LogWriter::new(StalledOutput { go_on, written }, false);
         let sent = MAX_LINES + 100;
         for _ in 0..sent {
             log.write_all(b"a line\n").unwrap();
@@ -235,7 +203,7 @@ mod tests {
             ("OPTIONS ('aws.secret_access_key' 'it''s', a 'b')", "OPTIONS ('aws.secret_access_key' '***', a 'b')"),
             ("WHERE password = 'cut off", "WHERE password = '***"),
             ("FROM 's3://b/a?X-Amz-Signature=12&x=1'", "FROM 's3://b/a?X-Amz-Signature=***&x=1'"),
-            ("'postgres://ann:p@ss@host/db' 'host=a password=b'", "'postgres://ann:***@host/db' 'host=a password=***'"),
+            ("'postgres://ann:p@s/s@host/db' 'host=a password=b'", "'postgres://ann:***@host/db' 'host=a password=***'"),
             ("SELECT 'fct_0123456789', 'eyJhbGciOiJI.e30.x'", "SELECT '***', '***'"),
         ] {
             assert_eq!(without_secrets(text), expected);

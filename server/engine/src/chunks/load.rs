@@ -335,7 +335,7 @@ impl ChunkLoader {
         };
         let numbers: Vec<usize> = columns.iter().map(|(column, _)| *column).collect();
         group.tally.fetched(reads_of(&group.ranges(&numbers)));
-        let whole = self.tiers.whole_objects.take(group).map(ByteSegments::whole);
+        let whole = self.tiers.whole_objects.take(group, numbers.len()).map(ByteSegments::whole);
         let at_hand = if whole.is_some() { Ok(whole.as_ref()) } else { self.bytes_of_run(group, &numbers).await };
         let mut waiting = Vec::new();
         for (column, with) in columns {

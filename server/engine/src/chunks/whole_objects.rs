@@ -1,5 +1,6 @@
 //! Holds small objects that were downloaded whole when their footers were read. An object is kept until its row groups are
-//! loaded, so those loads need no further request.
+//! loaded, so those loads need no further request. A tiny object that was read in part stays until it is evicted, because the next statement may need
+//! other columns of it.
 //!
 //! In a cluster, the node that read the footer keeps the object until it has sent both to every node that owns one of the row
 //! groups.
@@ -14,6 +15,8 @@ use parking_lot::Mutex;
 
 use super::row_group::RowGroupRef;
 use crate::footers::{Footer, PackedFooter};
+
+const TINY_BYTES: usize = 64 << 10;
 
 #[derive(Clone)]
 pub(crate) struct WholeObjects {
@@ -46,11 +49,11 @@ impl WholeObjects {
 
     /// Marks the row groups for which `is_served` returns `true` as no longer needing the buffered object. Drops the object
     /// once no row group needs it. Returns whether any row group was marked.
-    fn release(&self, id: &Arc<ObjectId>, whole: &WholeObject, is_served: impl Fn(u32) -> bool) -> bool {
+    fn release(&self, id: &Arc<ObjectId>, whole: &WholeObject, is_partly_read: bool, is_served: impl Fn(u32) -> bool) -> bool {
         let mut waiting = whole.waiting.lock();
         let before = waiting.len();
         waiting.retain(|&row_group| !is_served(row_group));
-        if waiting.is_empty() {
+        if waiting.is_empty() && (whole.bytes.len() > TINY_BYTES || !is_partly_read) {
             self.objects.remove(id);
         }
         waiting.len() < before
@@ -61,22 +64,31 @@ impl WholeObjects {
     pub(crate) fn pass_on(&self, footer: &PackedFooter, node: &str) -> Option<Bytes> {
         let id = footer.id.as_ref()?;
         let whole = self.objects.peek(id)?;
-        self.release(id, &whole, |row_group| self.owns(node, id, row_group)).then(|| whole.bytes.clone())
+        self.release(
+            id,
+            &whole,
+            (0..footer.row_groups).any(|number| self.owns(self.cluster.node_id(), id, number)),
+            |row_group| self.owns(node, id, row_group),
+        )
+        .then(|| whole.bytes.clone())
     }
 
     pub(super) fn has(&self, footer: &Footer) -> bool {
         footer.id.as_ref().is_some_and(|id| self.objects.peek(id).is_some())
     }
 
-    /// Returns the bytes of a small object that was downloaded whole, so that the row group `group` can be loaded from them.
+    /// Returns the bytes of a small object that was downloaded whole, so that so many `columns` of `group` can be loaded from them.
     ///
     /// The object leaves this cache once all its row groups have been served. The request keeps its own reference, so it can
     /// call this method again.
-    pub(super) fn take(&self, group: &RowGroupRef) -> Option<Bytes> {
+    pub(super) fn take(&self, group: &RowGroupRef, columns: usize) -> Option<Bytes> {
         let take = || -> Option<Pinned<WholeObject>> {
             let id = group.footer.id.as_ref()?;
             let whole = self.objects.peek(id)?;
-            self.release(id, &whole, |number| number == group.row_group && self.owns(self.cluster.node_id(), id, number));
+            let is_partly_read = columns < group.footer.schema.fields().len();
+            self.release(id, &whole, is_partly_read, |number| {
+                number == group.row_group && self.owns(self.cluster.node_id(), id, number)
+            });
             group.with_kept(|kept| kept.whole_object = Some(Arc::clone(&whole)));
             Some(whole)
         };

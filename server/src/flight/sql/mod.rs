@@ -25,7 +25,7 @@ use bytes::Bytes;
 pub(super) use driver_types::Types;
 use flightcache_base::caller::SessionState;
 use flightcache_base::telemetry::meter::ScanMeter;
-use flightcache_proto::accept::{ACCEPT_HEADER, EXACT_TYPES, PARTITIONS};
+use flightcache_proto::accept::{ACCEPT_HEADER, EXACT_TYPES, PARTITIONS, SMALL_SCAN};
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_statements::settings::open_session;
 use flightcache_statements::{Handle, PreparedStatement, Preparing, Sql};
@@ -54,6 +54,7 @@ pub(super) struct Accepted {
     /// The types of prepared statements and of the columns of listed tables, which are never exact.
     pub(super) driver_types: Types,
     partitions: bool,
+    pub(super) is_small_scan: bool,
 }
 
 impl Accepted {
@@ -62,7 +63,12 @@ impl Accepted {
         let has = |wanted: &str| values().flat_map(|value| value.split(',')).any(|form| form.trim() == wanted);
         let is_exact = has(EXACT_TYPES);
         let driver_types = Types::of_driver(headers.get("user-agent").filter(|_| !is_exact).map(MetadataValue::as_bytes));
-        Self { types: if is_exact { Types::Exact } else { driver_types }, driver_types, partitions: has(PARTITIONS) }
+        Self {
+            types: if is_exact { Types::Exact } else { driver_types },
+            driver_types,
+            partitions: has(PARTITIONS),
+            is_small_scan: has(SMALL_SCAN),
+        }
     }
 }
 

@@ -125,6 +125,14 @@ impl Files {
         file.read_exact_at(bytes, position)
     }
 
+    /// Replaces a file atomically and durably, and returns it open for writing.
+    pub(super) fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<File> {
+        [Operation::Create, Operation::Write, Operation::Sync, Operation::Rename]
+            .into_iter()
+            .try_for_each(|step| self.check(step))?;
+        flightcache_base::private_files::replace(&self.directory.join(name), bytes)
+    }
+
     /// Renames a file durably: once this returns, the new name survives a crash.
     pub(super) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.check(Operation::Rename)?;

@@ -15,7 +15,6 @@ use super::DiskCache;
 use super::files::Files;
 
 const NAME: &str = "refreshed";
-const PARTIAL_NAME: &str = "refreshed.partial";
 const VERSION: u64 = 1;
 
 /// The refreshes, the log of changes and the peers that a server stores for its next start.
@@ -75,13 +74,8 @@ pub(super) fn read(files: &Files, has_segments: bool) -> Option<StoredRefreshes>
 /// Atomically replaces the file of refreshed URLs. If that fails, for example on a full device, an empty file is left, which
 /// makes the next start treat every object as refreshed.
 pub(super) fn write(files: &Files, refreshes: StoredRefreshes) -> io::Result<()> {
-    let replace = || {
-        let file = files.create(PARTIAL_NAME)?;
-        files.write(&file, &serde_json::to_vec(&RefreshedFile { version: VERSION, refreshes })?, 0)?;
-        files.sync(&file)?;
-        files.rename(PARTIAL_NAME, NAME)
-    };
-    replace().or_else(|_| files.sync(&files.create(NAME)?))?;
+    let bytes = serde_json::to_vec(&RefreshedFile { version: VERSION, refreshes })?;
+    files.replace(NAME, &bytes).map(drop).or_else(|_| files.sync(&files.create(NAME)?))?;
     files.sync_directory()
 }
 

@@ -20,7 +20,6 @@ use super::files::Files;
 use super::segment::Record;
 
 pub(super) const NAME: &str = "forgotten";
-const NEW_NAME: &str = "forgotten.partial";
 /// Size in bytes up to which the tombstone file is not worth compacting.
 const MIN_COMPACTED_BYTES: u64 = 1 << 20;
 
@@ -123,10 +122,7 @@ impl OpenFile {
     fn create(files: &Files, first_record: u64) -> io::Result<Self> {
         let needed = read(files)?.0.into_values().flatten().filter(|tombstone| tombstone.before > first_record);
         let text = text_of(needed);
-        let file = files.create(NEW_NAME)?;
-        files.write(&file, &text, 0)?;
-        files.sync(&file)?;
-        files.rename(NEW_NAME, NAME)?;
+        let file = files.replace(NAME, &text)?;
         let end = text.len() as u64;
         Ok(Self { file, end, compacted_at: (2 * end).max(MIN_COMPACTED_BYTES) })
     }

@@ -49,7 +49,7 @@ impl ScanFile {
     pub(super) fn store(&mut self, stored: &Stored) {
         let next = self.path.with_extension("json.new");
         let is_empty = stored.tables.is_empty() && stored.removals.is_empty();
-        let write = || flightcache_base::private_files::replace(&self.path, &serde_json::to_vec(stored)?);
+        let write = || flightcache_base::private_files::replace(&self.path, &serde_json::to_vec(stored)?).map(drop);
         let error = if is_empty { None } else { write().err() };
         if is_empty || error.is_some() {
             let _absent = [&self.path, &next].map(fs::remove_file);

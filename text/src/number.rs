@@ -5,81 +5,81 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
-use clap::ValueEnum;
-
 /// The thousands separators that are accepted with either decimal mark: four kinds of spaces, and apostrophes.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{2009}', '\u{202f}', '\'', '\u{2019}'];
 /// Minimum number of digits for which an integer with a plus sign is treated as a telephone number.
 const TELEPHONE_DIGITS: usize = 7;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum DecimalMark {
-    #[value(alias = ".")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DecimalMark {
     Point,
-    #[value(alias = ",")]
     Comma,
 }
 
 /// A finite number, stored as its digits. `Display` formats it in the syntax that Rust and Arrow parse.
 #[derive(PartialEq, Eq)]
-pub(super) struct Number<'a> {
+pub struct Number<'a> {
     sign: &'static str,
     /// The digits before the decimal mark.
-    pub(super) whole: Cow<'a, str>,
-    pub(super) fraction: &'a str,
-    pub(super) exponent: Option<i16>,
+    pub whole: Cow<'a, str>,
+    pub fraction: &'a str,
+    pub exponent: Option<i16>,
     /// Whether the text is only digits around an `e`, such as `1e5` or `12E3`, and so could be an identifier.
-    pub(super) has_bare_exponent: bool,
+    pub has_bare_exponent: bool,
 }
 
 impl<'a> Number<'a> {
-    pub(super) fn parse(text: &'a str, mark: DecimalMark) -> Option<Self> {
-        let (sign, text) = match (text.strip_prefix(['-', '\u{2212}']), text.strip_prefix('+')) {
-            (Some(rest), _) => ("-", rest),
-            (_, Some(rest)) => ("+", rest),
-            _ => ("", text),
-        };
-        let (mantissa, exponent) = match text.bytes().position(|byte| byte == b'e' || byte == b'E') {
-            Some(at) => (&text[..at], Some(text[at + 1..].parse().ok()?)),
-            None => (text, None),
+    pub fn parse(text: &'a str, mark: DecimalMark) -> Option<Self> {
+        let (sign, text) = match text.as_bytes() {
+            [b'-', ..] => ("-", &text[1..]),
+            [b'+', ..] => ("+", &text[1..]),
+            _ => text.strip_prefix('\u{2212}').map_or(("", text), |rest| ("-", rest)),
         };
         let [decimal_mark, group_mark] = if mark == DecimalMark::Point { ['.', ','] } else { [',', '.'] };
-        let (whole, fraction) = mantissa.split_once(decimal_mark).unwrap_or((mantissa, ""));
-        if !is_digits(fraction) || (whole.is_empty() && fraction.is_empty()) {
-            return None;
-        }
-        let whole =
-            if is_digits(whole) { whole.into() } else { ungroup(whole, group_mark).filter(|_| exponent.is_none())?.into() };
+        let (whole, rest) = after_digits(text);
+        let (whole, rest) = if whole.len() <= 3 && rest.starts_with(|next| next == group_mark || GROUP_MARKS.contains(&next)) {
+            let (grouped, rest) = text.split_at(text.find(decimal_mark).unwrap_or(text.len()));
+            (Cow::Owned(ungroup(grouped, group_mark)?), rest)
+        } else {
+            (Cow::Borrowed(whole), rest)
+        };
+        let (fraction, rest) = rest.strip_prefix(|next| next == decimal_mark).map_or(("", rest), after_digits);
+        let exponent = match rest.as_bytes() {
+            _ if whole.is_empty() && fraction.is_empty() => return None,
+            [] => None,
+            [b'e' | b'E', ..] if matches!(whole, Cow::Borrowed(_)) => Some(rest[1..].parse().ok()?),
+            _ => return None,
+        };
         let has_bare_exponent = exponent.is_some() && sign.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
         Some(Self { sign, whole, fraction, exponent, has_bare_exponent })
     }
 
-    pub(super) fn is_integer(&self) -> bool {
+    pub fn is_integer(&self) -> bool {
         self.fraction.is_empty() && self.exponent.is_none()
     }
 
     /// Returns whether the number was written with thousands separators.
-    pub(super) fn is_grouped(&self) -> bool {
+    pub fn is_grouped(&self) -> bool {
         matches!(self.whole, Cow::Owned(_))
     }
 
     /// Returns whether the text looks like an identifier rather than a number, such as `007`, `+41446681800` or `12E3`.
-    pub(super) fn is_code(&self) -> bool {
+    pub fn is_code(&self) -> bool {
         (self.whole.len() > 1 && (self.whole.starts_with('0') || self.has_bare_exponent))
             || (self.sign == "+" && self.is_integer() && self.whole.len() >= TELEPHONE_DIGITS)
     }
 
-    pub(super) fn fits_i64(&self) -> bool {
+    pub fn fits_i64(&self) -> bool {
         self.is_integer() && (self.whole.len() <= 18 || self.to_string().parse::<i64>().is_ok())
     }
 
     /// Returns whether the number survives a round trip through `f64` with all its digits.
-    pub(super) fn fits_f64(&self) -> bool {
+    pub fn fits_f64(&self) -> bool {
         (self.whole.len() + self.fraction.len() <= f64::DIGITS as usize && self.exponent.is_none()) || self.fits::<f64>()
     }
 
     /// Returns whether the number survives a round trip through the float type `F` with all its digits.
-    pub(super) fn fits<F: FromStr + fmt::LowerExp>(&self) -> bool {
+    pub fn fits<F: FromStr + fmt::LowerExp>(&self) -> bool {
         let digits = [&self.whole, self.fraction].concat();
         let digits = digits.trim_matches('0');
         let Some(decimals) = digits.len().checked_sub(1) else { return true };
@@ -90,7 +90,7 @@ impl<'a> Number<'a> {
     }
 
     /// Formats the number without an exponent, and with at most `scale` fractional digits. Returns `None` if that would round it.
-    pub(super) fn fixed(&self, scale: usize) -> Option<String> {
+    pub fn fixed(&self, scale: usize) -> Option<String> {
         let digits = [&self.whole, self.fraction].concat();
         let point = self.whole.len() as isize + isize::from(self.exponent.unwrap_or(0));
         let zeros = |count: isize| "0".repeat(count.max(0) as usize);
@@ -113,12 +113,18 @@ impl fmt::Display for Number<'_> {
 }
 
 /// Returns whether `text` spells NaN or an infinity.
-pub(super) fn is_non_finite(text: &str) -> bool {
+pub fn is_non_finite(text: &str) -> bool {
     let word = text.strip_prefix(['+', '-']).unwrap_or(text);
     ["nan", "inf", "infinity"].iter().any(|known| word.eq_ignore_ascii_case(known))
 }
 
-pub(super) fn is_digits(text: &str) -> bool {
+/// Splits `text` after its leading digits.
+#[inline]
+pub fn after_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(u8::is_ascii_digit).count())
+}
+
+pub fn is_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
@@ -126,9 +132,11 @@ pub(super) fn is_digits(text: &str) -> bool {
 /// invalid.
 fn ungroup(whole: &str, group_mark: char) -> Option<String> {
     let mark = whole.chars().find(|c| !c.is_ascii_digit()).filter(|c| *c == group_mark || GROUP_MARKS.contains(c))?;
-    let groups: Vec<&str> = whole.split(mark).collect();
-    let [first, middle @ .., last] = &groups[..] else { return None };
-    let has_groups_of = |digits: usize| (1..=digits).contains(&first.len()) && middle.iter().all(|group| group.len() == digits);
+    let mut middle = whole.split(|next| next == mark || (mark.is_whitespace() && GROUP_MARKS[..4].contains(&next)));
+    let (first, last) = (middle.next()?, middle.next_back()?);
+    let has_groups_of = |digits: usize| (1..=digits).contains(&first.len()) && middle.clone().all(|group| group.len() == digits);
     let is_grouped_well = !first.starts_with('0') && last.len() == 3 && (has_groups_of(3) || (mark == ',' && has_groups_of(2)));
-    Some(groups.concat()).filter(|digits| is_grouped_well && is_digits(digits))
+    is_grouped_well
+        .then(|| [first].into_iter().chain(middle).chain([last]).collect::<String>())
+        .filter(|digits| is_digits(digits))
 }
