@@ -132,7 +132,7 @@ def test_errors_and_statistics_go_to_the_operator_only(lake):
         acme.postgres().execute("SELECT id / (day - day) FROM mine")
     assert len(acme.rows({"url": "mine"})) == VISIBLE_ROWS
     assert {name: value for name, value in json.loads(acme.trailers.stats[0]).items() if value} == {"rows": VISIBLE_ROWS}
-    slow = [each["stats"] for each in json.loads(acme.http("/api/figures")[1])["slow"]]
+    slow = [each["stats"] for each in json.loads(acme.http("/api/requests", "{}", as_page=True)[1])["requests"] if " FROM mine" in each["text"]]
     assert slow and not any(stats["row_groups"] or stats["chunks_hit"] for stats in slow)
 
 

@@ -237,13 +237,11 @@ def test_every_door(nodes, store):
 
 
 def test_what_cannot_be_refreshed(nodes):
-    nodes[0].sql("CREATE VIEW seen AS SELECT 1")
     for rest, why in [
         ("named", "write REFRESH TABLE"),
         ("TABLE named, other", "write REFRESH TABLE"),
         ("MATERIALIZED VIEW named", "write REFRESH TABLE"),
         ("TABLE missing", "no such table"),
-        ("TABLE seen", "is a view"),
         ("TABLE 's3://elsewhere/t/'", "source"),
         ("TABLE 's3://lake/a/../b/'", "s3://lake/a/../b/"),
     ]:

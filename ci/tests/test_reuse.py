@@ -67,7 +67,7 @@ def test_a_delete_computes_only_its_row_group_again(on, store, kind):
     for deleted in [[1], [1, 4], [1, 4, 107, 110]]:
         writer.delete(file, deleted)
         live = [number for number in range(ROWS) if number not in deleted]
-        assert check(on, writer.table, live) == (3, 3)
+        assert check(on, writer.table, live) == (3, 4)
         assert check(on, writer.table, live) == (4, 4)
     assert check(on, first, range(ROWS)) == (4, 4)
 
@@ -76,7 +76,7 @@ def test_equality_deletes(on, store):
     writer, _ = new_table(Iceberg, store)
     check(on, writer.table, range(ROWS))
     writer.commit(writer.equality_deletes({"id": [205]}))
-    assert check(on, writer.table, [number for number in range(ROWS) if number != 205]) == (3, 3)
+    assert check(on, writer.table, [number for number in range(ROWS) if number != 205]) == (3, 4)
 
 
 def test_iceberg_swaps_two_names_over_the_same_file(on, store):

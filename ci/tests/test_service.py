@@ -86,7 +86,7 @@ def test_actions(server, url, table):
     names = {action.type for action in server.client.list_actions()}
     ours = ("stats", "slot_map", "info", "table", "bounds", "sources", "warm", "evict", "set_capacity", "drain", "statements", "renewed", "footer", "tables", "cached", "delete", "written", "scratch", "list", "warm_rules", "warming", "usage", "cancel_user", "sizing", "connections", "dump", "download")
     ours += ("refresh", "refreshed", "listing", "warm_zone")
-    ours += ("load_footer",)
+    ours += ("load_footer", "history")
     ours += ("erase", "erased", "move", "probe", "layout")
     assert {name for name in names if name.startswith("flightcache.")} == {f"flightcache.{name}" for name in ours}
     assert "CancelFlightInfo" in names

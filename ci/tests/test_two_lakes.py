@@ -120,9 +120,10 @@ def by_command(user, *words):
 
 
 def own_usage(user):
-    """The page's lists. Which requests were the slowest is a matter of time, so only the statistics of any are kept."""
+    """The page's lists. Of the finished requests, only the names of their counters are kept."""
     figures = json.loads(user.http("/api/figures")[1])
-    of_views = [slow["stats"] for slow in figures["slow"] if re.match("SELECT .* FROM (mine|by_role|joined|totals) ", slow["text"])]
+    requests = json.loads(user.http("/api/requests", "{}", as_page=True)[1])["requests"]
+    of_views = [each["stats"] for each in requests if re.match("SELECT .* FROM (mine|by_role|joined|totals) ", each["text"])]
     counted = {name for stats in of_views for name, value in stats.items() if value and name != "rows"}
     lists = [figures[key] for key in ("table_usage", "hottest", "tables", "sources", "warm")]
     return counted, lists, user.rows("SELECT url, chunks, store_bytes FROM system.usage")

@@ -19,7 +19,7 @@ pub enum DecimalMark {
 /// A finite number, stored as its digits. `Display` formats it in the syntax that Rust and Arrow parse.
 #[derive(PartialEq, Eq)]
 pub struct Number<'a> {
-    sign: &'static str,
+    sign: Option<char>,
     /// The digits before the decimal mark.
     pub whole: Cow<'a, str>,
     pub fraction: &'a str,
@@ -31,9 +31,8 @@ pub struct Number<'a> {
 impl<'a> Number<'a> {
     pub fn parse(text: &'a str, mark: DecimalMark) -> Option<Self> {
         let (sign, text) = match text.as_bytes() {
-            [b'-', ..] => ("-", &text[1..]),
-            [b'+', ..] => ("+", &text[1..]),
-            _ => text.strip_prefix('\u{2212}').map_or(("", text), |rest| ("-", rest)),
+            [sign @ (b'-' | b'+'), ..] => (Some(char::from(*sign)), &text[1..]),
+            _ => text.strip_prefix('\u{2212}').map_or((None, text), |rest| (Some('-'), rest)),
         };
         let [decimal_mark, group_mark] = if mark == DecimalMark::Point { ['.', ','] } else { [',', '.'] };
         let (whole, rest) = after_digits(text);
@@ -43,14 +42,15 @@ impl<'a> Number<'a> {
         } else {
             (Cow::Borrowed(whole), rest)
         };
-        let (fraction, rest) = rest.strip_prefix(|next| next == decimal_mark).map_or(("", rest), after_digits);
+        // An empty fraction is a slice of the text too, because `memcmp` is very slow on the dangling pointer of `""`.
+        let (fraction, rest) = after_digits(rest.strip_prefix(|next| next == decimal_mark).unwrap_or(rest));
         let exponent = match rest.as_bytes() {
             _ if whole.is_empty() && fraction.is_empty() => return None,
             [] => None,
             [b'e' | b'E', ..] if matches!(whole, Cow::Borrowed(_)) => Some(rest[1..].parse().ok()?),
             _ => return None,
         };
-        let has_bare_exponent = exponent.is_some() && sign.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let has_bare_exponent = exponent.is_some() && sign.is_none() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
         Some(Self { sign, whole, fraction, exponent, has_bare_exponent })
     }
 
@@ -66,7 +66,7 @@ impl<'a> Number<'a> {
     /// Returns whether the text looks like an identifier rather than a number, such as `007`, `+41446681800` or `12E3`.
     pub fn is_code(&self) -> bool {
         (self.whole.len() > 1 && (self.whole.starts_with('0') || self.has_bare_exponent))
-            || (self.sign == "+" && self.is_integer() && self.whole.len() >= TELEPHONE_DIGITS)
+            || (self.sign == Some('+') && self.is_integer() && self.whole.len() >= TELEPHONE_DIGITS)
     }
 
     pub fn fits_i64(&self) -> bool {
@@ -98,13 +98,13 @@ impl<'a> Number<'a> {
         let (whole, fraction) = padded.split_at(point.max(1) as usize);
         let fraction = fraction.trim_end_matches('0');
         let mark = if fraction.is_empty() { "" } else { "." };
-        (fraction.len() <= scale).then(|| [self.sign.trim_start_matches('+'), whole, mark, fraction].concat())
+        (fraction.len() <= scale).then(|| [if self.sign == Some('-') { "-" } else { "" }, whole, mark, fraction].concat())
     }
 }
 
 impl fmt::Display for Number<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.sign, if self.whole.is_empty() { "0" } else { &self.whole })?;
+        write!(f, "{}{}", String::from_iter(self.sign), if self.whole.is_empty() { "0" } else { &self.whole })?;
         if !self.fraction.is_empty() {
             write!(f, ".{}", self.fraction)?;
         }

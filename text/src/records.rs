@@ -99,7 +99,7 @@ impl Records<'_> {
                 cells.push((at..end, false));
                 at = end;
             }
-            if !text[at..].starts_with(|next| next == self.delimiter) {
+            if text[at..].chars().next().is_none_or(|next| next != self.delimiter) {
                 break;
             }
             if cells.len() == MAX_CELLS {
