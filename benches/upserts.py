@@ -19,7 +19,7 @@ import pyarrow as pa
 
 sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[1] / folder) for folder in ("ci", "ci/tests")]
 
-from formats.iceberg import Iceberg
+from formats.iceberg import Iceberg  # noqa: E402
 
 MODES = ["only appends", "position deletes", "equality deletes"]
 FILE_ROWS = 1_000_000

@@ -1,5 +1,6 @@
 """`system.history` has one record for each request, and `system.tables` and `table_snapshots` say as of when an answer is."""
 
+import functools
 import json
 import re
 import shutil
@@ -56,7 +57,7 @@ def test_each_port_makes_one_record_with_the_user_and_the_costs(lake):
         cursor.execute(statement.format("?"), [424242])
         cursor.fetchall()
     rows = records(steward, "each_port", 4)
-    assert [(row["user_name"], row["outcome"], row["sent_rows"], row["tables"].rstrip("/")) for row in rows] == [("token:steward", "ok", 1, f"{lake.lake}orders")] * 4
+    assert [(row["user_name"], row["outcome"], row["sent_rows"], row["tables"]) for row in rows] == [("token:steward", "ok", 1, f"{lake.lake}orders")] * 4
     assert rows[1]["application"] == "panel" and "424242" not in "".join(row["statement"] for row in rows) and len({row["id"] for row in rows}) == 4
     for row in rows:
         assert row["planning_seconds"] > 0 and row["cpu_seconds"] > 0
@@ -170,12 +171,13 @@ def check_snapshots(clients, name, argument, append):
     listed = f"SELECT version, is_current FROM table_snapshots('{argument}') WHERE committed_at <= now() ORDER BY version::BIGINT"
     known = f"SELECT snapshot, committed_at <= checked_at + INTERVAL '1 second' FROM system.tables WHERE '{argument}' IN (table_name, url)"
     for rows in (2, 3):
-        counts = {version: (clients.sql(f"SELECT count(*) FROM {name} VERSION AS OF {version}")[0][0], is_current) for version, is_current in clients.sql(listed)}
+        counts = {at: (clients.sql(f"SELECT count(*) FROM {name} VERSION AS OF {at}")[0][0], is_current) for at, is_current in clients.sql(listed)}
         assert sorted(count for count in counts.values() if count[0]) == [(count, count == rows) for count in range(1, rows + 1)]
         current = max(counts, key=counts.get)
         clients.sql(f"SELECT max(id) AS of_{rows} FROM {name}")
         assert clients.sql(known) == [(current, True)]
-        until(lambda rows=rows, current=current: clients.sql(f"FROM system.history WHERE statement LIKE '%of_{rows}%' AND snapshots LIKE '%@{current}'"), "a record")
+        recorded = f"FROM system.history WHERE statement LIKE '%of_{rows}%' AND snapshots LIKE '%@{current}'"
+        until(functools.partial(clients.sql, recorded), "the record has the snapshot")
         append()
 
 

@@ -132,6 +132,8 @@ class DuckLake:
         self.lake.run(f"DELETE FROM t WHERE id IN ({', '.join(map(str, ids))})")
 
     def compact(self):
+        # DuckDB fails to rewrite a table that has inlined floats in SQLite.
+        self.lake.call("flush_inlined_data")
         self.lake.call("rewrite_data_files", "delete_threshold => 0.0")
 
     def roll_back(self):
@@ -254,6 +256,7 @@ def test_many_groups_are_reused_from_the_third_run_and_after_commits(clients, st
 def test_a_sliding_window_keeps_most_merged_states(clients, store):
     table = Files(store, "positions", np.random.default_rng(5), rows=600_000)
     window = "SELECT u, sum(n) FROM {{}} WHERE id >= {} GROUP BY 1".format
-    check(clients, table, [window(5_000), window(5_001)])
+    for start in (5_000, 5_001):
+        counts(clients, table, window(start))
     assert counts(clients, table, window(5_002), "states_reused") == [59]
     assert counts(clients, table, window(15_000), "states_reused")[0] > 0

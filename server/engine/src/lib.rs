@@ -8,7 +8,7 @@
 //!
 //! | step | job |
 //! |---|---|
-//! | `guard.rs`, `cores.rs`, `rate.rs`, `restart.rs`, `disk_ranges.rs` | Limit and restart work, and keep byte ranges on disk. |
+//! | `guard.rs`, `cores.rs`, `rate.rs`, `restart.rs`, `disk_ranges.rs`, `sightings.rs` | Limit work, keep ranges on disk, and remember keys. |
 //! | `footers/` | Cache footers, with their schemas, statistics and indexes. |
 //! | `chunks/` | Load column chunks from memory, disk or the store. |
 //! | `reuse/` | Cache computed results. |

@@ -24,7 +24,7 @@ use crate::scan::{Gate, ReadAt};
 use crate::warm::recency::{maxima, newest_first};
 
 /// One prefetch of a table.
-struct Run<'a> {
+struct TablePrefetch<'a> {
     prefetcher: &'a Prefetcher,
     table: &'a TableRecord,
     open: OpenTable,
@@ -86,8 +86,17 @@ impl Prefetcher {
         if state.is_some() && state == done_state && !is_large || !gate.make_room(&self.parts.scanner, 0) {
             return Ok(());
         }
-        let mut run =
-            Run { prefetcher: self, table, open, opened_at, gate, meter, done, planned: HashSet::new(), columns: HashSet::new() };
+        let mut run = TablePrefetch {
+            prefetcher: self,
+            table,
+            open,
+            opened_at,
+            gate,
+            meter,
+            done,
+            planned: HashSet::new(),
+            columns: HashSet::new(),
+        };
         let mut outcome = Ok(());
         let began_ms = self.now_ms();
         for remembered in &table.scans {
@@ -125,7 +134,7 @@ impl Prefetcher {
     }
 }
 
-impl Run<'_> {
+impl TablePrefetch<'_> {
     async fn scan(&mut self, remembered: &Remembered) -> Result<()> {
         let Remembered { scan, spared_after, .. } = remembered;
         let windows = &remembered.windows();
