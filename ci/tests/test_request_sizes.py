@@ -68,8 +68,9 @@ def test_a_tiny_object_takes_one_request_whichever_columns_come_first() -> None:
     table = noise(200)
     with recording_lake() as lake:
         url = lake.put("t.parquet", parquet(table, row_group_size=100))
+        before = lake.server.act("stats")[0]["store_requests"]
         assert [lake.scan(url, columns=[name]) for name in "ba"] == [table.select([name]) for name in "ba"]
-        assert len(lake.store.served) == 1
+        assert lake.server.act("stats")[0]["store_requests"] == before + 1
 
 
 def test_other_requests_read_only_the_footer_first() -> None:

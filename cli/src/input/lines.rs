@@ -42,7 +42,9 @@ pub(super) fn open(input: Box<dyn Read + Send>, args: &InputArgs) -> Result<Line
 pub(super) fn failed((line, problem): (u64, Problem)) -> Error {
     match problem {
         Problem::Io(_) => Error::invalid(problem.to_string()),
-        Problem::Encoding(_) => at_line(line, format!("{problem}; add --encoding, such as windows-1252 or utf-16le")),
+        Problem::Encoding(_) => {
+            at_line(line, format!("{problem}. Save it as UTF-8, or add --encoding if it has no byte order mark"))
+        }
         Problem::TextAfterQuote(_) => at_line(line, format!("{problem}. Double the quotes within a cell, or add --no-quotes")),
         _ => at_line(line, problem),
     }

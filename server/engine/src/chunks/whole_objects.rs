@@ -73,6 +73,11 @@ impl WholeObjects {
         .then(|| whole.bytes.clone())
     }
 
+    /// Returns whether this node owns a row group, and can load it without the store.
+    pub(crate) fn serves(&self, id: &Arc<ObjectId>, row_group: u32) -> bool {
+        self.objects.peek(id).is_some() && self.owns(self.cluster.node_id(), id, row_group)
+    }
+
     pub(super) fn has(&self, footer: &Footer) -> bool {
         footer.id.as_ref().is_some_and(|id| self.objects.peek(id).is_some())
     }

@@ -162,6 +162,7 @@ impl ReadPath {
                 };
                 let is_computed = |row_group: &&RowGroupPlan| {
                     !lookups.rule_out(row_group.number)
+                        && !self.store.tiers.whole_objects.serves(id, row_group.number)
                         && !self.scanner.states.has_states(PlannedUnit { plan, object, row_group })
                 };
                 chunks.row_groups = row_groups.iter().filter(is_computed).map(|row_group| row_group.number).collect();
