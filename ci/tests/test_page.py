@@ -6,13 +6,14 @@ import re
 import shutil
 import threading
 import urllib.request
+from unittest import mock
 
 import bucket
 import pyarrow as pa
 import pytest
 from conftest import Server
 from counted import lake
-from doors import Doors
+from doors import Doors, until
 from source_states import admin_get, wait_until_checked
 from test_scans import parquet
 from test_write_rights import User
@@ -223,6 +224,16 @@ def test_problems_with_tables(browser):
         assert text(browser, "#wrong").splitlines() == ["Yes", "2 tables could not be read"]
         click(browser, "2 tables could not be read")
         assert sorted(re.findall(r"unreadable\n(.*)\n", wait(browser, lambda: text(browser, "#table-problems")))) == ["s3://lake/<b>t", "s3://lake/old"]
+
+
+@pytest.mark.parametrize("url", ["s3://lake/t/a.parquet", "s3://lake/t/"])
+def test_a_source_that_begins_to_deny_everything_is_failing(url):
+    with lake(objects={"t/a.parquet": parquet(pa.table({"id": [1]}))}) as served:
+        wait_until_checked(served.server)
+        with mock.patch.object(bucket.Handler, "do_GET", lambda handler: handler.respond(403, body=b"<Error><Code>AccessDenied</Code></Error>")):
+            with pytest.raises(pa.ArrowException, match="AccessDenied"):
+                served.scan(url)
+            until(lambda: json.loads(admin_get(served.server, "/api/figures"))["sources"][0]["state"] == "failing", "the source is checked")
 
 
 def test_a_new_server_that_proves_too_small_and_then_stops(browser, tmp_path):

@@ -85,12 +85,8 @@ impl ObjectRef {
             Ok((meta, read, bytes))
         };
         let answer: object_store::Result<_> = meter.paying(answer).await;
-        match &answer {
-            Ok(_) => self.source.health.note_read(),
-            Err(object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. }) => {
-                self.source.health.denied.notify_one();
-            }
-            Err(_) => {}
+        if answer.is_ok() {
+            self.source.health.note_read();
         }
         let bytes = answer.as_ref().map_or(0, |(_, _, bytes)| *bytes);
         meter.received(bytes, started.elapsed());

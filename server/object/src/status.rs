@@ -24,8 +24,6 @@ pub(super) struct Health {
     /// The URL of the most recent object whose download was abnormally slow. The lock is held only to take or replace the
     /// value.
     crawling: Mutex<Option<Arc<str>>>,
-    /// Signals that the store has denied a read, so that the source is checked.
-    pub(super) denied: Arc<tokio::sync::Notify>,
     /// The admission control that tracks the store's outages. `None` if the store does not use HTTP.
     pub(super) admission: Option<Arc<Admission>>,
 }

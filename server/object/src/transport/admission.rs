@@ -38,6 +38,8 @@ pub(crate) struct Admission {
     /// The throttling and outage state. The lock is never held across an await.
     state: Mutex<AdmissionState>,
     changed: Notify,
+    /// Signals that the store has denied a read or a listing, so that the source is checked.
+    pub(crate) denied: Arc<Notify>,
     contact: watch::Sender<Contact>,
     /// How long a request may go without progress.
     deadline: Duration,
@@ -105,7 +107,13 @@ pub(super) struct Ticket {
 
 impl Admission {
     pub(super) fn new(deadline: Duration) -> Self {
-        Self { state: Mutex::default(), changed: Notify::new(), contact: watch::Sender::default(), deadline }
+        Self {
+            state: Mutex::default(),
+            changed: Notify::new(),
+            denied: Arc::default(),
+            contact: watch::Sender::default(),
+            deadline,
+        }
     }
 
     pub(crate) fn contact(&self) -> Contact {

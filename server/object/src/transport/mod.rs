@@ -203,6 +203,10 @@ impl Transport {
                         // No backoff is needed during an outage, because the probe interval already paces the attempts.
                         send_at = Instant::now() + if admission.outage().is_some() { Duration::ZERO } else { backoff(attempts) };
                     }
+                    Err(failure) if failure.kind == flightcache_proto::ErrorKind::Denied && !progress.is_check() => {
+                        admission.denied.notify_one();
+                        return Err(failure);
+                    }
                     outcome => return outcome,
                 },
                 () = sleep_until(deadline()) => {
