@@ -58,8 +58,8 @@ def test_a_warm_statement_sends_at_most_one_check(site, postgres, freshness, exp
         assert connection.execute(JOIN).fetchall() == [(1,)]
     assert len(cold) > 1 and not re.search(r"(?i)encryption_key|\b(insert|update|delete|create) ", " ".join(cold)), cold
     requests = [(lambda: connection.execute(JOIN), expected), (lambda: connection.execute(JOIN.replace("> 0", "> 1")), expected)]
-    # The first scan of all columns needs the store, and so confirms its files.
-    requests += [(lambda: clients.scan(ORDERS), 1), (lambda: clients.scan(ORDERS), expected)]
+    # The files are tiny and held whole, so even the first scan of all columns needs neither the store nor a confirmation.
+    requests += [(lambda: clients.scan(ORDERS), expected)] * 2
     for request, count in requests:
         with postgres.statements() as sent:
             request()
