@@ -414,7 +414,7 @@ impl BeforeShutdown {
         }
         disk.flush().await;
         // A directory in place of the new tombstone file makes the write fail.
-        let obstacle = directory.path().join("flightcache/forgotten.partial");
+        let obstacle = directory.path().join("flightcache/forgotten.new");
         std::fs::create_dir(&obstacle).unwrap();
         disk.forget(Some(&[URL]), &|_| true, || ()).await.1.unwrap_err();
         std::fs::remove_dir(obstacle).unwrap();
@@ -438,7 +438,7 @@ async fn a_shutdown_stores_the_refreshes_although_a_tombstone_hangs() {
     let before = BeforeShutdown::new().await;
     let directory = before.directory.path().join("flightcache");
     // Opening a named pipe for writing blocks until the pipe has a reader.
-    assert!(std::process::Command::new("mkfifo").arg(directory.join("forgotten.partial")).status().unwrap().success());
+    assert!(std::process::Command::new("mkfifo").arg(directory.join("forgotten.new")).status().unwrap().success());
     let is_stored = || std::fs::read_to_string(directory.join("refreshed")).is_ok_and(|stored| stored.contains(OTHER_URL));
     tokio::select! {
         () = before.engine.close_disks() => panic!("the tombstone did not hang"),
