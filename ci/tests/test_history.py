@@ -17,6 +17,7 @@ from formats.clients import serving
 from formats.delta import Delta
 from formats.iceberg import Iceberg
 from formats.store import recording_bucket
+from source_states import wait_until_checked
 from tenants import Failed, team
 
 # ruff: noqa: F811
@@ -70,6 +71,7 @@ def test_a_record_has_the_requests_of_planning(store):
     table = Iceberg(store, "s3://lake/history/planned", {"id": "long"})
     table.append(pa.table({"id": range(10)}))
     with serving(1, "--source", "s3://lake/", "--freshness", "always", "--prefetch", "off", env=store.env) as clients:
+        wait_until_checked(clients.server)
         before = clients.stat("store_requests")
         clients.sql(f"SELECT sum(id) FROM {table.table.sql}")
         recorded = lambda: clients.sql("SELECT store_requests FROM system.history WHERE statement LIKE 'SELECT sum%'")  # noqa: E731

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.flight as flight
 import pytest
 from doors import until
+from source_states import wait_until_checked
 
 
 def noise(rows: int) -> pa.Table:
@@ -68,6 +69,7 @@ def test_a_tiny_object_takes_one_request_whichever_columns_come_first() -> None:
     table = noise(200)
     with recording_lake() as lake:
         url = lake.put("t.parquet", parquet(table, row_group_size=100))
+        wait_until_checked(lake.server)
         before = lake.server.act("stats")[0]["store_requests"]
         assert [lake.scan(url, columns=[name]) for name in "ba"] == [table.select([name]) for name in "ba"]
         assert lake.server.act("stats")[0]["store_requests"] == before + 1
