@@ -1,6 +1,6 @@
 //! Holds small objects that were downloaded whole when their footers were read. An object is kept until its row groups are
-//! loaded, so those loads need no further request. A tiny object that was read in part stays until it is evicted, because the next statement may need
-//! other columns of it.
+//! loaded, so those loads need no further request. A tiny object that was read in part stays until it is evicted, because the
+//! next statement may need other columns of it.
 //!
 //! In a cluster, the node that read the footer keeps the object until it has sent both to every node that owns one of the row
 //! groups.

@@ -32,7 +32,7 @@ type Record = Arc<FinishedRequest>;
 pub struct RequestHistory {
     pub(super) node: String,
     records: Mutex<Records>,
-    /// What planning has cost before a statement runs, by a hash of its user and text.
+    /// The planning costs of statements that have not run yet. The key is a hash of the user and the text.
     planned: Mutex<HashMap<u64, FinishedRequest>>,
     file: Mutex<Option<HistoryFile>>,
 }

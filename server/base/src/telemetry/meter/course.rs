@@ -1,4 +1,4 @@
-//! What a request asked for and how it went, from which its [`FinishedRequest`] is made.
+//! Collects a request's text, times and snapshots, and makes its [`FinishedRequest`] from them.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
