@@ -15,13 +15,11 @@ use flightcache::{ErrorKind, ScanRequest};
 use flightcache_datafusion::rules::{with_rules, without_aggregate_dynamic_filters};
 use flightcache_proto::aggregation::{Aggregate, Aggregation, VERSION};
 use flightcache_proto::predicate::{Binary, Call, Expression, Kind, Operator};
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
 use crate::printed::first_difference;
-use crate::support::Cache;
+use crate::support::{Cache, to_parquet};
 
 const ROWS: i64 = 1_500;
 
@@ -67,13 +65,6 @@ fn rows(first: i64) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, array)| (name, array, name != "id"))).unwrap()
 }
 
-fn parquet(rows: &RecordBatch) -> Vec<u8> {
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(500)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
-    writer.write(rows).unwrap();
-    writer.into_inner().unwrap()
-}
-
 /// Three `DataFusion` sessions that read the same table: through the cache with aggregate pushdown, through the cache without
 /// pushdown, and directly from the files.
 struct Sessions {
@@ -94,7 +85,7 @@ impl Sessions {
         let cache = Cache::start().await;
         let files = tempfile::tempdir().unwrap();
         for (at, rows) in objects.iter().enumerate() {
-            let bytes = parquet(rows);
+            let bytes = to_parquet(rows, 500);
             std::fs::write(files.path().join(format!("{at}.parquet")), &bytes).unwrap();
             cache.store.put(&format!("t/{at}.parquet"), bytes).await;
         }
@@ -421,7 +412,7 @@ async fn compare_aggregates(count: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_server_does_not_know_it_refuses() {
     let cache = Cache::start().await;
-    cache.store.put("t.parquet", parquet(&rows(0))).await;
+    cache.store.put("t.parquet", to_parquet(&rows(0), 500)).await;
     let column = |name: &str| Expression::new(Kind::Column(name.into()));
     let count = |function: &str, version| {
         let aggregates = vec![Aggregate { function: function.into(), arguments: vec![column("0")], ..Aggregate::default() }];

@@ -25,14 +25,13 @@ use flightcache_server::Settings;
 use flightcache_server::flight::MAX_FRAME_BYTES;
 use futures::TryStreamExt as _;
 use object_store::GetRange;
-use parquet::arrow::ArrowWriter;
 use parquet::basic::Encoding;
 use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use tonic::transport::Endpoint;
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, file, flight, numbers, settings, until, values};
+use crate::support::{Cache, file, flight, numbers, settings, to_parquet, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 async fn start() -> Cache {
@@ -77,18 +76,6 @@ fn many_types(rows: i64) -> RecordBatch {
     .unwrap()
 }
 
-fn parquet(batch: &RecordBatch, group_rows: usize) -> Bytes {
-    written(batch, WriterProperties::builder().set_max_row_group_row_count(Some(group_rows)).build())
-}
-
-fn written(batch: &RecordBatch, properties: WriterProperties) -> Bytes {
-    let mut bytes = Vec::new();
-    let mut writer = ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties)).unwrap();
-    writer.write(batch).unwrap();
-    writer.close().unwrap();
-    bytes.into()
-}
-
 /// Returns a Parquet file with one row group, whose first column counts up.
 ///
 /// The other columns take about 6 of their 8 bytes per row, both as Parquet and in the cache's encoding.
@@ -98,9 +85,9 @@ pub(crate) fn compressible(rows: i64, columns: usize) -> Bytes {
         (format!("c{column}"), Arc::new(Int64Array::from(numbers(rows, value))) as ArrayRef)
     });
     let deltas = WriterProperties::builder().set_dictionary_enabled(false).set_encoding(Encoding::DELTA_BINARY_PACKED);
-    written(
+    to_parquet_with(
         &RecordBatch::try_from_iter(columns).unwrap(),
-        deltas.set_column_encoding("c0".into(), Encoding::PLAIN).set_max_row_group_row_count(None).build(),
+        deltas.set_column_encoding("c0".into(), Encoding::PLAIN).set_max_row_group_row_count(None),
     )
 }
 
@@ -136,7 +123,7 @@ async fn raw(cache: &Cache, json: String) -> tonic::Streaming<FlightData> {
 async fn values_and_types_are_those_of_arrow_as_read_and_encoded() {
     let table = many_types(150_000);
     let cache = Cache::with(Settings { capacity: ByteSize::mib(256), ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", parquet(&table, 40_000)).await;
+    cache.store.put("t.parquet", to_parquet(&table, 40_000)).await;
     let picked: &[&[&str]] = &[&["list", "id"], &["nested", "id"], &["view", "text", "view"], &["money", "fixed", "time"], &[]];
     for columns in std::iter::once(None).chain(picked.iter().copied().map(Some)) {
         // The column chunks are uncached in the first round, cached as Parquet in the second, and in the cache's own encoding
@@ -189,7 +176,7 @@ async fn small_row_groups_take_at_most_twice_their_bytes_in_the_file() {
     let codes: ArrayRef = Arc::new(Int64Array::from(numbers(100_000, |row| row * row % 101)));
     let nested = StructArray::from(vec![(Arc::new(Field::new("code", DataType::Int64, false)), Arc::clone(&codes))]);
     let table = RecordBatch::try_from_iter([("plain", Arc::clone(&codes)), ("nested", Arc::new(nested))]).unwrap();
-    let file = parquet(&table, 5_000);
+    let file = to_parquet(&table, 5_000);
     let file_bytes_of_a_column = file.len() as u64 / 2;
     cache.store.put("t.parquet", file).await;
     for column in ["plain", "nested.code"].repeat(3) {
@@ -238,7 +225,7 @@ async fn values_that_share_their_beginnings_come_whatever_they_state() {
             let table =
                 RecordBatch::try_from_iter([("s", Arc::new(text("station")) as ArrayRef), ("long", Arc::new(long))]).unwrap();
             let delta = WriterProperties::builder().set_dictionary_enabled(false).set_encoding(Encoding::DELTA_BYTE_ARRAY);
-            let bytes = written(&table, delta.set_statistics_enabled(statistics).build());
+            let bytes = to_parquet_with(&table, delta.set_statistics_enabled(statistics));
             let footer = ParquetMetaDataReader::new().parse_and_finish(&bytes).unwrap();
             let is_stated = footer.row_group(0).column(0).unencoded_byte_array_data_bytes().is_some();
             assert_eq!(is_stated, statistics == EnabledStatistics::Page);

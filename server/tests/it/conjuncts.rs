@@ -8,13 +8,12 @@ use arrow::array::{
 };
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
+use bytes::Bytes;
 use datafusion::prelude::SessionContext;
 use flightcache::ScanRequest;
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 
-use crate::support::{Cache, values};
+use crate::support::{Cache, to_parquet, values};
 
 const ROWS: i64 = 12_000;
 const GROUP_ROWS: i64 = 4_000;
@@ -41,11 +40,8 @@ fn table() -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.map(|(name, array)| (name, array, true))).unwrap()
 }
 
-fn parquet(table: &RecordBatch) -> Vec<u8> {
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(GROUP_ROWS as usize)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), table.schema(), Some(properties)).unwrap();
-    writer.write(table).unwrap();
-    writer.into_inner().unwrap()
+fn parquet(table: &RecordBatch) -> Bytes {
+    to_parquet(table, GROUP_ROWS as usize)
 }
 
 async fn expected(filter: &str) -> Vec<i64> {

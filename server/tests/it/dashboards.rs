@@ -9,21 +9,20 @@ use arrow::array::{
     TimestampMicrosecondArray,
 };
 use arrow::util::pretty::pretty_format_batches;
+use bytes::Bytes;
 use bytesize::ByteSize;
 use datafusion::datasource::MemTable;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache::Client;
 use flightcache_proto::action::TableRequest;
 use flightcache_server::{Server, Settings};
-use parquet::arrow::ArrowWriter;
 use parquet::file::metadata::SortingColumn;
-use parquet::file::properties::WriterProperties;
 
 use crate::cluster::{client, node, node_of_version, start};
 use crate::peers::ThreeServers;
 use crate::printed::first_difference;
 use crate::store::TestStore;
-use crate::support::{settings, until};
+use crate::support::{row_groups, settings, to_parquet, to_parquet_with, until};
 
 const FILE_ROWS: i64 = 4_000;
 /// Unix time of the first event in seconds: an hour before summer time begins in Berlin.
@@ -70,12 +69,9 @@ fn shops() -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.map(|(name, array)| (name, array, true))).unwrap()
 }
 
-fn parquet(rows: &RecordBatch, is_sorted: bool) -> Vec<u8> {
+fn parquet(rows: &RecordBatch, is_sorted: bool) -> Bytes {
     let by = is_sorted.then(|| vec![SortingColumn { column_idx: 0, descending: false, nulls_first: false }]);
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(1_000)).set_sorting_columns(by).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
-    writer.write(rows).unwrap();
-    writer.into_inner().unwrap()
+    to_parquet_with(rows, row_groups(1_000).set_sorting_columns(by))
 }
 
 fn tables(settings: Settings) -> Settings {
@@ -292,9 +288,7 @@ async fn unique_keys_are_grouped_once() {
     let server = start(&tables(settings()), &store).await;
     let ids: ArrayRef = Arc::new((0..70_000).map(|row| row * 7_919 % 70_000).collect::<Int64Array>());
     let rows = RecordBatch::try_from_iter([("id", ids)]).unwrap();
-    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), None).unwrap();
-    writer.write(&rows).unwrap();
-    store.put("unique.parquet", writer.into_inner().unwrap()).await;
+    store.put("unique.parquet", to_parquet(&rows, 70_000)).await;
     for (key, is_pushed) in [("id", false), ("id % 100", true)] {
         let statement = format!("EXPLAIN SELECT {key}, count(*) FROM 's3://lake/unique.parquet' GROUP BY 1");
         let plan = client(&server).await.sql(statement).await.unwrap().collect().await.unwrap();

@@ -18,14 +18,12 @@ use flightcache_proto::exchange::{ExchangeAnswers, ExchangeFormat, ExchangeReque
 use flightcache_server::Settings;
 use futures::future::{join_all, try_join_all};
 use futures::{FutureExt as _, StreamExt as _};
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 use tokio::sync::mpsc;
 use tonic::transport::Endpoint;
 use tonic::{Code, Streaming};
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, ManualClock, file, settings, until, values};
+use crate::support::{Cache, ManualClock, file, row_groups, settings, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -603,16 +601,7 @@ async fn reads_of_many_columns_are_joined_as_far_as_is_good() {
 /// Returns a Parquet file of `columns`, with dictionary encoding if `dictionaries` is set.
 fn parquet_of(columns: Vec<(&str, ArrayRef)>, group_rows: usize, dictionaries: bool) -> Bytes {
     let batch = RecordBatch::try_from_iter(columns).unwrap();
-    let properties = WriterProperties::builder()
-        .set_max_row_group_row_count(Some(group_rows))
-        .set_dictionary_enabled(dictionaries)
-        .set_dictionary_page_size_limit(8 << 20)
-        .build();
-    let mut bytes = Vec::new();
-    let mut writer = ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.close().unwrap();
-    bytes.into()
+    to_parquet_with(&batch, row_groups(group_rows).set_dictionary_enabled(dictionaries).set_dictionary_page_size_limit(8 << 20))
 }
 
 #[tokio::test(flavor = "multi_thread")]

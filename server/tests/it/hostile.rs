@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use bytes::Bytes;
 use flightcache::ErrorKind;
-use parquet::arrow::ArrowWriter;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader, ParquetMetaDataWriter};
 
-use crate::support::{Cache, file};
+use crate::support::{Cache, file, to_parquet};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -101,13 +100,10 @@ async fn long_messages_still_arrive_with_their_kind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_row_a_hundred_thousand_times() {
-    use arrow::array::{RecordBatch, StringArray};
     let cache = Cache::start().await;
     let text: StringArray = (0..100).map(|i| Some(format!("{i:03000}"))).collect();
     let batch = RecordBatch::try_from_iter([("s", Arc::new(text) as _)]).unwrap();
-    let mut writer = parquet::arrow::ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
-    writer.write(&batch).unwrap();
-    cache.store.put("t.parquet", writer.into_inner().unwrap()).await;
+    cache.store.put("t.parquet", to_parquet(&batch, 100)).await;
     let mut stream = cache.client.scan(URL).rows(std::iter::repeat_n(5, 100_000)).send().await.unwrap();
     let (mut rows, mut largest) = (0, 0);
     while let Some(batch) = futures::TryStreamExt::try_next(&mut stream).await.unwrap() {
@@ -126,9 +122,7 @@ async fn a_schema_that_no_message_holds_is_one_failure() {
     let cache = Cache::start().await;
     let values: ArrayRef = Arc::new(Int64Array::from_iter_values(0..10));
     let batch = RecordBatch::try_from_iter([("c".repeat(3 << 20), values)]).unwrap();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
-    writer.write(&batch).unwrap();
-    cache.store.put("t.parquet", writer.into_inner().unwrap()).await;
+    cache.store.put("t.parquet", to_parquet(&batch, 10)).await;
     let error = cache.do_get(format!(r#"{{"url": "{URL}"}}"#)).await.unwrap_err().to_string();
     assert!(error.contains("does not fit a message"), "{error}");
     let metrics = cache.server.engine().metrics();

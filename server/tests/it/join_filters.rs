@@ -9,10 +9,9 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_plan::display::DisplayableExecutionPlan;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache_datafusion::rules::with_rules;
-use parquet::arrow::ArrowWriter;
 
 use crate::sql::{ask, client, trips};
-use crate::support::{Cache, values};
+use crate::support::{Cache, to_parquet, values};
 
 /// Number of join keys, which is more than `DataFusion` puts into an `IN` list.
 ///
@@ -24,9 +23,7 @@ async fn lake() -> Cache {
     let cache = Cache::start().await;
     let keys: ArrayRef = Arc::new((0..KEYS).map(|key| key * STEP).collect::<Int32Array>());
     let keys = RecordBatch::try_from_iter([("wanted", keys)]).unwrap();
-    let mut writer = ArrowWriter::try_new(Vec::new(), keys.schema(), None).unwrap();
-    writer.write(&keys).unwrap();
-    cache.store.put("keys.parquet", writer.into_inner().unwrap()).await;
+    cache.store.put("keys.parquet", to_parquet(&keys, KEYS as usize)).await;
     cache.store.put("trips.parquet", trips(0, i64::from(KEYS * STEP))).await;
     cache
 }

@@ -21,14 +21,13 @@ use flightcache_proto::scan::MAX_ROW_BYTES;
 use flightcache_server::flight::MAX_FRAME_BYTES;
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
-use parquet::file::properties::{EnabledStatistics, WriterProperties};
+use parquet::file::properties::EnabledStatistics;
 
 use crate::cluster::client;
 use crate::peers::ThreeServers;
 use crate::store::TestStore;
-use crate::support::{Cache, flight, settings, until};
+use crate::support::{Cache, flight, row_groups, settings, to_parquet_with, until};
 
 const URL: &str = "s3://lake/large.parquet";
 const ROWS: usize = 200;
@@ -51,13 +50,7 @@ fn table(values: ArrayRef) -> RecordBatch {
 }
 
 fn parquet(rows: &RecordBatch, compression: Compression, group_rows: usize) -> Bytes {
-    let properties = WriterProperties::builder()
-        .set_compression(compression)
-        .set_statistics_enabled(EnabledStatistics::None)
-        .set_max_row_group_row_count(Some(group_rows));
-    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties.build())).unwrap();
-    writer.write(rows).unwrap();
-    writer.into_inner().unwrap().into()
+    to_parquet_with(rows, row_groups(group_rows).set_compression(compression).set_statistics_enabled(EnabledStatistics::None))
 }
 
 async fn serve(rows: &RecordBatch, compression: Compression) -> Cache {

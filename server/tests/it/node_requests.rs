@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch, StringArray}
 use arrow::datatypes::Int64Type;
 use arrow_flight::Ticket;
 use arrow_flight::decode::FlightRecordBatchStream;
+use bytes::Bytes;
 use bytesize::ByteSize;
 use datafusion::execution::SessionStateBuilder;
 use datafusion::prelude::SessionContext;
@@ -14,12 +15,10 @@ use flightcache_datafusion::rules::with_rules;
 use flightcache_proto::{Part, Slot};
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 
 use crate::cluster::client;
 use crate::peers::ThreeServers;
-use crate::support::{file, flight, until, values};
+use crate::support::{file, flight, to_parquet, until, values};
 
 const ORDERS: &str = "s3://lake/orders/";
 const FILES: i64 = 4;
@@ -40,7 +39,7 @@ fn number(id: i64) -> String {
 }
 
 /// Returns a Parquet file of orders, with each amount in `cents` multiplied by `factor`.
-fn orders(file: i64, factor: i64) -> Vec<u8> {
+fn orders(file: i64, factor: i64) -> Bytes {
     let ids = || file * FILE_ROWS..(file + 1) * FILE_ROWS;
     let rows = RecordBatch::try_from_iter([
         ("id", Arc::new(ids().collect::<Int64Array>()) as ArrayRef),
@@ -50,10 +49,7 @@ fn orders(file: i64, factor: i64) -> Vec<u8> {
         ("cents", Arc::new(ids().map(|id| cents(id) * factor).collect::<Int64Array>())),
     ])
     .unwrap();
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(GROUP_ROWS as usize)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
-    writer.write(&rows).unwrap();
-    writer.into_inner().unwrap()
+    to_parquet(&rows, GROUP_ROWS as usize)
 }
 
 /// A statement, and the first column of its result.

@@ -30,10 +30,8 @@ use flightcache_server::{Server, Settings};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::GetRange;
-use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -43,7 +41,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::{converged, node};
 use crate::store::{Fate, TestStore, shared};
-use crate::support::{ManualClock, file, settings, until, values};
+use crate::support::{ManualClock, file, row_groups, settings, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 const ROWS: i64 = 40_000;
@@ -253,15 +251,10 @@ async fn nobody_waits_for_the_memory_of_another_server() {
 
 /// Returns a file with the same rows as [`file`] gives these tests, but compressed.
 fn compressed() -> bytes::Bytes {
-    let batches = ParquetRecordBatchReaderBuilder::try_new(file(0, ROWS, 10_000, 4)).unwrap().build().unwrap();
-    let batches: Vec<RecordBatch> = batches.map(Result::unwrap).collect();
-    let properties =
-        WriterProperties::builder().set_max_row_group_row_count(Some(10_000)).set_compression(Compression::SNAPPY).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batches[0].schema(), Some(properties)).unwrap();
-    for batch in &batches {
-        writer.write(batch).unwrap();
-    }
-    writer.into_inner().unwrap().into()
+    let mut batches = ParquetRecordBatchReader::try_new(file(0, ROWS, 10_000, 4), ROWS as usize).unwrap();
+    let rows = batches.next().unwrap().unwrap();
+    assert_eq!(rows.num_rows(), ROWS as usize);
+    to_parquet_with(&rows, row_groups(10_000).set_compression(Compression::SNAPPY))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,13 +16,11 @@ use flightcache_proto::route::{EPOCH_HEADER, NO_EPOCH};
 use flightcache_proto::{Part, Slot};
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 use tonic::transport::Endpoint;
 
 use crate::cluster::{client, converged, node, start};
 use crate::store::TestStore;
-use crate::support::{Cache, file, is_range, settings, until, values};
+use crate::support::{Cache, file, is_range, settings, to_parquet, until, values};
 
 pub(crate) const URL: &str = "s3://lake/t.parquet";
 pub(crate) const ROWS: i64 = 200_000;
@@ -266,10 +264,7 @@ fn sorts() -> bytes::Bytes {
         ("long", Arc::new(long.collect::<StringArray>())),
     ];
     let batch = RecordBatch::try_from_iter_with_nullable(columns.map(|(name, column)| (name, column, true))).unwrap();
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(10_000)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.into_inner().unwrap().into()
+    to_parquet(&batch, 10_000)
 }
 
 #[tokio::test(flavor = "multi_thread")]

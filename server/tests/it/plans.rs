@@ -13,11 +13,10 @@ use flightcache_proto::Ticket;
 use flightcache_proto::action::TableRequest;
 use flightcache_server::Settings;
 use futures::FutureExt as _;
-use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, file, settings, until, values};
+use crate::support::{Cache, file, settings, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -198,10 +197,7 @@ async fn overwritten_versions_leave_memory_when_the_new_one_is_seen() {
 fn file_with_bloom_filter() -> Bytes {
     let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(0..200_000));
     let batch = RecordBatch::try_from_iter([("c0", numbers)]).unwrap();
-    let properties = WriterProperties::builder().set_bloom_filter_fpp(0.001).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.into_inner().unwrap().into()
+    to_parquet_with(&batch, WriterProperties::builder().set_bloom_filter_fpp(0.001))
 }
 
 #[tokio::test(flavor = "multi_thread")]

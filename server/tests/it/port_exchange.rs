@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StructArray};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
+use bytes::Bytes;
 use flightcache::{ErrorKind, ScanRequest};
 use flightcache_proto::aggregation::{self, Aggregation};
 use flightcache_proto::predicate::{self, Binary, Expression, Kind, Operator, Predicate};
-use parquet::arrow::ArrowWriter;
 
-use crate::support::{Cache, file, values};
+use crate::support::{Cache, file, to_parquet, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -47,7 +47,7 @@ async fn row_reads_obey_their_templates_expressions() {
 }
 
 /// Returns a file of one row whose schema has metadata, unique to `number`, at every level.
-fn tagged(number: i64) -> Vec<u8> {
+fn tagged(number: i64) -> Bytes {
     let tag = || [("written".to_owned(), format!("at {number}"))].into();
     let inner: Fields = vec![Field::new("x", DataType::Int64, false).with_metadata(tag())].into();
     let fields = vec![
@@ -57,9 +57,7 @@ fn tagged(number: i64) -> Vec<u8> {
     let ids: ArrayRef = Arc::new(Int64Array::from(vec![number]));
     let columns = vec![Arc::clone(&ids), Arc::new(StructArray::new(inner, vec![ids], None)) as ArrayRef];
     let batch = RecordBatch::try_new(Arc::new(Schema::new_with_metadata(fields, tag())), columns).unwrap();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
-    writer.write(&batch).unwrap();
-    writer.into_inner().unwrap()
+    to_parquet(&batch, 1)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,10 +93,8 @@ async fn a_stream_goes_on_when_it_has_had_all_numbers_of_schemas() {
         for number in 0..1_050 {
             let batch =
                 RecordBatch::try_from_iter([(format!("c{number}"), Arc::new(Int64Array::from(vec![number; 2])) as ArrayRef)]);
-            let mut writer = ArrowWriter::try_new(Vec::new(), batch.as_ref().unwrap().schema(), None).unwrap();
-            writer.write(&batch.unwrap()).unwrap();
             let key = format!("{number}.parquet");
-            cache.store.put(&key, writer.into_inner().unwrap()).await;
+            cache.store.put(&key, to_parquet(&batch.unwrap(), 2)).await;
             let scan = ScanRequest::new(format!("s3://lake/{key}"));
             let template = exchange.template(scan.clone()).unwrap();
             let empty = ScanRequest { limit: Some(0), ..scan.clone() };

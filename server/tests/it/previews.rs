@@ -11,13 +11,12 @@ use flightcache::Transfer;
 use flightcache_base::caller::Caller;
 use flightcache_server::Settings;
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader, ParquetMetaDataWriter};
 use parquet::file::properties::{WriterProperties, WriterVersion};
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, settings, values};
+use crate::support::{Cache, file, settings, to_parquet_with, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -47,12 +46,6 @@ fn table(rows: i64) -> RecordBatch {
     .unwrap()
 }
 
-fn parquet(table: &RecordBatch, properties: WriterProperties) -> Bytes {
-    let mut writer = ArrowWriter::try_new(Vec::new(), table.schema(), Some(properties)).unwrap();
-    writer.write(table).unwrap();
-    writer.into_inner().unwrap().into()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_few_rows_take_their_pages_not_the_row_group() {
     const ROWS: i64 = 800_000;
@@ -71,7 +64,7 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
     ];
     for (properties, percent) in writers {
         let cache = Cache::with(Settings { capacity: ByteSize::mib(256), ..settings() }, TestStore::new()).await;
-        let object = parquet(&table, properties.build());
+        let object = to_parquet_with(&table, properties);
         let size = object.len() as u64;
         cache.store.put("t.parquet", object).await;
         for transfer in [Transfer::Chunks, Transfer::Arrow] {
@@ -136,7 +129,7 @@ fn long_values(rows: usize) -> (RecordBatch, Bytes) {
         .set_column_dictionary_enabled("noise".into(), false)
         .set_write_batch_size(4)
         .set_compression(Compression::SNAPPY);
-    let file = parquet(&table, properties.build());
+    let file = to_parquet_with(&table, properties);
     let mut metadata = ParquetMetaDataReader::new().parse_and_finish(&file).unwrap().into_builder();
     let group = metadata.take_row_groups().remove(0);
     let without_size =

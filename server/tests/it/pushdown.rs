@@ -10,19 +10,18 @@ use arrow::array::{
 use arrow::buffer::NullBuffer;
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{Field, Int32Type, Int64Type};
+use bytes::Bytes;
 use datafusion::physical_plan::displayable;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache_pipeline::Profile;
 use flightcache_server::Settings;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
 use crate::store::TestStore;
-use crate::support::{Cache, settings, values};
+use crate::support::{Cache, row_groups, settings, to_parquet_with, values};
 
 const ROWS: i64 = 3_000;
 const URL: &str = "s3://lake/t.parquet";
@@ -80,11 +79,8 @@ fn table() -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.into_iter().chain(nested).map(|(name, array)| (name, array, true))).unwrap()
 }
 
-fn parquet(table: &RecordBatch) -> Vec<u8> {
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(500)).set_bloom_filter_enabled(true).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), table.schema(), Some(properties)).unwrap();
-    writer.write(table).unwrap();
-    writer.into_inner().unwrap()
+fn parquet(table: &RecordBatch) -> Bytes {
+    to_parquet_with(table, row_groups(500).set_bloom_filter_enabled(true))
 }
 
 fn filters() -> impl Strategy<Value = String> {

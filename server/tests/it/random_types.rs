@@ -19,13 +19,11 @@ use datafusion::logical_expr::{Expr, Operator, binary_expr, cast, col, lit, try_
 use datafusion::physical_plan::displayable;
 use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::datafusion::with_rules;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use crate::store::shared;
-use crate::support::{Cache, values};
+use crate::support::{Cache, row_groups, to_parquet_with, values};
 
 const ROWS: usize = 600;
 const COLUMNS: usize = 6;
@@ -271,15 +269,8 @@ impl Random {
 }
 
 fn parquet(table: &RecordBatch) -> Bytes {
-    let properties = WriterProperties::builder()
-        .set_max_row_group_row_count(Some(100))
-        .set_data_page_row_count_limit(40)
-        .set_write_batch_size(20)
-        .set_bloom_filter_enabled(true)
-        .build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), table.schema(), Some(properties)).unwrap();
-    writer.write(table).unwrap();
-    writer.into_inner().unwrap().into()
+    let pages = row_groups(100).set_data_page_row_count_limit(40).set_write_batch_size(20);
+    to_parquet_with(table, pages.set_bloom_filter_enabled(true))
 }
 
 /// Returns the sorted ids of the rows that pass `filter`, and the printed physical plan.

@@ -18,14 +18,12 @@ use datafusion::physical_plan::{ExecutionPlan, displayable};
 use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::ErrorKind;
 use flightcache::datafusion::with_rules;
-use parquet::arrow::ArrowWriter;
 use parquet::data_type::{FixedLenByteArrayType, Int64Type, Int96, Int96Type};
-use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 
 use crate::store::shared;
-use crate::support::{Cache, values};
+use crate::support::{Cache, to_parquet, values};
 
 fn trips(first: i64, rows: i64) -> Bytes {
     let range = || first..first + rows;
@@ -35,14 +33,7 @@ fn trips(first: i64, rows: i64) -> Bytes {
         ("fare", Arc::new(range().map(|row| (row % 11 != 5).then_some((row % 97 + 1) as f64 / 4.0)).collect::<Float64Array>())),
         ("payer", Arc::new(range().map(|row| ["card", "cash", "voucher"][row as usize % 3]).map(Some).collect::<StringArray>())),
     ];
-    written(&RecordBatch::try_from_iter(columns).unwrap())
-}
-
-fn written(batch: &RecordBatch) -> Bytes {
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(1_000)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
-    writer.write(batch).unwrap();
-    writer.into_inner().unwrap().into()
+    to_parquet(&RecordBatch::try_from_iter(columns).unwrap(), 1_000)
 }
 
 /// Two sessions with native Parquet tables over the same store: one with the reroute rule, and one without it.
@@ -205,7 +196,7 @@ async fn files_that_drifted_are_adapted_as_natively() {
         ("d/k=7/3.parquet", vec![("id", wide(5..6))]),
     ] {
         let columns = columns.into_iter().map(|(name, column)| (name, column, true));
-        sessions.cache.store.put(key, written(&RecordBatch::try_from_iter_with_nullable(columns).unwrap())).await;
+        sessions.cache.store.put(key, to_parquet(&RecordBatch::try_from_iter_with_nullable(columns).unwrap(), 1_000)).await;
     }
     // The column `k` is an ordinary column, not a partition column. It must not get the value 7 from the directory name `k=7`.
     let fields = [("id", DataType::Int64), ("name", DataType::Utf8View), ("more", DataType::Float64), ("k", DataType::Int64)];
@@ -264,7 +255,7 @@ async fn adapters_of_a_table_are_asked_as_natively() {
     for (key, columns) in
         [("d/1.parquet", vec![("id", wide(0..3)), ("more", wide(0..3))]), ("d/2.parquet", vec![("id", wide(3..5))])]
     {
-        sessions.cache.store.put(key, written(&RecordBatch::try_from_iter(columns).unwrap())).await;
+        sessions.cache.store.put(key, to_parquet(&RecordBatch::try_from_iter(columns).unwrap(), 1_000)).await;
     }
     let schema = Arc::new(Schema::new(["id", "more"].map(|name| Field::new(name, DataType::Int64, true)).to_vec()));
     for context in [&sessions.ruled, &sessions.plain] {

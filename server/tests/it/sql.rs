@@ -25,14 +25,12 @@ use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache_proto::{ErrorKind, error::ERROR_KIND_METADATA};
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use parquet::file::properties::WriterProperties;
 use prost::Message as _;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::store::TestStore;
-use crate::support::{Cache, settings, until};
+use crate::support::{Cache, settings, to_parquet, until};
 
 pub(crate) type Sql = FlightSqlServiceClient<Channel>;
 
@@ -65,12 +63,7 @@ pub(crate) fn trips(first: i64, rows: i64) -> Bytes {
 }
 
 pub(crate) fn parquet_of(batch: &RecordBatch) -> Bytes {
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(4_000)).build();
-    let mut bytes = Vec::new();
-    let mut writer = ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties)).unwrap();
-    writer.write(batch).unwrap();
-    writer.close().unwrap();
-    bytes.into()
+    to_parquet(batch, 4_000)
 }
 
 impl Lake {

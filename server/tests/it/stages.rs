@@ -8,6 +8,7 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::Int64Type;
 use arrow::util::pretty::pretty_format_batches;
 use arrow_flight::decode::FlightRecordBatchStream;
+use bytes::Bytes;
 use bytesize::ByteSize;
 use datafusion_distributed::GetWorkerInfoRequest;
 use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
@@ -16,9 +17,7 @@ use flightcache_engine::engine::Engine;
 use flightcache_proto::{Node, NodeState};
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
 use parquet::file::metadata::SortingColumn;
-use parquet::file::properties::WriterProperties;
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Endpoint;
 
@@ -26,7 +25,7 @@ use crate::cluster::{client, converged, node, node_of_version, start};
 use crate::peers::{ROWS, ThreeServers};
 use crate::sql;
 use crate::store::{Fate, TestStore};
-use crate::support::{file, settings, until, values};
+use crate::support::{file, row_groups, settings, to_parquet, to_parquet_with, until, values};
 
 /// Statements with each kind of operator that must combine rows from several nodes.
 const STATEMENTS: [&str; 10] = [
@@ -81,15 +80,11 @@ fn tables(settings: Settings) -> Settings {
 }
 
 /// Returns a file whose metadata declares that its rows are sorted by `k`. Each value of `k` has several rows.
-fn sorted_file() -> Vec<u8> {
+fn sorted_file() -> Bytes {
     let columns = [("k", (0..200_000).map(|row| row / 7).collect::<Int64Array>()), ("v", (0..200_000).collect())];
     let batch = RecordBatch::try_from_iter(columns.map(|(name, values)| (name, Arc::new(values) as ArrayRef))).unwrap();
     let by = SortingColumn { column_idx: 0, descending: false, nulls_first: false };
-    let properties =
-        WriterProperties::builder().set_max_row_group_row_count(Some(10_000)).set_sorting_columns(Some(vec![by])).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.into_inner().unwrap()
+    to_parquet_with(&batch, row_groups(10_000).set_sorting_columns(Some(vec![by])))
 }
 
 /// Returns settings under which every scan is large enough to be distributed, and lost nodes stay listed for the whole test.
@@ -201,9 +196,7 @@ async fn large_lists_keep_their_elements() {
     // Write one list per file. The offsets of a single list remain valid even if they are decoded with the wrong integer width,
     // so such a bug would give wrong values instead of an error.
     for row in 0..batch.num_rows() {
-        let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
-        writer.write(&batch.slice(row, 1)).unwrap();
-        three.store.put(&format!("l/{row}.parquet"), writer.into_inner().unwrap()).await;
+        three.store.put(&format!("l/{row}.parquet"), to_parquet(&batch.slice(row, 1), 1)).await;
     }
     for (statement, columns) in [
         ("SELECT id, l FROM 's3://lake/l/' ORDER BY id", [0, 1]),

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, Int64Array, LargeStringArray, RecordBatch, StringArray, StringViewArray};
 use arrow::compute::concat_batches;
 use bytes::Bytes;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 
-use crate::support::Cache;
+use crate::support::{Cache, row_groups, to_parquet_with};
 
 const URL: &str = "s3://lake/t.parquet";
 const GROUP_ROWS: usize = 40_000;
@@ -36,13 +34,7 @@ fn table() -> RecordBatch {
 
 fn parquet(table: &RecordBatch) -> Bytes {
     // The dictionary limit is small enough for the third row group to fall back to plain encoding.
-    let properties = WriterProperties::builder()
-        .set_max_row_group_row_count(Some(GROUP_ROWS))
-        .set_dictionary_page_size_limit(64 << 10)
-        .build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), table.schema(), Some(properties)).unwrap();
-    writer.write(table).unwrap();
-    writer.into_inner().unwrap().into()
+    to_parquet_with(table, row_groups(GROUP_ROWS).set_dictionary_page_size_limit(64 << 10))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,7 @@ use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
+use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -150,16 +150,22 @@ pub(crate) fn file(first: i64, rows: i64, group_rows: usize, columns: usize) -> 
         (format!("c{column}"), Arc::new(Int64Array::from(values)) as ArrayRef)
     });
     let batch = RecordBatch::try_from_iter(arrays).unwrap();
-    let properties = WriterProperties::builder()
-        .set_max_row_group_row_count(Some(group_rows))
-        .set_compression(Compression::UNCOMPRESSED)
-        .set_dictionary_enabled(false)
-        .build();
-    let mut bytes = Vec::new();
-    let mut writer = ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.close().unwrap();
-    bytes.into()
+    to_parquet_with(&batch, row_groups(group_rows).set_compression(Compression::UNCOMPRESSED).set_dictionary_enabled(false))
+}
+
+/// Returns the default properties of a Parquet writer, with at most `rows` rows in a row group.
+pub(crate) fn row_groups(rows: usize) -> WriterPropertiesBuilder {
+    WriterProperties::builder().set_max_row_group_row_count(Some(rows))
+}
+
+pub(crate) fn to_parquet(rows: &RecordBatch, group_rows: usize) -> Bytes {
+    to_parquet_with(rows, row_groups(group_rows))
+}
+
+pub(crate) fn to_parquet_with(rows: &RecordBatch, properties: WriterPropertiesBuilder) -> Bytes {
+    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties.build())).unwrap();
+    writer.write(rows).unwrap();
+    writer.into_inner().unwrap().into()
 }
 
 /// Waits until a condition holds; fails when it does not within a minute.

@@ -14,11 +14,9 @@ use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::ErrorKind;
 use flightcache::datafusion::without_aggregate_dynamic_filters;
 use flightcache_proto::action;
-use parquet::arrow::ArrowWriter;
 use parquet::file::metadata::SortingColumn;
-use parquet::file::properties::WriterProperties;
 
-use crate::support::{Cache, file};
+use crate::support::{Cache, file, row_groups, to_parquet, to_parquet_with};
 
 /// Returns a file with a column of numbers and a column of words, in row groups of 10 rows.
 ///
@@ -29,11 +27,7 @@ fn said_to_be_sorted(rows: impl IntoIterator<Item = (i64, &'static str)>) -> Byt
     let words: ArrayRef = Arc::new(StringArray::from(words));
     let batch = RecordBatch::try_from_iter([("n", numbers), ("w", words)]).unwrap();
     let by = [0, 1].map(|column_idx| SortingColumn { column_idx, descending: false, nulls_first: false });
-    let properties =
-        WriterProperties::builder().set_max_row_group_row_count(Some(10)).set_sorting_columns(Some(by.to_vec())).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.into_inner().unwrap().into()
+    to_parquet_with(&batch, row_groups(10).set_sorting_columns(Some(by.to_vec())))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,7 +51,7 @@ async fn objects_that_say_how_they_are_sorted_are_not_sorted_again() {
             "other",
             vec![
                 said_to_be_sorted((0..20).map(|at| (at, "a"))),
-                written(
+                to_parquet(
                     &RecordBatch::try_from_iter([
                         ("n", Arc::new((0..9).rev().collect::<Int64Array>()) as ArrayRef),
                         ("w", Arc::new((0..9).map(|_| Some("b")).collect::<StringArray>())),
@@ -115,20 +109,13 @@ fn trips(first: i64, rows: i64) -> Bytes {
         ("payer", Arc::new(range().map(|row| ["card", "cash", "voucher"][row as usize % 3]).map(Some).collect::<StringArray>())),
         ("at", Arc::new(range().map(|row| Some(row * 1_000_000)).collect::<TimestampMicrosecondArray>().with_timezone("UTC"))),
     ];
-    written(&RecordBatch::try_from_iter(columns).unwrap(), 1_000)
-}
-
-fn written(batch: &RecordBatch, group_rows: usize) -> Bytes {
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(group_rows)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
-    writer.write(batch).unwrap();
-    writer.into_inner().unwrap().into()
+    to_parquet(&RecordBatch::try_from_iter(columns).unwrap(), 1_000)
 }
 
 fn zones() -> Bytes {
     let names: ArrayRef = Arc::new((0..20).map(|zone| Some(format!("zone {zone}"))).collect::<StringArray>());
     let ids: ArrayRef = Arc::new((100..120).collect::<Int64Array>());
-    written(&RecordBatch::try_from_iter([("zone", ids), ("name", names)]).unwrap(), 100)
+    to_parquet(&RecordBatch::try_from_iter([("zone", ids), ("name", names)]).unwrap(), 100)
 }
 
 impl Sessions {
@@ -346,7 +333,7 @@ async fn objects_of_one_table_may_lack_columns_and_order_them_otherwise() {
         ("e/1.parquet", vec![("id", ids(0..2)), ("name", nulls(2)), ("none", nulls(2))]),
         ("e/2.parquet", vec![("name", names(&["a"])), ("id", ids(2..3)), ("none", nulls(1))]),
     ] {
-        let bytes = written(&batch(columns), 2);
+        let bytes = to_parquet(&batch(columns), 2);
         std::fs::create_dir_all(files.path().join(&key[..1])).unwrap();
         std::fs::write(files.path().join(key), &bytes).unwrap();
         cache.store.put(key, bytes).await;
@@ -413,7 +400,7 @@ async fn objects_of_other_widths_are_one_table() {
         ("1.parquet", Arc::new((0..3).collect::<arrow::array::Int32Array>()) as ArrayRef),
         ("2.parquet", Arc::new((3..5).collect::<Int64Array>())),
     ] {
-        let bytes = written(&RecordBatch::try_from_iter([("id", column)]).unwrap(), 2);
+        let bytes = to_parquet(&RecordBatch::try_from_iter([("id", column)]).unwrap(), 2);
         std::fs::write(files.path().join(key), &bytes).unwrap();
         cache.store.put(&format!("d/{key}"), bytes).await;
     }

@@ -6,15 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray, StructArray, TimestampMicrosecondArray};
 use arrow::datatypes::{DataType, Field};
 use arrow::util::display::array_value_to_string;
+use bytes::Bytes;
 use flightcache::Client;
 use flightcache_object::Freshness;
 use flightcache_server::{Server, Settings};
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 
 use crate::cluster::{client, start};
 use crate::store::TestStore;
-use crate::support::settings;
+use crate::support::{settings, to_parquet};
 
 pub(super) const EVENTS: &str = "s3://lake/events/";
 pub(super) const FILE_ROWS: i64 = 2_000;
@@ -28,7 +27,7 @@ pub(super) fn amount(id: i64) -> Option<i64> {
 /// Returns a Parquet file with one event per second, counted from 1970.
 ///
 /// Sums of `ratio` have no rounding error, so they do not depend on the order of the rows.
-pub(super) fn events(first: i64, rows: i64) -> Vec<u8> {
+pub(super) fn events(first: i64, rows: i64) -> Bytes {
     let ids = || first..first + rows;
     let kinds = [Some("view"), Some("click"), None, Some("a kind too long for a view"), Some("")];
     let ratios = [0.5, -0.0, 0.0, 2.25, f64::NAN, 1.0, 1.0 + f64::from(f32::EPSILON) / 4.0];
@@ -44,12 +43,9 @@ pub(super) fn events(first: i64, rows: i64) -> Vec<u8> {
     ])
 }
 
-pub(super) fn parquet<const COLUMNS: usize>(columns: [(&str, ArrayRef); COLUMNS]) -> Vec<u8> {
+pub(super) fn parquet<const COLUMNS: usize>(columns: [(&str, ArrayRef); COLUMNS]) -> Bytes {
     let rows = RecordBatch::try_from_iter_with_nullable(columns.map(|(name, array)| (name, array, true))).unwrap();
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(GROUP_ROWS)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
-    writer.write(&rows).unwrap();
-    writer.into_inner().unwrap()
+    to_parquet(&rows, GROUP_ROWS)
 }
 
 /// Formats the rows as sorted lines, without column names.
