@@ -22,12 +22,12 @@ use flightcache_server::settings::SourceSettings;
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use prost::Message as _;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::cluster::{converged, node, start};
 use crate::store::TestStore;
-use crate::support::{Cache, ask_admin, file, flight, settings, until, values};
+use crate::support::{Cache, ask_admin, channel, file, flight, settings, until, values};
 
 const RISK: &str = "s3://lake/risk/positions.parquet";
 const SALES: &str = "s3://lake/sales/orders.parquet";
@@ -139,7 +139,7 @@ async fn who_says_nothing_or_something_else_is_not_let_in() {
     let error = ConnectOptions::default().token("other").connect(&shared.location()).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Unauthenticated, "{error}");
     // The health check needs no credentials.
-    let channel = Endpoint::from_shared(format!("http://{}", shared.cache.server.flight_addr())).unwrap().connect_lazy();
+    let channel = channel(&shared.cache.server);
     let mut health = tonic_health::pb::health_client::HealthClient::new(channel.clone());
     health.check(tonic_health::pb::HealthCheckRequest::default()).await.unwrap();
     // Third-party clients send a password in the handshake, and then use the bearer token that it returns.

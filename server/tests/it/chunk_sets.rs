@@ -13,7 +13,6 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Int32Type};
 use arrow_flight::FlightData;
 use arrow_flight::decode::FlightRecordBatchStream;
-use arrow_flight::flight_service_client::FlightServiceClient;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use flightcache::{ErrorKind, Populate, ScanStats, Transfer};
@@ -28,10 +27,9 @@ use object_store::GetRange;
 use parquet::basic::Encoding;
 use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
-use tonic::transport::Endpoint;
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, file, flight, numbers, settings, to_parquet, to_parquet_with, until, values};
+use crate::support::{Cache, file, flight, numbers, raw_get, settings, to_parquet, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 async fn start() -> Cache {
@@ -113,10 +111,7 @@ const CHUNKS: &str = "chunks=2, chunks=3, field-chunks";
 
 /// Sends a `DoGet` that accepts chunk sets, and returns the raw messages of the response.
 async fn raw(cache: &Cache, json: String) -> tonic::Streaming<FlightData> {
-    let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
-    let mut request = tonic::Request::new(arrow_flight::Ticket { ticket: json.into() });
-    request.metadata_mut().insert(ACCEPT_HEADER, CHUNKS.parse().unwrap());
-    FlightServiceClient::new(channel).do_get(request).await.unwrap().into_inner()
+    raw_get(&cache.server, json, &[(ACCEPT_HEADER, CHUNKS)]).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

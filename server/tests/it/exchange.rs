@@ -7,7 +7,6 @@ use std::time::Duration;
 use arrow::array::{ArrayRef, AsArray as _, LargeStringArray, ListArray, RecordBatch, StringArray, StringViewArray, UInt64Array};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{Field, Int64Type};
-use arrow_flight::flight_service_client::FlightServiceClient;
 use arrow_flight::utils::flight_data_to_arrow_batch;
 use arrow_flight::{FlightData, FlightDescriptor};
 use bytes::Bytes;
@@ -19,11 +18,10 @@ use flightcache_server::Settings;
 use futures::future::{join_all, try_join_all};
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::mpsc;
-use tonic::transport::Endpoint;
 use tonic::{Code, Streaming};
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, ManualClock, file, row_groups, settings, to_parquet_with, until, values};
+use crate::support::{Cache, ManualClock, file, flight, row_groups, settings, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -49,11 +47,10 @@ impl Raw {
     }
 
     async fn begin(cache: &Cache, form: ExchangeFormat, first: FlightData) -> Self {
-        let endpoint = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap();
         let (requests, mut receiver) = mpsc::channel(4);
         requests.send(first).await.unwrap();
         let requested = futures::stream::poll_fn(move |cx| receiver.poll_recv(cx));
-        let answers = FlightServiceClient::new(endpoint.connect_lazy()).do_exchange(requested).await.unwrap().into_inner();
+        let answers = flight(&cache.server).do_exchange(requested).await.unwrap().into_inner();
         Self { requests, answers, form }
     }
 

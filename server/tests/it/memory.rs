@@ -1,16 +1,13 @@
 //! Tests that the server stays within its memory limits.
 
-use arrow_flight::Ticket;
-use arrow_flight::flight_service_client::FlightServiceClient;
 use bytesize::ByteSize;
 use flightcache::{Populate, ScanRequest};
 use flightcache_server::Settings;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
-use tonic::transport::Endpoint;
 
 use crate::store::TestStore;
-use crate::support::{Cache, ManualClock, file, is_range, settings, until, values};
+use crate::support::{Cache, ManualClock, file, is_range, raw_get, settings, until, values};
 
 fn small(capacity: ByteSize, reserve: ByteSize) -> Settings {
     Settings { capacity, reserve: Some(reserve), ..settings() }
@@ -221,9 +218,7 @@ async fn a_slow_reader_holds_few_row_groups_of_what_is_evicted() {
     cache.store.put("t.parquet", file(0, 2_000_000, 50_000, 2)).await;
     cache.client.scan("s3://lake/t.parquet").send().await.unwrap().collect().await.unwrap();
     assert!(cache.settled().await.resident_bytes > 32_000_000);
-    let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
-    let ticket = Ticket { ticket: r#"{"url": "s3://lake/t.parquet"}"#.into() };
-    let mut stream = FlightServiceClient::new(channel).do_get(ticket).await.unwrap().into_inner();
+    let mut stream = raw_get(&cache.server, r#"{"url": "s3://lake/t.parquet"}"#, &[]).await.unwrap();
     for _ in 0..2 {
         assert!(stream.message().await.unwrap().is_some());
     }

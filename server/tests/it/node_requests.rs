@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::Int64Type;
-use arrow_flight::Ticket;
-use arrow_flight::decode::FlightRecordBatchStream;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use datafusion::execution::SessionStateBuilder;
@@ -14,11 +12,10 @@ use flightcache::Client;
 use flightcache_datafusion::rules::with_rules;
 use flightcache_proto::{Part, Slot};
 use flightcache_server::{Server, Settings};
-use futures::TryStreamExt as _;
 
 use crate::cluster::client;
 use crate::peers::ThreeServers;
-use crate::support::{file, flight, to_parquet, until, values};
+use crate::support::{file, plain_get, to_parquet, until, values};
 
 const ORDERS: &str = "s3://lake/orders/";
 const FILES: i64 = 4;
@@ -180,9 +177,7 @@ async fn a_scan_asks_each_owner_once() {
     // A plain Flight client gets its rows in the table's order.
     let before = cluster.owner_answers();
     let ticket = format!(r#"{{"url": "{ORDERS}", "columns": ["id"], "filter": "cents % 1000 = 3"}}"#);
-    let frames = flight(&cluster.three.servers[0]).do_get(Ticket::new(ticket)).await.unwrap().into_inner();
-    let rows = FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into));
-    assert_eq!(values(&rows.try_collect::<Vec<_>>().await.unwrap()), few);
+    assert_eq!(values(&plain_get(&cluster.three.servers[0], ticket, &[]).await.unwrap()), few);
     assert!(cluster.owner_answers() - before <= 2);
     cluster.stop().await;
 }

@@ -22,13 +22,11 @@ use crate::cluster::{client, converged, node, start};
 use crate::peers::{ROWS, ThreeServers, URL, get};
 use crate::sql::assert_kind;
 use crate::store::TestStore;
-use crate::support::{file, flight, is_range, until, values};
+use crate::support::{file, flight, is_range, plain_get, until, values};
 
 /// Scans `URL` at one server as a plain Flight client does. `request` holds further JSON fields of the ticket.
 async fn try_ask(server: &Server, request: &str) -> Result<Vec<RecordBatch>, FlightError> {
-    let ticket = Ticket { ticket: format!("{{\"url\": \"{URL}\"{request}}}").into() };
-    let frames = flight(server).do_get(ticket).await?.into_inner();
-    FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into)).try_collect().await
+    plain_get(server, format!("{{\"url\": \"{URL}\"{request}}}"), &[]).await
 }
 
 async fn ask(server: &Server, request: &str) -> Vec<RecordBatch> {

@@ -5,15 +5,13 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow_flight::decode::FlightRecordBatchStream;
-use arrow_flight::flight_service_client::FlightServiceClient;
 use bytesize::ByteSize;
 use flightcache::{ConnectOptions, ErrorKind, Transfer};
 use flightcache_server::Settings;
 use futures::TryStreamExt as _;
-use tonic::transport::Endpoint;
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, is_range, settings, until, values};
+use crate::support::{Cache, file, is_range, raw_get, settings, until, values};
 
 const ROWS: i64 = 200_000;
 
@@ -91,10 +89,8 @@ async fn who_pauses_within_single_rows_keeps_nobody_waiting() {
     // The first request returns 6.4 MB of rows, and the second needs a chunk of 8 MB. The memory cannot hold both.
     cache.store.put("0.parquet", file(0, ROWS, 25_000, 4)).await;
     cache.store.put("1.parquet", file(1, 1_000_000, 1_000_000, 1)).await;
-    let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
     let ticket = serde_json::json!({"url": url(0), "rows": (0..ROWS).collect::<Vec<_>>()}).to_string();
-    let ticket = arrow_flight::Ticket { ticket: ticket.into() };
-    let frames = FlightServiceClient::new(channel).do_get(ticket).await.unwrap().into_inner();
+    let frames = raw_get(&cache.server, ticket, &[]).await.unwrap();
     let mut rows = FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into));
     let first = rows.try_next().await.unwrap().unwrap();
     assert!(is_range(&cache.values(&url(1), "c0").await.unwrap(), 1..1_000_001));
@@ -109,9 +105,7 @@ async fn who_takes_nothing_for_long_is_ended() {
     let impatient = Settings { reader_timeout: Duration::from_millis(300), ..settings() };
     let cache = Cache::with(impatient, TestStore::new()).await;
     cache.store.put("0.parquet", file(0, 3_000_000, 100_000, 2)).await;
-    let channel = Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
-    let ticket = arrow_flight::Ticket { ticket: format!("{{\"url\": \"{}\"}}", url(0)).into() };
-    let mut stream = FlightServiceClient::new(channel).do_get(ticket).await.unwrap().into_inner();
+    let mut stream = raw_get(&cache.server, format!("{{\"url\": \"{}\"}}", url(0)), &[]).await.unwrap();
     // Read only two messages. The server starts its timeout for idle readers at the second message, so reading a third message
     // could fail.
     for _ in 0..2 {

@@ -3,9 +3,8 @@
 use arrow::array::RecordBatch;
 use arrow::buffer::Buffer;
 use arrow::datatypes::DataType;
+use arrow_flight::FlightData;
 use arrow_flight::decode::FlightRecordBatchStream;
-use arrow_flight::flight_service_client::FlightServiceClient;
-use arrow_flight::{FlightData, Ticket};
 use flightcache::{ErrorKind, ScanRequest};
 use flightcache_piece::{ColumnReader, Selection, read_chunks};
 use flightcache_proto::accept::{ACCEPT_HEADER, CHUNKS};
@@ -14,24 +13,19 @@ use flightcache_proto::route::{EPOCH_HEADER, PEER_HEADER};
 use flightcache_proto::{ObjectShare, Part, Share, Slot};
 use flightcache_server::Server;
 use futures::TryStreamExt as _;
-use tonic::transport::Endpoint;
 
 use crate::cluster::client;
 use crate::peers::{ROWS, ThreeServers, URL, whole};
-use crate::support::values;
+use crate::support::{raw_get, values};
 
 /// Sends a `DoGet` with `headers`, as a peer or a client with a slot map does, and returns the rows or the kind of error.
 async fn get_as(server: &Server, ticket: Vec<u8>, headers: &[(&'static str, String)]) -> Result<Vec<RecordBatch>, ErrorKind> {
-    let channel = Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy();
-    let mut request = tonic::Request::new(Ticket { ticket: ticket.into() });
-    for (name, value) in headers {
-        request.metadata_mut().insert(*name, value.parse().unwrap());
-    }
+    let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let kind = |status: &tonic::Status| {
         let stated = status.metadata().get(flightcache_proto::error::ERROR_KIND_METADATA).unwrap().to_str().unwrap().to_owned();
         ErrorKind::ALL.into_iter().find(|kind| kind.as_str() == stated).unwrap()
     };
-    let frames = FlightServiceClient::new(channel).do_get(request).await.map_err(|status| kind(&status))?.into_inner();
+    let frames = raw_get(server, ticket, &headers).await.map_err(|status| kind(&status))?;
     let frames: Vec<_> = frames.try_collect().await.map_err(|status| kind(&status))?;
     if frames.iter().any(|frame| matches!(ChunkSetPart::parse(&frame.data_header), Ok(Some(_)))) {
         return Ok(read_sets(&frames));
@@ -161,11 +155,8 @@ async fn what_is_sent_as_resident_is_sent_whatever_is_evicted_meanwhile() {
     assert!(whole(server).await.into_iter().eq(0..ROWS));
     let version = client(server).await.info(URL).await.unwrap()[0].version.clone().unwrap();
     three.store.take_reads();
-    let channel = Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy();
-    let mut request = tonic::Request::new(Ticket { ticket: encoded(share(&version, &[3])).into() });
-    request.metadata_mut().insert(PEER_HEADER, "resident".parse().unwrap());
-    request.metadata_mut().insert(ACCEPT_HEADER, CHUNKS.parse().unwrap());
-    let mut frames = FlightServiceClient::new(channel).do_get(request).await.unwrap().into_inner();
+    let headers = [(PEER_HEADER, "resident"), (ACCEPT_HEADER, CHUNKS)];
+    let mut frames = raw_get(server, encoded(share(&version, &[3])), &headers).await.unwrap();
     frames.message().await.unwrap().unwrap();
     client(server).await.evict(URL).await.unwrap();
     assert_eq!(three.sum(|stats| stats.resident_chunks), 0);

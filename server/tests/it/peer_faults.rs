@@ -35,13 +35,13 @@ use parquet::basic::Compression;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
+use tonic::transport::Channel;
 use tonic::transport::server::TcpIncoming;
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::{converged, node};
 use crate::store::{Fate, TestStore, shared};
-use crate::support::{ManualClock, file, row_groups, settings, to_parquet_with, until, values};
+use crate::support::{ManualClock, channel, file, row_groups, settings, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 const ROWS: i64 = 40_000;
@@ -501,8 +501,8 @@ impl FlightService for RedirectingProxy {
 async fn who_says_that_a_slot_is_not_its_own_is_asked_again_once_maps_agree() {
     for (times, at_peers) in [(1, true), (2, false)] {
         let owner = Owner::start(file(0, ROWS, 10_000, 4)).await;
-        let channel = Endpoint::from_shared(format!("http://{}", owner.server.flight_addr())).unwrap().connect_lazy();
-        let between = FlightServiceServer::new(RedirectingProxy { owner: channel, times, sent_away: Mutex::default() });
+        let between =
+            FlightServiceServer::new(RedirectingProxy { owner: channel(&owner.server), times, sent_away: Mutex::default() });
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("grpc+tcp://{}", listener.local_addr().unwrap());
         let serve = tonic::transport::Server::builder().serve_with_incoming(between, TcpIncoming::from(listener));

@@ -6,9 +6,6 @@ use std::time::Duration;
 use arrow::array::{ArrayRef, BooleanArray, Int64Array, ListArray, RecordBatch, StringArray, StructArray};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Int64Type};
-use arrow_flight::Ticket;
-use arrow_flight::decode::FlightRecordBatchStream;
-use arrow_flight::flight_service_client::FlightServiceClient;
 use flightcache::{Client, ErrorKind, ScanRequest, action};
 use flightcache_base::caller::Caller;
 use flightcache_object::Freshness;
@@ -16,11 +13,10 @@ use flightcache_proto::route::{EPOCH_HEADER, NO_EPOCH};
 use flightcache_proto::{Part, Slot};
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
-use tonic::transport::Endpoint;
 
 use crate::cluster::{client, converged, node, start};
 use crate::store::TestStore;
-use crate::support::{Cache, file, is_range, settings, to_parquet, until, values};
+use crate::support::{Cache, file, is_range, plain_get, settings, to_parquet, until, values};
 
 pub(crate) const URL: &str = "s3://lake/t.parquet";
 pub(crate) const ROWS: i64 = 200_000;
@@ -85,11 +81,8 @@ impl ThreeServers {
 
 /// Sends `DoGet` to one server with a header that makes the server read all row groups itself.
 pub(crate) async fn get(server: &Server, ticket: String) -> Vec<RecordBatch> {
-    let channel = Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy();
-    let mut request = tonic::Request::new(Ticket { ticket: ticket.into() });
-    request.metadata_mut().insert(EPOCH_HEADER, NO_EPOCH.into());
-    let frames = FlightServiceClient::new(channel).do_get(request).await.unwrap().into_inner();
-    FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into)).try_collect().await.unwrap()
+    let epoch = NO_EPOCH.to_string();
+    plain_get(server, ticket, &[(EPOCH_HEADER, epoch.as_str())]).await.unwrap()
 }
 
 /// Reads the whole object at one server, and returns the values of `c0`.

@@ -5,9 +5,6 @@ use std::future::ready;
 use std::sync::{Arc, Mutex};
 
 use arrow::array::RecordBatch;
-use arrow_flight::Ticket;
-use arrow_flight::decode::FlightRecordBatchStream;
-use arrow_flight::flight_service_client::FlightServiceClient;
 use bytes::Bytes;
 use flightcache::{ErrorKind, SpanContext};
 use flightcache_base::telemetry::metrics::Metrics;
@@ -15,7 +12,6 @@ use flightcache_base::telemetry::spans::otlp::{CLIENT, ExportRequest, INTERNAL, 
 use flightcache_object::SourceRegistry;
 use flightcache_proto::{Part, Slot};
 use flightcache_server::{Server, Settings};
-use futures::TryStreamExt as _;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body::Body;
@@ -30,12 +26,11 @@ use rustls::crypto::ring;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::transport::Endpoint;
 
 use crate::cluster::{converged, node, start};
 use crate::peers::{ROWS, URL};
 use crate::store::TestStore;
-use crate::support::{Cache, file, settings, until};
+use crate::support::{Cache, file, plain_get, settings, until};
 
 const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 const ANOTHER: &str = "00-aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-bbbbbbbbbbbbbbbb-00";
@@ -124,12 +119,7 @@ fn ids(traceparent: &str) -> (Vec<u8>, Vec<u8>) {
 
 /// Runs a scan as a plain Flight client that sends a `traceparent` and a bearer token.
 async fn get(server: &Server, scan: &str) -> Vec<RecordBatch> {
-    let channel = Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy();
-    let mut request = tonic::Request::new(Ticket { ticket: scan.to_owned().into() });
-    request.metadata_mut().insert("traceparent", TRACEPARENT.parse().unwrap());
-    request.metadata_mut().insert("authorization", "Bearer hush".parse().unwrap());
-    let frames = FlightServiceClient::new(channel).do_get(request).await.unwrap().into_inner();
-    FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into)).try_collect().await.unwrap()
+    plain_get(server, scan.to_owned(), &[("traceparent", TRACEPARENT), ("authorization", "Bearer hush")]).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,10 +27,10 @@ use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use prost::Message as _;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::store::TestStore;
-use crate::support::{Cache, settings, to_parquet, until};
+use crate::support::{Cache, flight, settings, to_parquet, until};
 
 pub(crate) type Sql = FlightSqlServiceClient<Channel>;
 
@@ -122,8 +122,7 @@ impl Lake {
 }
 
 pub(crate) fn client(server: &Server) -> Sql {
-    let channel = Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy();
-    Sql::new_from_inner(FlightServiceClient::new(channel))
+    Sql::new_from_inner(flight(server))
 }
 
 pub(crate) async fn read(client: &mut Sql, info: FlightInfo) -> Result<Vec<RecordBatch>, FlightError> {
@@ -451,11 +450,6 @@ async fn answers_of_all_types_arrive() {
     lake.stop().await;
 }
 
-/// Returns a plain Flight client of the lake's server.
-pub(crate) fn flight(lake: &Lake) -> FlightServiceClient<Channel> {
-    FlightServiceClient::new(Endpoint::from_shared(format!("http://{}", lake.cache.server.flight_addr())).unwrap().connect_lazy())
-}
-
 pub(crate) async fn act(
     flight: &mut FlightServiceClient<Channel>,
     name: &str,
@@ -472,7 +466,7 @@ fn any(message: &impl ProstMessageExt) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn others_than_its_reader_cancel_a_statement() {
     let lake = Lake::start().await;
-    let (mut client, mut flight) = (lake.client(), flight(&lake));
+    let (mut client, mut flight) = (lake.client(), flight(&lake.cache.server));
     let endless = "SELECT value, value * 2 AS twice FROM generate_series(1, 1000000000000)";
     let cancel = |info: &FlightInfo| CancelFlightInfoRequest { info: Some(info.clone()) }.encode_to_vec();
     for is_old in [false, true] {
@@ -512,7 +506,7 @@ async fn others_than_its_reader_cancel_a_statement() {
 #[tokio::test(flavor = "multi_thread")]
 async fn session_options_are_taken_if_they_hold_anyway() {
     let lake = Lake::start().await;
-    let mut flight = flight(&lake);
+    let mut flight = flight(&lake.cache.server);
     // `SetSessionOptionsRequest { session_options: { "catalog": { string_value: "x" } } }`.
     let options = b"\x0a\x0e\x0a\x07catalog\x12\x03\x0a\x01x".to_vec();
     // `SetSessionOptionsResult { errors: { "catalog": { value: INVALID_VALUE } } }`.
@@ -533,7 +527,7 @@ async fn session_options_are_taken_if_they_hold_anyway() {
 #[tokio::test(flavor = "multi_thread")]
 async fn jdbc_is_answered() {
     let lake = Lake::start().await;
-    let mut flight = flight(&lake);
+    let mut flight = flight(&lake.cache.server);
     let greeting = futures::stream::iter([HandshakeRequest::default()]);
     assert!(flight.handshake(greeting).await.unwrap().into_inner().try_next().await.unwrap().is_some());
     let ask_for = async |flight: &mut FlightServiceClient<Channel>, command: Vec<u8>| {

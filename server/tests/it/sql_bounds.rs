@@ -12,8 +12,8 @@ use futures::TryStreamExt as _;
 use futures::future::select;
 use prost::Message as _;
 
-use crate::sql::{Lake, act, ask, assert_kind, flight, text, trips};
-use crate::support::{file, settings, until};
+use crate::sql::{Lake, act, ask, assert_kind, text, trips};
+use crate::support::{file, flight, settings, until};
 
 const ROWS: i64 = 40_000;
 
@@ -231,7 +231,7 @@ async fn so_many_statements_run_at_a_time() {
     let info = client.execute(endless.to_owned(), None).await.unwrap();
     let stream = client.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
     let cancel = CancelFlightInfoRequest { info: Some(info) }.encode_to_vec();
-    act(&mut flight(&lake), "CancelFlightInfo", cancel).await.unwrap();
+    act(&mut flight(&lake.cache.server), "CancelFlightInfo", cancel).await.unwrap();
     assert_eq!(ask(&mut lake.client(), count).await.unwrap()[0].num_rows(), 1);
     drop(stream);
 

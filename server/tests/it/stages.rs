@@ -19,13 +19,12 @@ use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use parquet::file::metadata::SortingColumn;
 use tokio::runtime::{Builder, Runtime};
-use tonic::transport::Endpoint;
 
 use crate::cluster::{client, converged, node, node_of_version, start};
 use crate::peers::{ROWS, ThreeServers};
 use crate::sql;
 use crate::store::{Fate, TestStore};
-use crate::support::{file, row_groups, settings, to_parquet, to_parquet_with, until, values};
+use crate::support::{channel, file, row_groups, settings, to_parquet, to_parquet_with, until, values};
 
 /// Statements with each kind of operator that must combine rows from several nodes.
 const STATEMENTS: [&str; 10] = [
@@ -514,8 +513,7 @@ async fn a_statement_is_ended_on_all_nodes_through_any_of_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_are_taken_from_nodes_only() {
     let three = spread("stage-strangers").await;
-    let channel = Endpoint::from_shared(format!("http://{}", three.servers[0].flight_addr())).unwrap().connect_lazy();
-    let mut stranger = create_worker_client(BoxCloneSyncChannel::new(channel));
+    let mut stranger = create_worker_client(BoxCloneSyncChannel::new(channel(&three.servers[0])));
     let refused = stranger.get_worker_info(GetWorkerInfoRequest {}).await.err().unwrap();
     assert!(refused.to_string().contains("only servers of the cluster"), "{refused}");
     three.stop().await;

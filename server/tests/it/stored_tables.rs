@@ -8,7 +8,6 @@ use flightcache_base::caller::Caller;
 use flightcache_cluster::now_ms;
 use flightcache_proto::action::{self, NamedTable, TablesRequest};
 use flightcache_server::{Server, Settings};
-use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -16,7 +15,7 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::cluster::{converged, node, start};
 use crate::sql;
 use crate::store::TestStore;
-use crate::support::{ask_admin, file, flight, settings, until};
+use crate::support::{ask_admin, channel, file, flight, settings, until};
 
 async fn lake() -> Arc<TestStore> {
     let store = Arc::new(TestStore::new());
@@ -42,7 +41,7 @@ fn names(server: &Server) -> Vec<String> {
 
 /// Returns the status of `/readyz`, and the gRPC health of the whole server and of its Flight service.
 async fn probes(server: &Server) -> (u16, Vec<ServingStatus>) {
-    let mut client = HealthClient::new(Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy());
+    let mut client = HealthClient::new(channel(server));
     let mut health = Vec::new();
     for service in ["", "arrow.flight.protocol.FlightService"] {
         health.push(client.check(HealthCheckRequest { service: service.to_owned() }).await.unwrap().into_inner().status());

@@ -8,7 +8,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::error::FlightError;
 use arrow_flight::flight_service_client::FlightServiceClient;
-use arrow_flight::{FlightDescriptor, Ticket};
+use arrow_flight::{FlightData, FlightDescriptor, Ticket};
 use bytes::Bytes;
 use bytesize::ByteSize;
 use flightcache::Client;
@@ -24,6 +24,7 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status, Streaming};
 
 use crate::store::{TestStore, shared};
 
@@ -78,8 +79,7 @@ impl Cache {
 
     /// Sends one `DoGet` as a plain Flight client does, without planning and without retries.
     pub(crate) async fn do_get(&self, ticket: impl Into<Bytes>) -> Result<Vec<RecordBatch>, FlightError> {
-        let frames = flight(&self.server).do_get(Ticket { ticket: ticket.into() }).await?.into_inner();
-        FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into)).try_collect().await
+        plain_get(&self.server, ticket, &[]).await
     }
 
     /// Plans the scan request `json` with `GetFlightInfo`, and returns the tickets of its endpoints.
@@ -112,7 +112,35 @@ impl Cache {
 
 /// Returns a plain Flight client, which adds no headers to its requests.
 pub(crate) fn flight(server: &Server) -> FlightServiceClient<Channel> {
-    FlightServiceClient::new(Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy())
+    FlightServiceClient::new(channel(server))
+}
+
+/// Returns a new connection to the Flight port, which opens with its first request.
+pub(crate) fn channel(server: &Server) -> Channel {
+    Endpoint::from_shared(format!("http://{}", server.flight_addr())).unwrap().connect_lazy()
+}
+
+/// Sends one `DoGet` with `headers`, and returns the raw messages of the response.
+pub(crate) async fn raw_get(
+    server: &Server,
+    ticket: impl Into<Bytes>,
+    headers: &[(&'static str, &str)],
+) -> Result<Streaming<FlightData>, Status> {
+    let mut request = Request::new(Ticket { ticket: ticket.into() });
+    for (name, value) in headers {
+        request.metadata_mut().insert(*name, value.parse().unwrap());
+    }
+    Ok(flight(server).do_get(request).await?.into_inner())
+}
+
+/// Sends one `DoGet` with `headers`, and decodes the response as a plain Flight client does.
+pub(crate) async fn plain_get(
+    server: &Server,
+    ticket: impl Into<Bytes>,
+    headers: &[(&'static str, &str)],
+) -> Result<Vec<RecordBatch>, FlightError> {
+    let frames = raw_get(server, ticket, headers).await?;
+    FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into)).try_collect().await
 }
 
 pub(crate) fn values(batches: &[RecordBatch]) -> Vec<i64> {

@@ -6,7 +6,6 @@ use arrow::array::{
     Array as _, ArrayRef, Float64Array, Int64Array, NullArray, RecordBatch, StringArray, TimestampMicrosecondArray,
 };
 use arrow::util::pretty::pretty_format_batches;
-use arrow_flight::flight_service_client::FlightServiceClient;
 use bytes::Bytes;
 use datafusion::datasource::MemTable;
 use datafusion::physical_plan::{ExecutionPlan, displayable};
@@ -16,7 +15,7 @@ use flightcache::datafusion::without_aggregate_dynamic_filters;
 use flightcache_proto::action;
 use parquet::file::metadata::SortingColumn;
 
-use crate::support::{Cache, file, row_groups, to_parquet, to_parquet_with};
+use crate::support::{Cache, file, flight, row_groups, to_parquet, to_parquet_with};
 
 /// Returns a file with a column of numbers and a column of words, in row groups of 10 rows.
 ///
@@ -369,10 +368,8 @@ async fn tables_of_many_objects_and_columns_are_told_in_several_messages() {
     for object in 0..120 {
         cache.store.put(&format!("wide/{object:03}.parquet"), file(object * 5, 5, 5, 400)).await;
     }
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap();
-    let mut flight = FlightServiceClient::new(endpoint.connect_lazy());
     let request = serde_json::json!({ "url": "s3://lake/wide/" });
-    let answers = crate::sql::act(&mut flight, action::TABLE, request.to_string().into_bytes()).await.unwrap();
+    let answers = crate::sql::act(&mut flight(&cache.server), action::TABLE, request.to_string().into_bytes()).await.unwrap();
     assert!(answers.len() > 2 && answers.iter().all(|answer| answer.len() < 4 << 20), "{}", answers.len());
     let context = SessionContext::new();
     context.register_table("wide", cache.client.table("s3://lake/wide/").await.unwrap()).unwrap();
