@@ -411,8 +411,7 @@ async fn compare_aggregates(count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_server_does_not_know_it_refuses() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", to_parquet(&rows(0), 500)).await;
+    let cache = Cache::serving(to_parquet(&rows(0), 500)).await;
     let column = |name: &str| Expression::new(Kind::Column(name.into()));
     let count = |function: &str, version| {
         let aggregates = vec![Aggregate { function: function.into(), arguments: vec![column("0")], ..Aggregate::default() }];

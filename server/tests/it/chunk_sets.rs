@@ -32,9 +32,6 @@ use crate::store::{Fate, TestStore};
 use crate::support::{Cache, file, flight, numbers, raw_get, settings, to_parquet, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
-async fn start() -> Cache {
-    Cache::start().await
-}
 
 /// Returns a table of many types with `rows` rows, and with NULLs at every level of nesting.
 fn many_types(rows: i64) -> RecordBatch {
@@ -141,7 +138,7 @@ async fn values_and_types_are_those_of_arrow_as_read_and_encoded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_cut_picked_made_up_or_short_comes_as_arrow() {
-    let cache = start().await;
+    let cache = Cache::start().await;
     cache.store.put("p/k=1/a.parquet", file(0, 100_000, 50_000, 2)).await;
     cache.store.put("p/k=2/a.parquet", file(100_000, 100_000, 50_000, 2)).await;
     cache.store.put("short.parquet", file(0, 100, 50, 2)).await;
@@ -167,7 +164,7 @@ async fn what_is_cut_picked_made_up_or_short_comes_as_arrow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_row_groups_take_at_most_twice_their_bytes_in_the_file() {
-    let cache = start().await;
+    let cache = Cache::start().await;
     let codes: ArrayRef = Arc::new(Int64Array::from(numbers(100_000, |row| row * row % 101)));
     let nested = StructArray::from(vec![(Arc::new(Field::new("code", DataType::Int64, false)), Arc::clone(&codes))]);
     let table = RecordBatch::try_from_iter([("plain", Arc::clone(&codes)), ("nested", Arc::new(nested))]).unwrap();
@@ -184,8 +181,7 @@ async fn small_row_groups_take_at_most_twice_their_bytes_in_the_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_does_not_shrink_comes_as_arrow_once_it_is_decoded() {
-    let cache = start().await;
-    cache.store.put("t.parquet", file(0, 100_000, 100_000, 2)).await;
+    let cache = Cache::serving(file(0, 100_000, 100_000, 2)).await;
     let as_chunks = async |column| read(&cache, URL, Some(&[column]), Transfer::Chunks).await.unwrap().1.row_groups_as_chunks;
     for column in ["c0", "c1", "c0", "c1"] {
         assert_eq!(as_chunks(column).await, 1, "{column} as Parquet");
@@ -197,7 +193,7 @@ async fn what_does_not_shrink_comes_as_arrow_once_it_is_decoded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_row_groups_come_as_parquet_only_if_that_is_smaller() {
-    let cache = start().await;
+    let cache = Cache::start().await;
     for (name, table, as_chunks) in [("plain", file(0, 100_000, 100_000, 20), 0), ("packed", compressible(100_000, 20), 1)] {
         assert!(table.len() > 10 << 20);
         cache.store.put(&format!("{name}.parquet"), table).await;
@@ -210,7 +206,7 @@ async fn large_row_groups_come_as_parquet_only_if_that_is_smaller() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_that_share_their_beginnings_come_whatever_they_state() {
-    let cache = start().await;
+    let cache = Cache::start().await;
     // Without statistics a file does not state how long its values are once decoded.
     for statistics in [EnabledStatistics::None, EnabledStatistics::Page] {
         // With 25,000 rows, each column spans two Parquet pages.
@@ -240,7 +236,7 @@ async fn values_that_share_their_beginnings_come_whatever_they_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_that_lack_a_column_are_answered_beside_those_that_have_it() {
-    let cache = start().await;
+    let cache = Cache::start().await;
     cache.store.put("m/a.parquet", file(0, 100_000, 50_000, 2)).await;
     cache.store.put("m/b.parquet", file(100_000, 100_000, 50_000, 1)).await;
     cache.store.put("m/c.parquet", file(200_000, 100_000, 50_000, 2)).await;
@@ -253,8 +249,7 @@ async fn objects_that_lack_a_column_are_answered_beside_those_that_have_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chunks_are_counted_kept_and_asked_for_once() {
-    let cache = start().await;
-    cache.store.put("t.parquet", file(0, 200_000, 50_000, 3)).await;
+    let cache = Cache::serving(file(0, 200_000, 50_000, 3)).await;
     let ask = || read(&cache, URL, Some(&["c0", "c1"]), Transfer::Chunks);
     let together = futures::future::try_join_all((0..8).map(|_| ask())).await.unwrap();
     assert!(together.iter().all(|(rows, _)| values(std::slice::from_ref(rows)).into_iter().eq(0..200_000)));
@@ -276,8 +271,7 @@ async fn an_overwrite_during_the_scan_never_mixes_versions() {
     let (old, new) = (file(0, 300_000, 50_000, 2), file(1_000_000, 300_000, 50_000, 2));
     let mut restarted = 0;
     for nth in 0..4 {
-        let cache = start().await;
-        cache.store.put("t.parquet", old.clone()).await;
+        let cache = Cache::serving(old.clone()).await;
         let (mut seen, replacement) = (0, new.clone());
         cache.store.script(move |options, _| match options.range {
             Some(GetRange::Bounded(_)) => {
@@ -301,8 +295,7 @@ async fn an_overwrite_during_the_scan_never_mixes_versions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_are_bounded_and_make_files_of_their_own() {
-    let cache = start().await;
-    cache.store.put("t.parquet", file(0, 400_000, 400_000, 2)).await;
+    let cache = Cache::serving(file(0, 400_000, 400_000, 2)).await;
     let mut stream = raw(&cache, format!(r#"{{"url": "{URL}", "columns": ["c1", "c0"]}}"#)).await;
     let (mut bytes, mut parts) = (Vec::new(), 0);
     while let Some(data) = stream.try_next().await.unwrap() {
@@ -326,9 +319,8 @@ async fn messages_are_bounded_and_make_files_of_their_own() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_reader_holds_little_until_it_leaves() {
-    let cache = start().await;
     // One row group of 26 MB, which is more than the connection buffers.
-    cache.store.put("t.parquet", compressible(1_000_000, 4)).await;
+    let cache = Cache::serving(compressible(1_000_000, 4)).await;
     let mut stream = raw(&cache, format!(r#"{{"url": "{URL}"}}"#)).await;
     let first = stream.try_next().await.unwrap().unwrap();
     assert!(ChunkSetPart::parse(&first.data_header).unwrap().is_none(), "the schema comes first");
@@ -397,7 +389,7 @@ async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_reads_another_version_or_takes_no_large_sets_gets_arrow() {
-    let cache = start().await;
+    let cache = Cache::start().await;
     let cases = [
         ("chunks=2, field-chunks", None, false),
         ("chunks=2, chunks=3", None, false),
@@ -426,8 +418,7 @@ async fn who_reads_another_version_or_takes_no_large_sets_gets_arrow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_stops_the_loads() {
-    let cache = start().await;
-    cache.store.put("t.parquet", file(0, 400_000, 10_000, 2)).await;
+    let cache = Cache::serving(file(0, 400_000, 10_000, 2)).await;
     cache.client.info(URL).await.unwrap();
     cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
     let mut stream = cache.client.scan(URL).transfer(Transfer::Chunks).send().await.unwrap();

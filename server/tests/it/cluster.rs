@@ -36,6 +36,10 @@ pub(crate) async fn start(settings: &Settings, store: &Arc<TestStore>) -> Server
     Server::start_with(settings, sources, Arc::new(Metrics::new().unwrap())).await.unwrap()
 }
 
+pub(crate) async fn start_without_sources(settings: &Settings) -> flightcache::Result<Server> {
+    Server::start_with(settings, SourceRegistry::default(), Arc::new(Metrics::new().unwrap())).await
+}
+
 /// Starts a cluster member that announces `version` in its gossip and serves no requests.
 pub(crate) async fn node_of_version(version: &str, cluster: &str, seeds: &[&Server]) -> Cluster {
     let mut profile = Profile::new([]);
@@ -174,7 +178,7 @@ async fn a_data_directory_keeps_the_name_and_is_for_one() {
     let named = Settings { data_directory: Some(directory.path().to_owned()), ..node("named", &[&first]) };
     let second = start(&named, &store).await;
     let before = converged(&[&first, &second]).await;
-    let error = Server::start_with(&named, SourceRegistry::default(), Arc::new(Metrics::new().unwrap())).await.err().unwrap();
+    let error = start_without_sources(&named).await.err().unwrap();
     assert!(error.message.contains("another server runs"), "{error}");
     let id = second.cluster().node_id().to_owned();
     assert!(second.shutdown().await);
@@ -198,15 +202,11 @@ async fn gossip_that_nobody_reaches_is_refused() {
         (Settings { listen: wildcard, ..node("lake", &[]) }, "--advertise"),
         (advertised("grpc://0.0.0.0:1"), "--advertise"),
     ] {
-        let error =
-            Server::start_with(&settings, SourceRegistry::default(), Arc::new(Metrics::new().unwrap())).await.err().unwrap();
+        let error = start_without_sources(&settings).await.err().unwrap();
         assert_eq!(error.kind, ErrorKind::InvalidRequest);
         assert!(error.message.contains(named), "{error}");
     }
-    let server =
-        Server::start_with(&advertised("grpc://127.0.0.1:1"), SourceRegistry::default(), Arc::new(Metrics::new().unwrap()))
-            .await
-            .unwrap();
+    let server = start_without_sources(&advertised("grpc://127.0.0.1:1")).await.unwrap();
     assert_eq!(server.cluster().gossip_addr().unwrap().ip(), std::net::Ipv4Addr::LOCALHOST);
     assert!(server.shutdown().await);
 }

@@ -31,9 +31,8 @@ async fn final_code(mut stream: Streaming<FlightData>) -> Code {
 
 #[tokio::test]
 async fn streams_end_at_their_deadline_and_free_their_work() {
-    let cache = Cache::start().await;
     // The file has 16 MB, which is more than the connection buffers for a client that does not read.
-    cache.store.put("t.parquet", file(0, 1_000_000, 100_000, 2)).await;
+    let cache = Cache::serving(file(0, 1_000_000, 100_000, 2)).await;
     let scan = Ticket::new(format!("{{\"url\": \"{URL}\"}}"));
     let statement = CommandStatementQuery { query: format!("SELECT * FROM '{URL}'"), transaction_id: None };
     let statement = Ticket::new(statement.as_any().encode_to_vec());

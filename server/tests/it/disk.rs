@@ -41,6 +41,16 @@ async fn read(cache: &Cache, first: i64) {
     assert!(values.into_iter().eq(first..first + ROWS));
 }
 
+/// Returns a store with one object, and the disk of a server that has read the object and stopped.
+async fn filled_disk(freshness: Freshness) -> (Arc<TestStore>, tempfile::TempDir) {
+    let (store, disk) = (Arc::new(TestStore::new()), tempfile::tempdir().unwrap());
+    store.put("t.parquet", file(0, ROWS, 50_000, 2)).await;
+    let before = Box::pin(start(disk.path(), freshness, ByteSize::mib(64), &store)).await;
+    read(&before, 0).await;
+    before.stop().await;
+    (store, disk)
+}
+
 /// Loads the whole object into the cache without decoding it.
 async fn warm(cache: &Cache) {
     let done: Vec<_> = cache.client.warm(&ScanRequest::new(URL)).await.unwrap().try_collect().await.unwrap();
@@ -90,11 +100,7 @@ async fn after_a_restart_the_store_is_asked_for_no_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_overwritten_meanwhile_is_read_anew() {
-    let (store, disk) = (Arc::new(TestStore::new()), tempfile::tempdir().unwrap());
-    store.put("t.parquet", file(0, ROWS, 50_000, 2)).await;
-    let before = start(disk.path(), Freshness::Always, ByteSize::mib(64), &store).await;
-    read(&before, 0).await;
-    before.stop().await;
+    let (store, disk) = filled_disk(Freshness::Always).await;
 
     store.put("t.parquet", file(7, ROWS, 50_000, 2)).await;
     let after = start(disk.path(), Freshness::Always, ByteSize::mib(64), &store).await;
@@ -114,11 +120,7 @@ async fn what_was_overwritten_meanwhile_is_read_anew() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_evicted_does_not_return() {
-    let (store, disk) = (Arc::new(TestStore::new()), tempfile::tempdir().unwrap());
-    store.put("t.parquet", file(0, ROWS, 50_000, 2)).await;
-    let before = start(disk.path(), Freshness::Immutable, ByteSize::mib(64), &store).await;
-    read(&before, 0).await;
-    before.stop().await;
+    let (store, disk) = filled_disk(Freshness::Immutable).await;
 
     let between = start(disk.path(), Freshness::Immutable, ByteSize::mib(64), &store).await;
     read(&between, 0).await;
@@ -135,11 +137,7 @@ async fn what_was_evicted_does_not_return() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_deleted_meanwhile_is_not_found() {
-    let (store, disk) = (Arc::new(TestStore::new()), tempfile::tempdir().unwrap());
-    store.put("t.parquet", file(0, ROWS, 50_000, 2)).await;
-    let before = start(disk.path(), Freshness::Always, ByteSize::mib(64), &store).await;
-    read(&before, 0).await;
-    before.stop().await;
+    let (store, disk) = filled_disk(Freshness::Always).await;
 
     store.script(|_, _| Fate::Delete);
     let after = start(disk.path(), Freshness::Always, ByteSize::mib(64), &store).await;

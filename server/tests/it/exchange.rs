@@ -79,8 +79,7 @@ impl Raw {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_tasks_share_a_stream() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 100_000, 10_000, 3)).await;
+    let cache = Cache::serving(file(0, 100_000, 10_000, 3)).await;
     cache.store.put("u.parquet", file(7, 1_000, 100, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let (t, u) = (template(&exchange, URL, &["c0", "c2"]), template(&exchange, "s3://lake/u.parquet", &["c0"]));
@@ -116,8 +115,7 @@ async fn many_tasks_share_a_stream() {
 /// The runtime has one thread, so the client queues all reads before its connection sends any.
 #[tokio::test]
 async fn reads_of_one_message_look_each_chunk_up_once() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 3)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 3)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let template = template(&exchange, URL, &["c0", "c2"]);
     exchange.rows(&template, vec![0]).await.unwrap();
@@ -144,8 +142,7 @@ async fn reads_of_one_message_look_each_chunk_up_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_as_a_scan_of_the_rows() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 50_000, 10_000, 4)).await;
+    let cache = Cache::serving(file(0, 50_000, 10_000, 4)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let large: Vec<u64> = (0..9_000).map(|i| i * 7_919 % 50_000).collect();
     for rows in [vec![], vec![49_999, 3, 3, 20_000], vec![5], large] {
@@ -170,8 +167,7 @@ async fn the_same_as_a_scan_of_the_rows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_is_its_requests_own() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 2)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let kind = |url: &'static str, column: &'static str, row: u64| {
         let (exchange, template) = (exchange.clone(), template(&exchange, url, &[column]));
@@ -203,8 +199,7 @@ fn column_of(batch: &RecordBatch) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_resident_does_not_wait_for_what_is_not() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 2)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 2)).await;
     cache.store.put("cold.parquet", file(0, 1_000, 1_000, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let (warm, cold) = (template(&exchange, URL, &["c0"]), template(&exchange, "s3://lake/cold.parquet", &["c0"]));
@@ -226,8 +221,7 @@ async fn what_is_resident_does_not_wait_for_what_is_not() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_request_gives_a_stream_of_json_its_schema() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 2)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 2)).await;
     cache.store.put("cold.parquet", file(0, 1_000, 1_000, 2)).await;
     assert_eq!(cache.values(URL, "c1").await.unwrap().len(), 1_000);
     let first = [
@@ -267,8 +261,7 @@ async fn the_first_request_gives_a_stream_of_json_its_schema() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_future_that_is_dropped_gives_its_scan_up() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 2)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let permits = cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
     let active = || cache.server.engine().metrics().active_scans.get();
@@ -297,8 +290,7 @@ async fn a_future_that_is_dropped_gives_its_scan_up() {
 #[tokio::test]
 async fn a_reader_that_stalls_stops_the_work() {
     let mut clock = ManualClock::stop();
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 20_000, 20_000, 8)).await;
+    let cache = Cache::serving(file(0, 20_000, 20_000, 8)).await;
     let mut raw = Raw::open(&cache, ExchangeFormat::Protobuf).await;
     raw.ask(r#"{"open": [{"template": 1, "scan": {"url": "s3://lake/t.parquet"}}]}"#).await;
     let asked = 400_u64;
@@ -394,8 +386,7 @@ async fn an_overwritten_object_is_seen_as_its_freshness_says() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_object_overwritten_while_it_is_read_is_read_anew() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 400_000, 100_000, 2)).await;
+    let cache = Cache::serving(file(0, 400_000, 100_000, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let template = template(&exchange, URL, &["c0"]);
     exchange.rows(&template, vec![5]).await.unwrap();
@@ -409,8 +400,7 @@ async fn an_object_overwritten_while_it_is_read_is_read_anew() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_malformed_ends_the_stream() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 1)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 1)).await;
     let first = |form: ExchangeFormat| FlightData::new().with_descriptor(FlightDescriptor::new_cmd(form.command()));
     for (form, bad) in [
         (ExchangeFormat::Json, &b"{"[..]),
@@ -439,8 +429,7 @@ async fn what_is_malformed_ends_the_stream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_written_by_hand_are_answered() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 2)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 2)).await;
     for form in [ExchangeFormat::Json, ExchangeFormat::Protobuf] {
         let mut raw = Raw::open(&cache, form).await;
         raw.ask(
@@ -549,8 +538,7 @@ async fn what_is_recorded_is_recorded_read_by_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn templates_come_and_go() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 2)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let reads = futures::stream::iter(0..MAX_TEMPLATES as u64 + 200).map(|i| {
         let template = template(&exchange, URL, &["c0"]);
@@ -667,8 +655,7 @@ async fn rows_of_views_take_what_they_show() {
 /// requests from one task, so that the client finds them all waiting at once.
 #[tokio::test]
 async fn no_message_is_more_than_the_server_takes() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 100_000, 100_000, 1)).await;
+    let cache = Cache::serving(file(0, 100_000, 100_000, 1)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let template = template(&exchange, URL, &["c0"]);
     assert_eq!(column(&exchange.rows(&template, vec![5]).await.unwrap()), [5]);

@@ -17,8 +17,7 @@ async fn an_overwrite_between_footer_and_data_gives_the_new_version_whole() {
     let (old, new) = (file(0, 60_000, 10_000, 2), file(1_000_000, 60_000, 10_000, 2));
     assert_eq!(old.len(), new.len());
     for nth in 0..4 {
-        let cache = Cache::start().await;
-        cache.store.put("t.parquet", old.clone()).await;
+        let cache = Cache::serving(old.clone()).await;
         let mut seen = 0;
         let replacement = new.clone();
         cache.store.script(move |options, _| match options.range {
@@ -89,8 +88,7 @@ async fn scans_of_thousands_of_objects_with_a_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_object_is_not_found() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 10_000, 10_000, 1)).await;
+    let cache = Cache::serving(file(0, 10_000, 10_000, 1)).await;
     cache.store.script(|options, _| if matches!(options.range, Some(GetRange::Bounded(_))) { Fate::Delete } else { Fate::Serve });
     let error = cache.values(URL, "c0").await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::NotFound, "{error}");
@@ -101,8 +99,7 @@ async fn a_deleted_object_is_not_found() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_are_typed_and_leave_nothing_behind() {
     for truncate in [false, true] {
-        let cache = Cache::start().await;
-        cache.store.put("t.parquet", file(0, 10_000, 10_000, 2)).await;
+        let cache = Cache::serving(file(0, 10_000, 10_000, 2)).await;
         cache.store.script(move |options, _| match (&options.range, truncate) {
             (Some(GetRange::Bounded(_)), false) => Fate::Fail,
             (Some(GetRange::Bounded(_)), true) => Fate::Truncate,
@@ -120,8 +117,7 @@ async fn failures_are_typed_and_leave_nothing_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_stops_the_work() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 400_000, 10_000, 2)).await;
+    let cache = Cache::serving(file(0, 400_000, 10_000, 2)).await;
     cache.client.info(URL).await.unwrap();
     cache.store.take_reads();
     cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
@@ -137,8 +133,7 @@ async fn a_client_that_leaves_stops_the_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_that_leaves_disturbs_nobody() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 10_000, 10_000, 1)).await;
+    let cache = Cache::serving(file(0, 10_000, 10_000, 1)).await;
     cache.client.info(URL).await.unwrap();
     cache.store.take_reads();
     cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);

@@ -21,8 +21,7 @@ fn forged(bytes: &Bytes, forge: impl FnOnce(ParquetMetaData) -> ParquetMetaData)
 }
 
 async fn is_refused(bytes: Bytes) {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", bytes).await;
+    let cache = Cache::serving(bytes).await;
     for columns in [vec![], vec!["c0"]] {
         let error = async { cache.client.scan(URL).columns(columns).send().await?.collect().await }.await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::Corrupt, "{error}");
@@ -82,8 +81,7 @@ async fn an_empty_object() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_messages_still_arrive_with_their_kind() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 10, 10, 2_000)).await;
+    let cache = Cache::serving(file(0, 10, 10, 2_000)).await;
     let refused = |filter: String| {
         let scan = cache.client.scan(URL).filter(filter);
         async move { scan.send().await.map(|_| ()).unwrap_err().kind }

@@ -151,8 +151,7 @@ async fn a_stalled_reader_stops_its_scan_though_memory_is_free() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_that_may_not_populate_leave_nothing_and_use_what_is_there() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 10_000, 10_000, 2)).await;
+    let cache = Cache::serving(file(0, 10_000, 10_000, 2)).await;
     let scan = || cache.client.scan("s3://lake/t.parquet").columns(["c0"]).populate(Populate::Never);
     scan().send().await.unwrap().collect().await.unwrap();
     assert_eq!(cache.server.engine().stats().resident_chunks, 0);

@@ -10,15 +10,13 @@ use arrow_flight::flight_service_client::FlightServiceClient;
 use arrow_flight::{FlightDescriptor, Ticket};
 use bytesize::ByteSize;
 use flightcache::{ErrorKind, ScanRequest};
-use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_object::SourceRegistry;
 use flightcache_proto::{Part, Slot};
 use flightcache_server::settings::SourceSettings;
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use tonic::transport::Endpoint;
 
-use crate::cluster::{client, converged, node, start};
+use crate::cluster::{client, converged, node, start, start_without_sources};
 use crate::peers::{ROWS, ThreeServers, URL, get};
 use crate::sql::assert_kind;
 use crate::store::TestStore;
@@ -150,8 +148,7 @@ async fn what_its_owner_does_not_know_is_read_here() {
     let settings = |seeds: &[&Server]| Settings { sql_one_node: Some(ByteSize::b(1)), ..node("sourceless", seeds) };
     let sources = vec![SourceSettings { url: "s3://lake/".to_owned(), ..SourceSettings::default() }];
     let server = start(&Settings { sources, ..settings(&[]) }, &store).await;
-    let metrics = Arc::new(Metrics::new().unwrap());
-    let sourceless = Server::start_with(&settings(&[&server]), SourceRegistry::default(), metrics).await.unwrap();
+    let sourceless = start_without_sources(&settings(&[&server])).await.unwrap();
     let map = converged(&[&server, &sourceless]).await;
     until("both know each other", || [&server, &sourceless].iter().all(|server| server.cluster().has_profiles(2))).await;
     let is_elsewhere = |group: i64| map.owner(Slot::of(URL, Part::RowGroup(group as u32))).id == sourceless.cluster().node_id();

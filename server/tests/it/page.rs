@@ -11,9 +11,7 @@ const OWN: &str = "x-flightcache-page: 1\r\n";
 const URL: &str = "s3://lake/t.parquet";
 
 async fn cache() -> Cache {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 3_000, 1_000, 2)).await;
-    cache
+    Cache::serving(file(0, 3_000, 1_000, 2)).await
 }
 
 async fn sql(cache: &Cache, statement: &str) -> (u16, Value) {

@@ -39,7 +39,7 @@ use tonic::transport::Channel;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::cluster::{converged, node};
+use crate::cluster::{converged, node, start};
 use crate::store::{Fate, TestStore, shared};
 use crate::support::{ManualClock, channel, file, row_groups, settings, to_parquet_with, until, values};
 
@@ -147,8 +147,7 @@ impl Owner {
     }
 
     async fn over(settings: &Settings, store: Arc<TestStore>) -> Self {
-        let server = Server::start_with(settings, sources(&store, settings), Arc::new(Metrics::new().unwrap())).await.unwrap();
-        Self { server, store }
+        Self { server: start(settings, &store).await, store }
     }
 
     /// Makes the owner cache the footer, and then blocks its reads from the store until `release` is called.

@@ -88,8 +88,7 @@ async fn a_kept_plan_tells_what_was_pruned() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_is_not_made_where_its_request_arrives() {
-    let cache = Cache::with(Settings { freshness: Freshness::Immutable, ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 400, 100, 2)).await;
+    let cache = Cache::serving(file(0, 400, 100, 2)).await;
     let (first, other) = (filtered("c0 < 5"), filtered("c0 < 6"));
     plan(&cache, &first).await;
     assert!(plan(&cache, &first).now_or_never().is_some(), "it is there");
@@ -122,7 +121,7 @@ async fn plans_take_what_their_filters_take() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limited_scan_of_many_objects_opens_few_of_them() {
-    let cache = Cache::with(Settings { freshness: Freshness::Immutable, ..settings() }, TestStore::new()).await;
+    let cache = Cache::start().await;
     for at in 0..600 {
         cache.store.put(&format!("many/{at:04}.parquet"), file(at * 10, 10, 10, 2)).await;
     }
@@ -145,7 +144,7 @@ async fn a_limited_scan_of_many_objects_opens_few_of_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn planning_many_objects_leaves_others_the_thread() {
-    let cache = Cache::with(Settings { freshness: Freshness::Immutable, ..settings() }, TestStore::new()).await;
+    let cache = Cache::start().await;
     for at in 0..1_000 {
         cache.store.put(&format!("many/{at}.parquet"), file(at * 10, 10, 10, 2)).await;
     }

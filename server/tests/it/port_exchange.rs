@@ -20,8 +20,7 @@ fn column(name: &str) -> Expression {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn row_reads_obey_their_templates_expressions() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 100, 2)).await;
+    let cache = Cache::serving(file(0, 1_000, 100, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let less = Binary { operator: Operator::Lt.into(), left: Some(Box::new(column("c0"))), right: Some(Box::new(column("c1"))) };
     let predicate = Predicate {

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use bytesize::ByteSize;
 use flightcache::{Populate, ScanRequest};
-use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_object::SourceRegistry;
-use flightcache_server::{Server, Settings};
+use flightcache_server::Settings;
 use flightcache_traces::{Access, Lru, Trace, simulate};
 use futures::TryStreamExt as _;
 
+use crate::cluster::start_without_sources;
 use crate::store::TestStore;
 use crate::support::{Cache, file, settings, until};
 
@@ -181,7 +180,7 @@ async fn what_is_never_resident_is_a_miss() {
 async fn a_server_that_cannot_record_does_not_start() {
     let directory = tempfile::tempdir().unwrap();
     let settings = Settings { record: Some(directory.path().join("none/trace.jsonl")), ..settings() };
-    let started = Server::start_with(&settings, SourceRegistry::default(), Arc::new(Metrics::new().unwrap())).await;
+    let started = start_without_sources(&settings).await;
     let message = started.err().unwrap().message;
     assert!(message.contains("cannot record to") && message.contains("none/trace.jsonl"), "{message}");
 }

@@ -13,8 +13,7 @@ const URL: &str = "s3://lake/t.parquet";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_clients_of_a_cold_object_cost_what_one_costs() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 40_000, 10_000, 4)).await;
+    let cache = Cache::serving(file(0, 40_000, 10_000, 4)).await;
     // Put the copy in another directory. The server predicts an object's size from its neighbours, and that would change the
     // number of reads.
     cache.store.put("one/t.parquet", file(0, 40_000, 10_000, 4)).await;
@@ -29,8 +28,7 @@ async fn two_hundred_clients_of_a_cold_object_cost_what_one_costs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_scan_asks_nothing() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(5, 20_000, 20_000, 3)).await;
+    let cache = Cache::serving(file(5, 20_000, 20_000, 3)).await;
     cache.values(URL, "c0").await.unwrap();
     let [suffix, data] = &cache.store.take_reads()[..] else { panic!("one read of the footer, one of the data") };
     assert!(matches!(suffix, Some(GetRange::Suffix(_))) && matches!(data, Some(GetRange::Bounded(_))));
@@ -63,8 +61,7 @@ async fn small_objects_are_read_whole_once_their_directory_is_known() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_request_answers_what_two_do() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 200_000, 50_000, 4)).await;
+    let cache = Cache::serving(file(0, 200_000, 50_000, 4)).await;
     let scan = || cache.client.scan(URL).columns(["c1", "c0"]).filter("c0 % 3 = 0");
     let mut answers = Vec::new();
     for scan in [scan(), scan().in_one_request()] {
@@ -93,9 +90,8 @@ fn is_shared(batch: RecordBatch) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn most_of_a_large_answer_is_not_copied_by_the_client() {
-    let cache = Cache::start().await;
     // Each batch has 1 MiB and is sent as one message.
-    cache.store.put("t.parquet", file(0, 245_760, 245_760, 16)).await;
+    let cache = Cache::serving(file(0, 245_760, 245_760, 16)).await;
     let shared = async |scan: flightcache::ScanBuilder| {
         let mut stream = scan.transfer(Transfer::Arrow).in_one_request().send().await.unwrap();
         let mut shared = Vec::new();
@@ -120,8 +116,7 @@ async fn most_of_a_large_answer_is_not_copied_by_the_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_columns_of_twenty_read_two_columns() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 50_000, 50_000, 20)).await;
+    let cache = Cache::serving(file(0, 50_000, 50_000, 20)).await;
     let stream = cache.client.scan(URL).columns(["c3", "c17"]).send().await.unwrap();
     assert_eq!(stream.collect().await.unwrap().iter().map(arrow::array::RecordBatch::num_rows).sum::<usize>(), 50_000);
     let reads = cache.store.take_reads();
@@ -133,8 +128,7 @@ async fn two_columns_of_twenty_read_two_columns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_point_filter_on_a_sorted_column_reads_one_row_group() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 100_000, 10_000, 4)).await;
+    let cache = Cache::serving(file(0, 100_000, 10_000, 4)).await;
     let rows = cache.client.scan(URL).filter("c0 = 54321").columns(["c0", "c2"]).send().await.unwrap().collect().await.unwrap();
     assert_eq!(values(&rows), [54_321]);
     let bytes = TestStore::bytes_of(&cache.store.take_reads());
@@ -144,8 +138,7 @@ async fn a_point_filter_on_a_sorted_column_reads_one_row_group() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn columns_of_row_groups_without_a_match_are_not_read() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 100_000, 10_000, 4)).await;
+    let cache = Cache::serving(file(0, 100_000, 10_000, 4)).await;
     // Statistics cannot prune row groups for this filter.
     let scan = cache.client.scan(URL).filter("c0 % 100000 = 77").columns(["c1", "c2", "c3"]);
     let mut stream = scan.send().await.unwrap();
@@ -161,8 +154,7 @@ async fn columns_of_row_groups_without_a_match_are_not_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limit_stops_the_work() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000_000, 10_000, 2)).await;
+    let cache = Cache::serving(file(0, 1_000_000, 10_000, 2)).await;
     let rows = cache.client.scan(URL).limit(5).send().await.unwrap().collect().await.unwrap();
     assert_eq!(values(&rows), [0, 1, 2, 3, 4]);
     let bytes = TestStore::bytes_of(&cache.store.take_reads());
@@ -172,8 +164,7 @@ async fn a_limit_stops_the_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn row_reads_touch_only_their_row_groups_and_keep_the_order() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 100_000, 10_000, 2)).await;
+    let cache = Cache::serving(file(0, 100_000, 10_000, 2)).await;
     let rows = cache.client.scan(URL).rows([99_999, 3, 3, 50_000]).columns(["c0"]).send().await.unwrap().collect().await.unwrap();
     assert_eq!(values(&rows), [99_999, 3, 3, 50_000]);
     assert_eq!(cache.server.engine().stats().resident_chunks, 3);
@@ -182,8 +173,7 @@ async fn row_reads_touch_only_their_row_groups_and_keep_the_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_slot_map_is_looked_up_once() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 1)).await;
+    let cache = Cache::serving(file(0, 1_000, 1_000, 1)).await;
     for _ in 0..5 {
         cache.values(URL, "c0").await.unwrap();
     }

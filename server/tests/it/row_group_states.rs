@@ -39,8 +39,7 @@ fn assert_counts(states: &[RecordBatch], keys: i64, count: i64) {
 /// Results that cover only part of a row group are not reused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_group_of_many_groups_is_sent_in_parts() {
-    let cache = Cache::start().await;
-    cache.store.put("t.parquet", file(0, 300_000, 150_000, 1)).await;
+    let cache = Cache::serving(file(0, 300_000, 150_000, 1)).await;
     for _ in 0..2 {
         assert_counts(&counts(&cache, "s3://lake/t.parquet").await, 300_000, 1);
     }

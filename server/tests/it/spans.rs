@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex};
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use flightcache::{ErrorKind, SpanContext};
-use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_base::telemetry::spans::otlp::{CLIENT, ExportRequest, INTERNAL, KeyValue, SERVER, Span, Value};
-use flightcache_object::SourceRegistry;
 use flightcache_proto::{Part, Slot};
 use flightcache_server::{Server, Settings};
 use http::header::CONTENT_TYPE;
@@ -27,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cluster::{converged, node, start};
+use crate::cluster::{converged, node, start, start_without_sources};
 use crate::peers::{ROWS, URL};
 use crate::store::TestStore;
 use crate::support::{Cache, file, plain_get, settings, until};
@@ -259,7 +257,7 @@ async fn a_collector_may_want_a_key_and_have_an_authority_of_its_own() {
         (Settings { otlp_headers: Some("hush".to_owned()), ..exporting.clone() }, "otlp_headers"),
         (Settings { otlp_ca: Some("/none/ca.crt".into()), ..exporting }, "/none/ca.crt"),
     ] {
-        let started = Server::start_with(&wrong, SourceRegistry::default(), Arc::new(Metrics::new().unwrap())).await;
+        let started = start_without_sources(&wrong).await;
         let error = started.err().unwrap();
         assert!(error.kind == ErrorKind::InvalidRequest && error.message.contains(named), "{error}");
         assert!(!error.message.contains("hush"), "{error}");

@@ -13,8 +13,7 @@ use bytes::Bytes;
 use bytesize::ByteSize;
 use flightcache::Client;
 use flightcache::action::Stats;
-use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_object::{Freshness, SourceRegistry};
+use flightcache_object::Freshness;
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use parquet::arrow::ArrowWriter;
@@ -26,7 +25,8 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 
-use crate::store::{TestStore, shared};
+use crate::cluster::start;
+use crate::store::TestStore;
 
 /// A server over a test store at `s3://lake/`, and a client of it.
 pub(crate) struct Cache {
@@ -57,6 +57,13 @@ impl Cache {
         Self::with(settings(), TestStore::new()).await
     }
 
+    /// Starts a server whose store has `object` at `s3://lake/t.parquet`.
+    pub(crate) async fn serving(object: Bytes) -> Self {
+        let cache = Self::start().await;
+        cache.store.put("t.parquet", object).await;
+        cache
+    }
+
     pub(crate) async fn with(settings: Settings, store: impl Into<Arc<TestStore>>) -> Self {
         let cache = Self::lazily(settings, store).await;
         let client = Client::connect(&format!("grpc://{}", cache.server.flight_addr())).await.unwrap();
@@ -66,8 +73,7 @@ impl Cache {
     /// Starts a server like `Cache::with`, but the client does not connect until its first request.
     pub(crate) async fn lazily(settings: Settings, store: impl Into<Arc<TestStore>>) -> Self {
         let store = store.into();
-        let sources = SourceRegistry::default().with_store("s3://lake/", shared(&store), settings.freshness).unwrap();
-        let server = Server::start_with(&settings, sources, Arc::new(Metrics::new().unwrap())).await.unwrap();
+        let server = start(&settings, &store).await;
         let client = Client::lazy(&format!("grpc://{}", server.flight_addr())).unwrap();
         Self { store, server, client }
     }

@@ -5,11 +5,10 @@ use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
 use flightcache::{Client, ErrorKind};
-use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_object::SourceRegistry;
-use flightcache_server::{Server, Settings};
+use flightcache_server::Settings;
 use futures::TryStreamExt as _;
 
+use crate::cluster::{start, start_without_sources};
 use crate::store::TestStore;
 use crate::support::{Cache, file, settings, values};
 
@@ -20,11 +19,7 @@ fn over(path: &std::path::Path) -> Settings {
 }
 
 async fn refused(settings: &Settings) -> flightcache::Error {
-    let metrics = Arc::new(Metrics::new().unwrap());
-    match Server::start_with(settings, SourceRegistry::default(), metrics).await {
-        Ok(_) => panic!("the socket was taken"),
-        Err(error) => error,
-    }
+    start_without_sources(settings).await.err().expect("the socket was taken")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,9 +30,7 @@ async fn scans_go_over_the_socket_alone() {
     let settings = Settings { advertise: Some("grpc://127.0.0.1:1".to_owned()), ..over(&path) };
     let store = TestStore::new();
     store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
-    let store = Arc::new(store);
-    let sources = SourceRegistry::default().with_store("s3://lake/", crate::store::shared(&store), settings.freshness).unwrap();
-    let server = Server::start_with(&settings, sources, Arc::new(Metrics::new().unwrap())).await.unwrap();
+    let server = start(&settings, &Arc::new(store)).await;
     assert_eq!(server.unix_path(), Some(&*path));
     let location = format!("grpc+unix://{}", path.display());
     let connected = Client::connect(&location).await.unwrap();
