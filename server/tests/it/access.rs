@@ -42,7 +42,7 @@ struct Shared {
     operator: String,
 }
 
-fn role(name: &str, read: &[&str], manage: bool) -> (Role, String) {
+pub(crate) fn role(name: &str, read: &[&str], manage: bool) -> (Role, String) {
     let secret = format!("fct_{name}");
     let tokens = BTreeMap::from([(name.into(), digest_of(&secret))]);
     let read = read.iter().map(ToString::to_string).collect();

@@ -7,9 +7,8 @@ use arrow::array::{
     StringViewArray, TimestampMicrosecondArray, UInt8Array,
 };
 use arrow::datatypes::Int32Type;
-use arrow::util::pretty::pretty_format_batches;
 use datafusion::execution::session_state::SessionStateBuilder;
-use datafusion::physical_plan::{ExecutionPlan, displayable};
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::{ErrorKind, ScanRequest};
 use flightcache_datafusion::rules::{with_rules, without_aggregate_dynamic_filters};
@@ -18,7 +17,7 @@ use flightcache_proto::predicate::{Binary, Call, Expression, Kind, Operator};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
-use crate::printed::first_difference;
+use crate::printed::{figure, first_difference, shown, sorted};
 use crate::support::{Cache, to_parquet};
 
 const ROWS: i64 = 1_500;
@@ -121,26 +120,6 @@ impl Sessions {
         }
         (plan, ruled.ok())
     }
-}
-
-fn sorted(batches: &[RecordBatch]) -> String {
-    let text = pretty_format_batches(batches).unwrap().to_string();
-    let mut lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('+')).collect();
-    lines.get_mut(1..).unwrap_or_default().sort_unstable();
-    lines.join("\n")
-}
-
-fn shown(plan: &Arc<dyn ExecutionPlan>) -> String {
-    displayable(plan.as_ref()).indent(false).to_string()
-}
-
-/// Returns the sum of the metric `name` over all scans of a plan.
-fn figure(plan: &Arc<dyn ExecutionPlan>, name: &str) -> usize {
-    let own = plan.metrics().filter(|_| plan.name() == "DataSourceExec");
-    let own = own.and_then(|metrics| {
-        if name == "output_rows" { metrics.output_rows() } else { metrics.sum_by_name(name).map(|sum| sum.as_usize()) }
-    });
-    own.unwrap_or(0) + plan.children().into_iter().map(|child| figure(child, name)).sum::<usize>()
 }
 
 fn is_pushed(plan: &Arc<dyn ExecutionPlan>) -> bool {

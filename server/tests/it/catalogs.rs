@@ -2,7 +2,6 @@
 
 mod mock;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +12,7 @@ use axum::body::Body;
 use axum::response::Response;
 use flightcache::{Client, ConnectOptions, ErrorKind};
 use flightcache_object::Freshness;
-use flightcache_server::access::{AccessSettings, Role, digest_of};
+use flightcache_server::access::AccessSettings;
 use flightcache_server::settings::SourceSettings;
 use flightcache_server::{Server, Settings};
 use percent_encoding::percent_decode_str;
@@ -325,12 +324,7 @@ async fn failures_have_their_kind_and_show_no_secret() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_may_not_be_read_is_unknown() {
     let catalog = Mock::start(one_table).await;
-    let role = |name: &str| Role {
-        name: name.to_owned(),
-        read: vec![format!("s3://lake/{name}/")],
-        tokens: BTreeMap::from([(name.to_owned(), digest_of(&format!("fct_{name}")))]),
-        ..Role::default()
-    };
+    let role = |name: &str| crate::access::role(name, &[format!("s3://lake/{name}/").as_str()], false).0;
     let access = AccessSettings { roles: vec![role("iceberg"), role("delta")], ..AccessSettings::default() };
     let settings = with_catalog("iceberg-rest", &catalog, "");
     let cache = start(Settings { access: Some(access), freshness: Freshness::Immutable, ..settings }).await;

@@ -23,12 +23,11 @@ use flightcache_proto::chunks::ChunkSetPart;
 use flightcache_server::Settings;
 use flightcache_server::flight::MAX_FRAME_BYTES;
 use futures::TryStreamExt as _;
-use object_store::GetRange;
 use parquet::basic::Encoding;
 use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 
-use crate::store::{Fate, TestStore};
+use crate::store::TestStore;
 use crate::support::{Cache, file, flight, numbers, raw_get, settings, to_parquet, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
@@ -272,14 +271,7 @@ async fn an_overwrite_during_the_scan_never_mixes_versions() {
     let mut restarted = 0;
     for nth in 0..4 {
         let cache = Cache::serving(old.clone()).await;
-        let (mut seen, replacement) = (0, new.clone());
-        cache.store.script(move |options, _| match options.range {
-            Some(GetRange::Bounded(_)) => {
-                seen += 1;
-                if seen == nth + 1 { Fate::Overwrite(replacement.clone()) } else { Fate::Serve }
-            }
-            _ => Fate::Serve,
-        });
+        cache.store.overwrite_at(nth, new.clone());
         match read(&cache, URL, Some(&["c0"]), Transfer::Chunks).await {
             Err(error) => assert_eq!(error.kind, ErrorKind::Changed, "{error}"),
             Ok((rows, stats)) => {

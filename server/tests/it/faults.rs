@@ -18,15 +18,7 @@ async fn an_overwrite_between_footer_and_data_gives_the_new_version_whole() {
     assert_eq!(old.len(), new.len());
     for nth in 0..4 {
         let cache = Cache::serving(old.clone()).await;
-        let mut seen = 0;
-        let replacement = new.clone();
-        cache.store.script(move |options, _| match options.range {
-            Some(GetRange::Bounded(_)) => {
-                seen += 1;
-                if seen == nth + 1 { Fate::Overwrite(replacement.clone()) } else { Fate::Serve }
-            }
-            _ => Fate::Serve,
-        });
+        cache.store.overwrite_at(nth, new.clone());
         match cache.do_get(format!(r#"{{"url": "{URL}", "columns": ["c0"]}}"#)).await {
             // Rows of the old version may have been sent before the overwrite was detected.
             // The scan then fails rather than mix versions.

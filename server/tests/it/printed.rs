@@ -1,6 +1,32 @@
-//! Compares results that are printed as tables.
+//! Prints plans and results, and compares results that are printed as tables.
 
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
+use arrow::util::pretty::pretty_format_batches;
+use datafusion::physical_plan::{ExecutionPlan, displayable};
+
+/// Prints the rows as a table without borders, sorted below the header.
+pub(crate) fn sorted(batches: &[RecordBatch]) -> String {
+    let text = pretty_format_batches(batches).unwrap().to_string();
+    let mut lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('+')).collect();
+    lines.get_mut(1..).unwrap_or_default().sort_unstable();
+    lines.join("\n")
+}
+
+pub(crate) fn shown(plan: &Arc<dyn ExecutionPlan>) -> String {
+    displayable(plan.as_ref()).indent(false).to_string()
+}
+
+/// Returns the sum of the metric `name` over all scans of a plan.
+pub(crate) fn figure(plan: &Arc<dyn ExecutionPlan>, name: &str) -> usize {
+    let own = plan.metrics().filter(|_| plan.name() == "DataSourceExec");
+    let own = own.and_then(|metrics| {
+        if name == "output_rows" { metrics.output_rows() } else { metrics.sum_by_name(name).map(|sum| sum.as_usize()) }
+    });
+    own.unwrap_or(0) + plan.children().into_iter().map(|child| figure(child, name)).sum::<usize>()
+}
 
 /// Describes the first rows in which two printed tables differ, or returns `None` if the tables agree.
 ///

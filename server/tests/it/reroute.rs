@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use arrow::util::pretty::pretty_format_batches;
 use bytes::Bytes;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
@@ -22,6 +21,7 @@ use parquet::data_type::{FixedLenByteArrayType, Int64Type, Int96, Int96Type};
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 
+use crate::printed::sorted;
 use crate::store::shared;
 use crate::support::{Cache, to_parquet, values};
 
@@ -81,13 +81,6 @@ impl Sessions {
         assert_eq!(sorted(&ruled), sorted(&plain), "{sql}\n{shown}");
         shown
     }
-}
-
-fn sorted(batches: &[RecordBatch]) -> String {
-    let text = pretty_format_batches(batches).unwrap().to_string();
-    let mut lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('+')).collect();
-    lines.get_mut(1..).unwrap_or_default().sort_unstable();
-    lines.join("\n")
 }
 
 fn config(partitions: usize) -> SessionConfig {

@@ -4,7 +4,6 @@ mod faults;
 mod pair;
 mod random;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytesize::ByteSize;
@@ -13,7 +12,7 @@ use datafusion::prelude::SessionContext;
 use flightcache::{ConnectOptions, ErrorKind, Populate};
 use flightcache_datafusion::rules::with_rules;
 use flightcache_server::Settings;
-use flightcache_server::access::{AccessSettings, Role, digest_of};
+use flightcache_server::access::AccessSettings;
 use futures::future::join_all;
 
 use self::pair::{EVENTS, FILE_ROWS, Pair, Reused, events, rows_of, text};
@@ -240,12 +239,7 @@ async fn objects_without_versions_and_scans_that_do_not_populate_leave_nothing()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_share_results_and_a_hit_needs_the_right_to_read() {
-    let role = |name: &str, read: &str| Role {
-        name: name.into(),
-        read: vec![read.to_owned()],
-        tokens: BTreeMap::from([(name.into(), digest_of(&format!("fct_{name}")))]),
-        ..Role::default()
-    };
+    let role = |name: &str, read: &str| crate::access::role(name, &[read], false).0;
     let roles = vec![role("ann", EVENTS), role("bob", "s3://lake/"), role("eve", "s3://lake/other/")];
     let access = Some(AccessSettings { roles, ..AccessSettings::default() });
     let cache = Cache::lazily(Settings { access, ..settings() }, Arc::new(TestStore::new())).await;

@@ -87,6 +87,16 @@ impl TestStore {
         *self.script.lock().unwrap() = Some(Box::new(script));
     }
 
+    /// Replaces the object with `bytes` just before its `nth` read of a bounded range, counted from 0.
+    pub(crate) fn overwrite_at(&self, nth: usize, bytes: Bytes) {
+        let mut seen = 0;
+        self.script(move |options, _| {
+            let is_bounded = matches!(options.range, Some(GetRange::Bounded(_)));
+            seen += usize::from(is_bounded);
+            if is_bounded && seen == nth + 1 { Fate::Overwrite(bytes.clone()) } else { Fate::Serve }
+        });
+    }
+
     /// Returns the ranges of the recorded reads, and clears the record.
     pub(crate) fn take_reads(&self) -> Vec<Option<GetRange>> {
         std::mem::take(&mut *self.reads.lock().unwrap())

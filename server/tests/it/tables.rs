@@ -8,13 +8,14 @@ use arrow::array::{
 use arrow::util::pretty::pretty_format_batches;
 use bytes::Bytes;
 use datafusion::datasource::MemTable;
-use datafusion::physical_plan::{ExecutionPlan, displayable};
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use flightcache::ErrorKind;
 use flightcache::datafusion::without_aggregate_dynamic_filters;
 use flightcache_proto::action;
 use parquet::file::metadata::SortingColumn;
 
+use crate::printed::{figure, shown};
 use crate::support::{Cache, file, flight, row_groups, to_parquet, to_parquet_with};
 
 /// Returns a file with a column of numbers and a column of words, in row groups of 10 rows.
@@ -82,7 +83,7 @@ async fn objects_that_say_how_they_are_sorted_are_not_sorted_again() {
             (format!("SELECT n, count(*) FROM {name} WHERE w > 'a' GROUP BY n ORDER BY n"), by_number),
         ] {
             let (plan, _) = sessions.ask(&sql).await;
-            assert_eq!(!Sessions::shown(&plan).contains("SortExec"), is_sorted, "{sql}\n{}", Sessions::shown(&plan));
+            assert_eq!(!shown(&plan).contains("SortExec"), is_sorted, "{sql}\n{}", shown(&plan));
         }
     }
     sessions.cache.stop().await;
@@ -154,29 +155,10 @@ impl Sessions {
         assert_eq!(ours, sorted(&plain, sql.contains("ORDER BY")), "{sql}");
         (plan, ours)
     }
-
-    fn shown(plan: &Arc<dyn ExecutionPlan>) -> String {
-        displayable(plan.as_ref()).indent(false).to_string()
-    }
-
-    /// Returns the sum of the metric `name` over all scans of a plan.
-    fn figure(plan: &Arc<dyn ExecutionPlan>, name: &str) -> usize {
-        let own = plan.metrics().filter(|_| plan.name() == "DataSourceExec");
-        let own = own.and_then(|metrics| {
-            if name == "output_rows" { metrics.output_rows() } else { metrics.sum_by_name(name).map(|sum| sum.as_usize()) }
-        });
-        own.unwrap_or(0) + plan.children().into_iter().map(|child| Self::figure(child, name)).sum::<usize>()
-    }
 }
 
 fn sorted(batches: &[RecordBatch], is_ordered: bool) -> String {
-    let text = pretty_format_batches(batches).unwrap().to_string();
-    if is_ordered {
-        return text;
-    }
-    let mut lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('+')).collect();
-    lines.get_mut(1..).unwrap_or_default().sort_unstable();
-    lines.join("\n")
+    if is_ordered { pretty_format_batches(batches).unwrap().to_string() } else { crate::printed::sorted(batches) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,10 +190,10 @@ async fn statistics_answer_without_a_scan() {
     let sessions = Sessions::open().await;
     let (plan, answer) = sessions.ask("SELECT count(*), min(id), max(id), min(month), max(month) FROM t").await;
     assert!(answer.contains("10500"), "{answer}");
-    assert!(!Sessions::shown(&plan).contains("DataSourceExec"), "{}", Sessions::shown(&plan));
+    assert!(!shown(&plan).contains("DataSourceExec"), "{}", shown(&plan));
     // The statistics of this column may be inexact, so its minimum needs a scan.
     let (plan, _) = sessions.ask("SELECT min(fare) FROM t").await;
-    assert!(Sessions::shown(&plan).contains("DataSourceExec"), "{}", Sessions::shown(&plan));
+    assert!(shown(&plan).contains("DataSourceExec"), "{}", shown(&plan));
     sessions.cache.stop().await;
 }
 
@@ -219,13 +201,13 @@ async fn statistics_answer_without_a_scan() {
 async fn filters_move_into_the_scan_and_row_groups_are_left_out() {
     let sessions = Sessions::open().await;
     let (plan, _) = sessions.ask("SELECT fare FROM t WHERE id = 7321 AND payer <> 'x'").await;
-    assert!(!Sessions::shown(&plan).contains("FilterExec"), "{}", Sessions::shown(&plan));
-    assert_eq!(Sessions::figure(&plan, "output_rows"), 1);
-    assert_eq!(Sessions::figure(&plan, "row_groups"), 1, "{}", Sessions::shown(&plan));
+    assert!(!shown(&plan).contains("FilterExec"), "{}", shown(&plan));
+    assert_eq!(figure(&plan, "output_rows"), 1);
+    assert_eq!(figure(&plan, "row_groups"), 1, "{}", shown(&plan));
     // The client evaluates the conjunct that cannot be pushed down, and the server evaluates the other conjunct.
     let (plan, _) = sessions.ask("SELECT fare FROM t WHERE regexp_like(payer, 'h+$') AND id < 300").await;
-    assert!(Sessions::shown(&plan).contains("FilterExec: payer"), "{}", Sessions::shown(&plan));
-    assert_eq!(Sessions::figure(&plan, "output_rows"), 300);
+    assert!(shown(&plan).contains("FilterExec: payer"), "{}", shown(&plan));
+    assert_eq!(figure(&plan, "output_rows"), 300);
     sessions.cache.stop().await;
 }
 
@@ -236,8 +218,8 @@ async fn joins_and_top_k_send_what_they_learn() {
         sessions.ask("SELECT name, count(*) FROM t JOIN zones ON t.zone = zones.zone WHERE name < 'zone 11' GROUP BY name").await;
     let matching = (0..10_500_i64).filter(|row| [100, 101, 110].contains(&(row * 7919 % 263))).count();
     // The scans return only the trips that match the join, and the few rows of the join's other input.
-    let crossed = Sessions::figure(&plan, "output_rows");
-    assert!(crossed <= matching + 20, "{crossed} rows for {matching}: {}", Sessions::shown(&plan));
+    let crossed = figure(&plan, "output_rows");
+    assert!(crossed <= matching + 20, "{crossed} rows for {matching}: {}", shown(&plan));
     // The join has the same mode as over native Parquet.
     let native = sessions
         .plain
@@ -247,11 +229,11 @@ async fn joins_and_top_k_send_what_they_learn() {
     let mode = |plan: &str| {
         plan.lines().find(|line| line.contains("HashJoinExec")).map(|line| line.split(',').next().unwrap().trim().to_owned())
     };
-    assert_eq!(mode(&Sessions::shown(&plan)), mode(&Sessions::shown(&native)));
+    assert_eq!(mode(&shown(&plan)), mode(&shown(&native)));
     // The top rows are known after the first row groups, so most other row groups are skipped.
     let (plan, _) = sessions.ask("SELECT id, payer FROM t ORDER BY id LIMIT 5").await;
-    let read = Sessions::figure(&plan, "row_groups");
-    assert!(read <= 5, "{read} row groups of 11: {}", Sessions::shown(&plan));
+    let read = figure(&plan, "row_groups");
+    assert!(read <= 5, "{read} row groups of 11: {}", shown(&plan));
     sessions.cache.stop().await;
 }
 
@@ -268,7 +250,7 @@ async fn objects_that_statistics_rule_out_are_not_asked_for() {
     ] {
         let before = asked();
         let (plan, _) = sessions.ask(sql).await;
-        let shown = Sessions::shown(&plan);
+        let shown = shown(&plan);
         for object in ["month=0/none", "month=1/a", "month=2/b", "zones"] {
             assert_eq!(shown.contains(&format!("{object}.parquet")), objects.contains(&object), "{sql}\n{shown}");
         }
@@ -281,8 +263,8 @@ async fn objects_that_statistics_rule_out_are_not_asked_for() {
     let plan = one.sql("SELECT id, payer FROM t ORDER BY id DESC LIMIT 5").await.unwrap().create_physical_plan().await.unwrap();
     let rows = datafusion::physical_plan::collect(Arc::clone(&plan), one.task_ctx()).await.unwrap();
     assert_eq!(crate::support::values(&rows), [10_499, 10_498, 10_497, 10_496, 10_495]);
-    let ruled_out = Sessions::figure(&plan, "row_groups_ruled_out");
-    assert!(ruled_out >= 5, "{ruled_out} row groups: {}", Sessions::shown(&plan));
+    let ruled_out = figure(&plan, "row_groups_ruled_out");
+    assert!(ruled_out >= 5, "{ruled_out} row groups: {}", shown(&plan));
     sessions.cache.stop().await;
 }
 
@@ -415,11 +397,11 @@ async fn objects_of_other_widths_are_one_table() {
 async fn what_may_be_first_is_read_first() {
     let sessions = Sessions::open().await;
     let (plan, _) = sessions.ask("SELECT id, payer FROM t ORDER BY id DESC LIMIT 5").await;
-    assert!(Sessions::shown(&plan).contains("read=id DESC"), "{}", Sessions::shown(&plan));
+    assert!(shown(&plan).contains("read=id DESC"), "{}", shown(&plan));
     // Each partition first reads the last row group of the object most likely to hold the top rows. No later row group can
     // improve on those rows.
-    let read = Sessions::figure(&plan, "row_groups");
-    assert!(read <= 4, "{read} row groups of 11: {}", Sessions::shown(&plan));
+    let read = figure(&plan, "row_groups");
+    assert!(read <= 4, "{read} row groups of 11: {}", shown(&plan));
     sessions.ask("SELECT id, fare FROM t ORDER BY fare DESC NULLS LAST, id LIMIT 9").await;
     sessions.ask("SELECT zone, id FROM t WHERE payer <> 'cash' ORDER BY zone, id DESC LIMIT 9").await;
     sessions.ask("SELECT payer, id FROM t ORDER BY payer DESC, id LIMIT 4").await;
@@ -446,6 +428,6 @@ async fn objects_that_are_sorted_are_not_sorted_again() {
         sessions.ask(sql).await;
     }
     let (plan, _) = sessions.ask("SELECT id, payer FROM ids WHERE zone < 9 ORDER BY id").await;
-    assert!(!Sessions::shown(&plan).contains("SortExec"), "{}", Sessions::shown(&plan));
+    assert!(!shown(&plan).contains("SortExec"), "{}", shown(&plan));
     sessions.cache.stop().await;
 }
