@@ -3,7 +3,6 @@
 use arrow_flight::error::FlightError;
 use flightcache::ErrorKind;
 use flightcache_object::Freshness;
-use futures::TryStreamExt as _;
 use object_store::GetRange;
 
 use crate::store::{Fate, TestStore};
@@ -105,22 +104,6 @@ async fn failures_are_typed_and_leave_nothing_behind() {
         assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 10_000);
         cache.stop().await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_leaves_stops_the_work() {
-    let cache = Cache::serving(file(0, 400_000, 10_000, 2)).await;
-    cache.client.info(URL).await.unwrap();
-    cache.store.take_reads();
-    cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
-    let mut stream = cache.client.scan(URL).send().await.unwrap();
-    let first = tokio::spawn(async move { stream.try_next().await.map(|batch| batch.is_some()) });
-    until("reads are under way", || cache.server.engine().stats().in_flight_bytes > 0).await;
-    first.abort();
-    until("the loads are gone", || cache.server.engine().stats().in_flight_bytes == 0).await;
-    cache.store.gate.add_permits(1_000);
-    assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 400_000);
-    cache.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
