@@ -3,19 +3,12 @@
 use std::ops::Range;
 
 use arrow::array::{
-    ArrowPrimitiveType, BinaryArray, BinaryViewArray, BooleanArray, FixedSizeBinaryArray, FixedSizeListArray, GenericListArray,
-    GenericListViewArray, LargeBinaryArray, LargeStringArray, MapArray, NullArray, OffsetSizeTrait, PrimitiveArray, StringArray,
-    StringViewArray, StructArray, UnionArray,
+    ArrayData, BinaryArray, BinaryViewArray, BooleanArray, FixedSizeBinaryArray, FixedSizeListArray, GenericListArray,
+    GenericListViewArray, LargeBinaryArray, LargeStringArray, MapArray, NullArray, OffsetSizeTrait, StringArray, StringViewArray,
+    StructArray, UnionArray,
 };
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
-use arrow::datatypes::{
-    ArrowNativeType as _, Date32Type, Date64Type, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type,
-    DurationMicrosecondType, DurationMillisecondType, DurationNanosecondType, DurationSecondType, Field, FieldRef, Float16Type,
-    Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, IntervalDayTime, IntervalDayTimeType,
-    IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, IntervalYearMonthType, Time32MillisecondType, Time32SecondType,
-    Time64MicrosecondType, Time64NanosecondType, TimeUnit, TimestampMicrosecondType, TimestampMillisecondType,
-    TimestampNanosecondType, TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type, UnionFields, i256,
-};
+use arrow::datatypes::{Field, FieldRef, IntervalUnit, TimeUnit, UnionFields};
 use proptest::prelude::*;
 
 use super::*;
@@ -282,59 +275,10 @@ impl Numbers {
 
 /// Builds a primitive array of `data_type` from arbitrary integers.
 fn primitive(data_type: &DataType, wholes: &[i64], nulls: Option<NullBuffer>) -> ArrayRef {
-    fn of<T: ArrowPrimitiveType>(
-        data_type: &DataType,
-        wholes: &[i64],
-        nulls: Option<NullBuffer>,
-        value: impl Fn(i64) -> T::Native,
-    ) -> ArrayRef {
-        let values = wholes.iter().map(|whole| value(*whole)).collect();
-        Arc::new(PrimitiveArray::<T>::new(values, nulls).with_data_type(data_type.clone()))
-    }
-    macro_rules! of {
-        ($($matched:pat => $type:ty: $value:expr),+ $(,)?) => {
-            match data_type {
-                $($matched => of::<$type>(data_type, wholes, nulls, $value),)+
-                other => panic!("{other} is not among them"),
-            }
-        };
-    }
-    of! {
-        DataType::Int8 => Int8Type: |whole| whole as i8,
-        DataType::Int16 => Int16Type: |whole| whole as i16,
-        DataType::Int32 => Int32Type: |whole| whole as i32,
-        DataType::Int64 => Int64Type: |whole| whole,
-        DataType::UInt8 => UInt8Type: |whole| whole as u8,
-        DataType::UInt16 => UInt16Type: |whole| whole as u16,
-        DataType::UInt32 => UInt32Type: |whole| whole as u32,
-        DataType::UInt64 => UInt64Type: |whole| whole as u64,
-        DataType::Float16 => Float16Type: |whole| <Float16Type as ArrowPrimitiveType>::Native::usize_as(whole as usize % 2_000),
-        DataType::Float32 => Float32Type: |whole| whole as f32,
-        DataType::Float64 => Float64Type: |whole| whole as f64,
-        DataType::Date32 => Date32Type: |whole| whole as i32,
-        DataType::Date64 => Date64Type: |whole| whole,
-        DataType::Time32(TimeUnit::Second) => Time32SecondType: |whole| whole as i32,
-        DataType::Time32(_) => Time32MillisecondType: |whole| whole as i32,
-        DataType::Time64(TimeUnit::Microsecond) => Time64MicrosecondType: |whole| whole,
-        DataType::Time64(_) => Time64NanosecondType: |whole| whole,
-        DataType::Timestamp(TimeUnit::Second, _) => TimestampSecondType: |whole| whole,
-        DataType::Timestamp(TimeUnit::Millisecond, _) => TimestampMillisecondType: |whole| whole,
-        DataType::Timestamp(TimeUnit::Microsecond, _) => TimestampMicrosecondType: |whole| whole,
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => TimestampNanosecondType: |whole| whole,
-        DataType::Duration(TimeUnit::Second) => DurationSecondType: |whole| whole,
-        DataType::Duration(TimeUnit::Millisecond) => DurationMillisecondType: |whole| whole,
-        DataType::Duration(TimeUnit::Microsecond) => DurationMicrosecondType: |whole| whole,
-        DataType::Duration(TimeUnit::Nanosecond) => DurationNanosecondType: |whole| whole,
-        DataType::Interval(IntervalUnit::YearMonth) => IntervalYearMonthType: |whole| whole as i32,
-        DataType::Interval(IntervalUnit::DayTime) => IntervalDayTimeType:
-            |whole| IntervalDayTime::new(whole as i32, (whole >> 32) as i32),
-        DataType::Interval(IntervalUnit::MonthDayNano) => IntervalMonthDayNanoType:
-            |whole| IntervalMonthDayNano::new(whole as i32, 1, whole),
-        DataType::Decimal32(..) => Decimal32Type: |whole| whole as i32,
-        DataType::Decimal64(..) => Decimal64Type: |whole| whole,
-        DataType::Decimal128(..) => Decimal128Type: i128::from,
-        DataType::Decimal256(..) => Decimal256Type: i256::from,
-    }
+    let width = data_type.primitive_width().unwrap();
+    let bytes: Vec<u8> = wholes.iter().flat_map(|whole| whole.to_le_bytes().into_iter().cycle().take(width)).collect();
+    let data = ArrayData::builder(data_type.clone()).len(wholes.len()).add_buffer(Buffer::from(bytes.as_slice())).nulls(nulls);
+    make_array(data.build().unwrap())
 }
 
 fn item(values: &ArrayRef) -> FieldRef {
