@@ -48,6 +48,12 @@ async fn open(directory: &Path, capacity_bytes: u64) -> Arc<DiskCache> {
     open_in(&memory(), directory, capacity_bytes).await
 }
 
+async fn open_empty() -> (TempDir, Arc<DiskCache>) {
+    let directory = TempDir::new().unwrap();
+    let cache = open(directory.path(), CAPACITY).await;
+    (directory, cache)
+}
+
 /// Like `open`, but counts the index against the given `memory`.
 async fn open_in(memory: &Arc<Memory>, directory: &Path, capacity_bytes: u64) -> Arc<DiskCache> {
     loop {
@@ -90,6 +96,12 @@ fn key(object: u8, version: u8, column: u32) -> RecordKey {
 
 fn write(cache: &DiskCache, key: &RecordKey, bytes: Vec<u8>, reason: WriteReason) -> bool {
     cache.write(key, bytes.len() as u64, reason, |_| true, move || Ok(vec![bytes.into()]))
+}
+
+/// Offers a record, which the cache may refuse, and waits until its segment is finished.
+async fn write_and_flush(cache: &DiskCache, key: &RecordKey, bytes: Vec<u8>) {
+    write(cache, key, bytes, WriteReason::Reused);
+    cache.flush().await;
 }
 
 async fn read(cache: &DiskCache, key: &RecordKey) -> Option<Vec<u8>> {
@@ -235,8 +247,7 @@ proptest! {
 
 #[tokio::test]
 async fn records_are_found_before_their_segment_is_finished() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (_directory, cache) = open_empty().await;
     let (first, second) = (key(0, 0, 0), key(0, 0, 1));
     for (key, byte) in [(&first, 1), (&second, 2)] {
         assert!(write(&cache, key, vec![byte; 5_000], WriteReason::Loaded));
@@ -295,10 +306,8 @@ async fn two_processes_cannot_use_one_directory() {
 #[tokio::test]
 async fn nobody_else_can_read_the_files() {
     use std::os::unix::fs::PermissionsExt as _;
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
-    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    let (directory, cache) = open_empty().await;
+    write_and_flush(&cache, &key(0, 0, 0), vec![1; 10]).await;
     let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
     let own = directory.path().join(DIRECTORY);
     assert_eq!(mode(&own), 0o700);
@@ -308,8 +317,7 @@ async fn nobody_else_can_read_the_files() {
 
 #[tokio::test]
 async fn damaged_segments_lose_records_and_tell_no_wrong_ones() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (directory, cache) = open_empty().await;
     let keys: Vec<RecordKey> = (0..3).map(|column| key(0, 0, column)).collect();
     for (at, key) in keys.iter().enumerate() {
         write(&cache, key, vec![at as u8; 5_000], WriteReason::Reused);
@@ -350,8 +358,7 @@ async fn reads_that_fail_are_misses_and_then_not_tried_for_a_while() {
     })
     .await;
     let key = key(0, 0, 0);
-    write(&cache, &key, vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key, vec![1; 10]).await;
     assert!(read(&cache, &key).await.is_some());
     fails.store(true, Ordering::Relaxed);
     for _ in 0..3 {
@@ -375,8 +382,7 @@ async fn a_disk_that_became_read_only_is_read_from() {
         if fails { Err(io::ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(()) }
     })
     .await;
-    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key(0, 0, 0), vec![1; 10]).await;
     is_read_only.store(true, Ordering::Relaxed);
     for column in 1..4 {
         assert!(write(&cache, &key(0, 0, column), vec![1; 10], WriteReason::Reused));
@@ -388,8 +394,7 @@ async fn a_disk_that_became_read_only_is_read_from() {
 
 #[tokio::test]
 async fn a_record_whose_making_panics_costs_no_other() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (_directory, cache) = open_empty().await;
     assert!(cache.write(&key(0, 0, 0), 10, WriteReason::Reused, |_| true, || panic!("as a bug would have it")));
     assert!(write(&cache, &key(0, 0, 1), vec![1; 10], WriteReason::Reused));
     cache.flush().await;
@@ -398,10 +403,8 @@ async fn a_record_whose_making_panics_costs_no_other() {
 
 #[tokio::test]
 async fn segments_of_another_format_are_removed() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
-    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    let (directory, cache) = open_empty().await;
+    write_and_flush(&cache, &key(0, 0, 0), vec![1; 10]).await;
     drop(cache);
     let segment = directory.path().join(DIRECTORY).join(segment::name(0));
     let mut bytes = std::fs::read(&segment).unwrap();
@@ -427,8 +430,7 @@ async fn a_disk_that_hangs_is_left_alone() {
     })
     .await;
     let key = key(0, 0, 0);
-    write(&cache, &key, vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key, vec![1; 10]).await;
     hangs.store(true, Ordering::Relaxed);
     let reads = (0..3).map(|_| read(&cache, &key));
     assert_eq!(futures::future::join_all(reads).await, [None, None, None]);
@@ -441,15 +443,12 @@ async fn a_full_disk_loses_old_records_and_is_written_to_again() {
     let (directory, is_full) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
     let cache = open_fillable(directory.path(), &is_full).await;
     for column in 0..2 {
-        write(&cache, &key(0, 0, column), vec![1; 10], WriteReason::Reused);
-        cache.flush().await;
+        write_and_flush(&cache, &key(0, 0, column), vec![1; 10]).await;
     }
     is_full.store(true, Ordering::Relaxed);
-    write(&cache, &key(0, 0, 2), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key(0, 0, 2), vec![1; 10]).await;
     is_full.store(false, Ordering::Relaxed);
-    write(&cache, &key(0, 0, 3), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key(0, 0, 3), vec![1; 10]).await;
     let mut found = Vec::new();
     for column in 0..4 {
         found.push(read(&cache, &key(0, 0, column)).await.is_some());
@@ -459,16 +458,13 @@ async fn a_full_disk_loses_old_records_and_is_written_to_again() {
 
 #[tokio::test]
 async fn a_directory_that_vanished_fails_nobody_and_is_used_once_it_is_back() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
-    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    let (directory, cache) = open_empty().await;
+    write_and_flush(&cache, &key(0, 0, 0), vec![1; 10]).await;
     let (own, away) = (directory.path().join(DIRECTORY), directory.path().join("away"));
     std::fs::rename(&own, &away).unwrap();
     assert_eq!(read(&cache, &key(0, 0, 0)).await, None);
     for column in 1..5 {
-        write(&cache, &key(0, 0, column), vec![1; 10], WriteReason::Reused);
-        cache.flush().await;
+        write_and_flush(&cache, &key(0, 0, column), vec![1; 10]).await;
     }
     assert_eq!(cache.usage().directories_off, 1);
     assert!(!write(&cache, &key(0, 0, 9), vec![1; 10], WriteReason::Reused));
@@ -509,11 +505,9 @@ async fn no_more_is_written_than_the_limit() {
 
 #[tokio::test]
 async fn a_new_version_survives_what_forgets_the_old_one() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (directory, cache) = open_empty().await;
     for version in 0..2 {
-        write(&cache, &key(0, version, 0), vec![version; 10], WriteReason::Reused);
-        cache.flush().await;
+        write_and_flush(&cache, &key(0, version, 0), vec![version; 10]).await;
     }
     // The third version is still queued for writing when the second version is invalidated.
     write(&cache, &key(0, 2, 0), vec![2; 10], WriteReason::Reused);
@@ -561,11 +555,9 @@ async fn what_was_forgotten_in_vain_is_forgotten_the_next_time() {
 
 #[tokio::test]
 async fn a_removed_directory_is_made_again_unless_another_server_has_it() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (directory, cache) = open_empty().await;
     let is_kept = async |column| {
-        write(&cache, &key(0, 0, column), vec![1; 10], WriteReason::Reused);
-        cache.flush().await;
+        write_and_flush(&cache, &key(0, 0, column), vec![1; 10]).await;
         read(&cache, &key(0, 0, column)).await.is_some()
     };
     assert!(is_kept(0).await);
@@ -580,8 +572,7 @@ async fn a_removed_directory_is_made_again_unless_another_server_has_it() {
 
 #[tokio::test]
 async fn a_better_form_is_found_before_its_segment_is_finished() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (_directory, cache) = open_empty().await;
     write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Loaded);
     cache.flush().await;
     write(&cache, &key(0, 0, 0), vec![2; 10], WriteReason::Improved);

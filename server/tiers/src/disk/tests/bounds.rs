@@ -34,8 +34,7 @@ async fn files_that_cannot_be_removed_take_their_space_and_are_read_from() {
         |operation: Operation| if operation == Operation::Remove { Err(io::Error::from_raw_os_error(5)) } else { Ok(()) };
     let cache = open_with(directory.path(), no_removal).await;
     for column in 0..20 {
-        write(&cache, &key(0, 0, column), vec![1; 4_000_000], WriteReason::Reused);
-        cache.flush().await;
+        write_and_flush(&cache, &key(0, 0, column), vec![1; 4_000_000]).await;
         assert!(size_of(directory.path()) <= CAPACITY, "after {column} records");
     }
     assert_eq!(cache.usage().directories_off, 1);
@@ -143,11 +142,9 @@ async fn pinned_records_outlast_five_times_the_capacity() {
 
 #[tokio::test]
 async fn a_trickle_counts_as_its_bytes_and_keeps_its_records_in_few_files() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (directory, cache) = open_empty().await;
     for column in 0..150 {
-        write(&cache, &key(0, 0, column), vec![1; 10], WriteReason::Reused);
-        cache.flush().await;
+        write_and_flush(&cache, &key(0, 0, column), vec![1; 10]).await;
     }
     assert!(std::fs::read_dir(directory.path().join(DIRECTORY)).unwrap().count() < 70);
     assert_eq!((cache.usage().records, read(&cache, &key(0, 0, 0)).await), (150, Some(vec![1; 10])));

@@ -4,11 +4,9 @@ use super::*;
 
 #[tokio::test]
 async fn what_was_out_of_reach_is_forgotten_as_well() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (directory, cache) = open_empty().await;
     let key = key(0, 0, 0);
-    write(&cache, &key, vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key, vec![1; 10]).await;
     let (own, away) = (directory.path().join(DIRECTORY), directory.path().join("away"));
     std::fs::rename(&own, &away).unwrap();
     assert_eq!(read(&cache, &key).await, None);
@@ -21,11 +19,9 @@ async fn what_was_out_of_reach_is_forgotten_as_well() {
 
 #[tokio::test]
 async fn what_was_taken_for_damaged_is_forgotten_as_well() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (directory, cache) = open_empty().await;
     let key = key(0, 0, 0);
-    write(&cache, &key, vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key, vec![1; 10]).await;
     // The record is intact on disk, but fails to parse and so is treated as damaged.
     let damaged = cache.read(&key, |_| Err::<(), _>(Error::internal("damaged"))).await;
     assert_eq!((damaged, cache.usage().records), (None, 0));
@@ -40,15 +36,13 @@ async fn what_was_taken_for_damaged_is_forgotten_after_the_rest_of_its_object_is
     let cache = open_fillable(directory.path(), &is_full).await;
     let keys = [key(0, 0, 0), key(0, 0, 1)];
     for key in &keys {
-        write(&cache, key, vec![1; 10], WriteReason::Reused);
-        cache.flush().await;
+        write_and_flush(&cache, key, vec![1; 10]).await;
     }
     assert_eq!(cache.read(&keys[1], |_| Err::<(), _>(Error::internal("damaged"))).await, None);
     // Simulate a full disk, so that the cache evicts its oldest segment file. That file holds the last indexed record of the
     // object.
     is_full.store(true, Ordering::Relaxed);
-    write(&cache, &key(1, 0, 0), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key(1, 0, 0), vec![1; 10]).await;
     is_full.store(false, Ordering::Relaxed);
     assert_eq!((read(&cache, &keys[0]).await, cache.usage().records), (None, 0));
     forget_all(&cache).await.unwrap();
@@ -89,10 +83,8 @@ async fn what_was_taken_for_damaged_while_its_segment_was_finished_is_forgotten_
 
 #[tokio::test]
 async fn no_flipped_bit_brings_back_what_was_forgotten() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
-    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    let (directory, cache) = open_empty().await;
+    write_and_flush(&cache, &key(0, 0, 0), vec![1; 10]).await;
     forget_all(&cache).await.unwrap();
     let name = Path::new(DIRECTORY).join(tombstones::NAME);
     let bytes = std::fs::read(directory.path().join(&name)).unwrap();
@@ -109,8 +101,7 @@ async fn no_flipped_bit_brings_back_what_was_forgotten() {
 async fn tombstones_that_found_no_room_are_written_at_the_end() {
     let (directory, is_full) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
     let cache = open_fillable(directory.path(), &is_full).await;
-    write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &key(0, 0, 0), vec![1; 10]).await;
     is_full.store(true, Ordering::Relaxed);
     forget_all(&cache).await.unwrap_err();
     is_full.store(false, Ordering::Relaxed);
@@ -120,8 +111,7 @@ async fn tombstones_that_found_no_room_are_written_at_the_end() {
 
 #[tokio::test]
 async fn half_a_tombstone_costs_no_record() {
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (directory, cache) = open_empty().await;
     write(&cache, &key(0, 0, 0), vec![1; 10], WriteReason::Reused);
     cache.close().await;
     std::fs::write(directory.path().join(DIRECTORY).join(tombstones::NAME), r#"123 {"url":"s3:"#).unwrap();
@@ -132,8 +122,7 @@ async fn half_a_tombstone_costs_no_record() {
 async fn the_disk_serves_other_objects_while_memory_is_invalidated() {
     use futures::FutureExt as _;
 
-    let directory = TempDir::new().unwrap();
-    let cache = open(directory.path(), CAPACITY).await;
+    let (_directory, cache) = open_empty().await;
     let [old, late, other] = [key(0, 0, 0), key(0, 0, 1), key(1, 0, 0)];
     for key in [&old, &other] {
         write(&cache, key, vec![1; 10], WriteReason::Reused);
@@ -147,7 +136,6 @@ async fn the_disk_serves_other_objects_while_memory_is_invalidated() {
     cache.forget(Some(&[&old.object.url]), &|object| *object == *old.object, in_memory).await.1.unwrap();
     cache.flush().await;
     assert_eq!((read(&cache, &old).await, read(&cache, &late).await), (None, None));
-    write(&cache, &old, vec![2; 10], WriteReason::Reused);
-    cache.flush().await;
+    write_and_flush(&cache, &old, vec![2; 10]).await;
     assert_eq!(read(&cache, &old).await, Some(vec![2; 10]));
 }
