@@ -11,9 +11,8 @@ use flightcache_engine::engine::Engine;
 use flightcache_engine::peers::FooterAnswer;
 use flightcache_engine::plan::Purpose;
 use flightcache_proto::action::{
-    self, BoundsRequest, CancelUserRequest, DrainRequest, History, HistoryRequest, PROBE_BYTES, ProbeRequest, SetCapacityRequest,
-    SlotMapAnswer, SlotMapRequest, SourcesInfo, SourcesRequest, StatementsRequest, TableRequest, UrlRequest, UsageRequest,
-    WarmRulesRequest,
+    self, BoundsRequest, CancelUserRequest, DrainRequest, History, PROBE_BYTES, ProbeRequest, SetCapacityRequest, SlotMapAnswer,
+    SlotMapRequest, SourcesInfo, SourcesRequest, StatementsRequest, TableRequest, UrlRequest,
 };
 use flightcache_proto::listing::ListRequest;
 use flightcache_proto::zones::{ZoneFields, ZonedAnswer};
@@ -51,13 +50,13 @@ pub(super) async fn run(
         action::WRITTEN => raw_results(sql.table_writer.answer_peer(body, caller).await?),
         action::SCRATCH => raw_results(crate::scratch::answer_peer(engine.scratch(), body.clone(), caller).await?),
         action::SLOT_MAP => {
-            let request: Option<SlotMapRequest> = if body.is_empty() { None } else { parse(name, body)? };
+            let request: SlotMapRequest = parse_or_default(name, body)?;
             let zones = Some(engine.cluster().zones()).filter(|zones| !zones.by_node.is_empty());
             let fields = ZoneFields { zone: engine.cluster().zone().map(str::to_owned), zones };
             let map = engine.slot_map();
             let left_to_move = engine.cluster().left_to_move();
             let set_aside = engine.peers().health().set_aside();
-            let map = SlotMapAnswer::new(&map, request.unwrap_or_default());
+            let map = SlotMapAnswer::new(&map, request);
             let map = map.with_left_to_move(&left_to_move).with_set_aside(&set_aside);
             vec![to_result(&ZonedAnswer { map, fields })]
         }
@@ -82,8 +81,7 @@ pub(super) async fn run(
         }
         action::SOURCES => return Ok(sources(sql, body, caller).await),
         action::LIST => {
-            let request: Option<ListRequest> = if body.is_empty() { None } else { parse(name, body)? };
-            let url = request.unwrap_or_default().url;
+            let url = parse_or_default::<ListRequest>(name, body)?.url;
             let pages = list::pages(sql, url.as_deref(), caller).await;
             let pages = audited(caller, name, url.as_deref().unwrap_or_default(), pages)?;
             // Each page is fetched from the object store only when it is sent, so the stream needs the meter to count those
@@ -121,8 +119,7 @@ pub(super) async fn run(
             vec![to_result(&engine.peers().drain(&request, caller).await?)]
         }
         action::STATEMENTS => {
-            let request: Option<StatementsRequest> = if body.is_empty() { None } else { parse(name, body)? };
-            let request = request.unwrap_or_default();
+            let request: StatementsRequest = parse_or_default(name, body)?;
             let ends = request.cancel.is_some();
             let statements = sql.statements(request, caller).await?;
             if ends {
@@ -134,20 +131,15 @@ pub(super) async fn run(
         action::CONNECTIONS => {
             sql.connections(&parse(name, body)?, caller)?.chunks(CONNECTIONS_IN_RESULT).map(|some| to_result(&some)).collect()
         }
-        action::USAGE => {
-            let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
-            sql.usage(request.unwrap_or_default(), caller).await?.into_parts().iter().map(to_result).collect()
-        }
+        action::USAGE => sql.usage(parse_or_default(name, body)?, caller).await?.into_parts().iter().map(to_result).collect(),
         action::HISTORY => {
-            let request: Option<HistoryRequest> = if body.is_empty() { None } else { parse(name, body)? };
-            let History { requests, missing_nodes } = sql.history(request.unwrap_or_default(), caller).await?;
+            let History { requests, missing_nodes } = sql.history(parse_or_default(name, body)?, caller).await?;
             let parts =
                 requests.chunks(RECORDS_IN_RESULT).map(|some| History { requests: some.to_vec(), missing_nodes: Vec::new() });
             parts.chain([History { requests: Vec::new(), missing_nodes }]).map(|part| to_result(&part)).collect()
         }
         action::SIZING => {
-            let request: Option<UsageRequest> = if body.is_empty() { None } else { parse(name, body)? };
-            vec![to_result(&sql.sizing(request.unwrap_or_default(), caller).await?)]
+            vec![to_result(&sql.sizing(parse_or_default(name, body)?, caller).await?)]
         }
         action::DUMP => sql.dump(caller)?.iter().map(to_result).collect(),
         action::RENEWED => vec![to_result(&engine.changes.invalidate_overwritten(&parse(name, body)?, caller).await?)],
@@ -163,8 +155,7 @@ pub(super) async fn run(
         action::MOVE => vec![to_result(&Box::pin(engine.mover.take_over(body, caller, meter)).await?)],
         action::LISTING => raw_results(engine.peer_server.peer_listing(body.clone(), caller, meter).await?),
         action::WARM_RULES => {
-            let request: Option<WarmRulesRequest> = if body.is_empty() { None } else { parse(name, body)? };
-            vec![to_result(&Box::pin(engine.warmer().act(request.unwrap_or_default(), caller, meter)).await?)]
+            vec![to_result(&Box::pin(engine.warmer().act(parse_or_default(name, body)?, caller, meter)).await?)]
         }
         action::WARMING => vec![to_result(&engine.warmer().answer_peer(body, caller).await?)],
         action::WARM => {
@@ -271,6 +262,12 @@ pub(super) fn audited<T>(caller: &Caller, what: &str, url: &str, answer: Result<
 pub(super) fn parse<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T> {
     serde_json::from_slice(body)
         .map_err(|e| Error::invalid(format!("{name}: its body is not the JSON that this action expects: {e}")))
+}
+
+/// Parses the body of an action that takes an empty body, or `null`, for its default request.
+fn parse_or_default<T: DeserializeOwned + Default>(name: &str, body: &[u8]) -> Result<T> {
+    let request: Option<T> = if body.is_empty() { None } else { parse(name, body)? };
+    Ok(request.unwrap_or_default())
 }
 
 fn raw_results(bodies: Vec<Bytes>) -> Vec<Result<ActionResult>> {

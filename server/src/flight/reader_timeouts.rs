@@ -73,8 +73,6 @@ impl ReaderTimeouts {
     }
 }
 
-impl WatchedMessages {}
-
 impl Stream for WatchedMessages {
     type Item = Result<Message>;
 

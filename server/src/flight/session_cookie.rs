@@ -53,8 +53,6 @@ impl Default for SupersededCookies {
     }
 }
 
-impl SupersededCookies {}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Method {
     GetFlightInfo,
