@@ -239,6 +239,7 @@ impl Server {
         };
         let admin = AdminConfig {
             timeout: settings.handshake_timeout,
+            reader_timeout: settings.reader_timeout,
             max_connections: settings.connections,
             host: settings.advertise.as_deref().and_then(host_of),
             is_loopback: admin_addr.ip().is_loopback(),
@@ -246,7 +247,7 @@ impl Server {
         };
         let ports =
             Ports { admin: admin_addr, flight: flight_addr, postgres: postgres_addr, advertise: settings.advertise.clone() };
-        let admin = Admin::new(admin, requests, readiness.flag(), Some(ports)).with_reader_timeout(settings.reader_timeout);
+        let admin = Admin::new(admin, requests, readiness.flag(), ports);
         let admin_listener = secure(admin_listener, Port::Admin);
         let admin = admin.serve(admin_listener, stopped);
         let (flight, admin) = (tokio::spawn(flight), tokio::spawn(admin));

@@ -39,6 +39,8 @@ pub use crate::settings::Prices;
 pub(crate) struct AdminConfig {
     /// Time that a connection has for its request, from the first byte to the last.
     pub timeout: Duration,
+    /// Time that a client may stop reading a streamed response before the response is aborted.
+    pub reader_timeout: Duration,
     pub max_connections: usize,
     /// The host name that the server advertises, if any.
     pub host: Option<String>,
@@ -99,24 +101,18 @@ impl Deadline {
 
 impl Admin {
     /// Creates the admin service. `ready` is false until the data port listens, and again while that port drains.
-    pub(crate) fn new(config: AdminConfig, requests: Arc<Requests>, ready: Arc<AtomicBool>, ports: Option<Ports>) -> Self {
+    pub(crate) fn new(config: AdminConfig, requests: Arc<Requests>, ready: Arc<AtomicBool>, ports: Ports) -> Self {
         let sql = Arc::clone(&requests.sql);
         let access = Arc::clone(&requests.access);
         let engine = Arc::clone(sql.engine());
-        let AdminConfig { timeout, max_connections, host, is_loopback, prices } = config;
+        let AdminConfig { timeout, reader_timeout, max_connections, host, is_loopback, prices } = config;
         engine.ledger().set_prices(flightcache_base::telemetry::store_use::StorePrices {
             per_read: prices.million_requests / 1e6,
             per_byte: prices.gigabyte / 1e9,
             per_cross_zone_byte: prices.cross_zone_gigabyte / 1e9,
         });
         let page = Arc::new(Page { requests, sql, access, history: History::default(), prices, host, ports });
-        Self { engine, ready, page, is_loopback, timeout, reader_timeout: timeout, max_connections }
-    }
-
-    /// Sets how long a client may stop reading a streamed response before the response is aborted.
-    #[must_use]
-    pub(crate) fn with_reader_timeout(self, reader_timeout: Duration) -> Self {
-        Self { reader_timeout, ..self }
+        Self { engine, ready, page, is_loopback, timeout, reader_timeout, max_connections }
     }
 
     /// Serves one request per connection until `stopped` becomes true.

@@ -75,7 +75,7 @@ pub(super) struct Page {
     pub(super) prices: Prices,
     /// The host name that the server advertises, if any.
     pub(super) host: Option<String>,
-    pub(super) ports: Option<Ports>,
+    pub(super) ports: Ports,
 }
 
 /// Where the server listens, so that the page can show how to connect.
@@ -211,7 +211,7 @@ struct Figures<'a> {
     warm: Vec<WarmRuleStatus>,
     prefetch: Option<flightcache_proto::action::PrefetchStats>,
     sizing: Sizing,
-    ports: Option<&'a Ports>,
+    ports: &'a Ports,
     has_tls: bool,
     needs_token: bool,
 }
@@ -292,7 +292,7 @@ async fn figures(State(page): State<Arc<Page>>, Extension(caller): Extension<Cal
         warm,
         prefetch: engine.prefetcher().stats(),
         sizing: sizing.unwrap_or_default(),
-        ports: page.ports.as_ref(),
+        ports: &page.ports,
         has_tls: page.access.has_tls(),
         needs_token: !page.access.is_open(),
     })
