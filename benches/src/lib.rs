@@ -1,7 +1,7 @@
 //! Benchmarks that measure Flightcache against other ways to read the same objects, in the same run.
 //!
-//! The binary `flightcache-bench` is the command line of this crate. The folder `benches/` holds Criterion benchmarks of
-//! single steps. Throughout the crate, a *side* is one of the engines or configurations that a benchmark compares.
+//! The binary `flightcache-bench` is the command line of this crate. The folder `benches/` holds a Criterion benchmark of
+//! the sizing models. Throughout the crate, a *side* is one of the engines or configurations that a benchmark compares.
 //!
 //! A step may only import the steps above it, which `ci/structure` checks.
 //!

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, UInt32Array, new_empty_array};
-use arrow::buffer::BooleanBuffer;
 use arrow::compute::interleave;
 use arrow::datatypes::DataType;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -12,7 +11,6 @@ use flightcache_size::{compact, copied_bytes};
 
 use crate::assembly::Assembly;
 use crate::decoder::{DecodedValues, MAX_ROWS};
-use crate::encoded::Comparison;
 use crate::nested::{has_items, most_values};
 use crate::parquet::{ParquetChunk, ParquetReader};
 use crate::piece::Piece;
@@ -157,12 +155,6 @@ impl PieceList {
         }
         let parts: Vec<_> = parts.iter().map(AsRef::as_ref).collect();
         if parts.is_empty() { Ok(new_empty_array(data_type)) } else { interleave(&parts, &places).map_err(|e| failed(&e)) }
-    }
-
-    /// Returns a mask of the rows for which `row <comparison> value` is true, where `value` is an array of one row. The result is
-    /// never `None`. [`PieceList::rows_comparing`] supersedes this method.
-    pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Option<Result<BooleanBuffer>> {
-        Some(self.rows_comparing(comparison, value, None))
     }
 
     /// Returns whether all pieces are dictionary-encoded, so that reading them as a dictionary is cheapest.

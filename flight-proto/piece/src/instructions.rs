@@ -29,8 +29,7 @@ pub fn instruction_set() -> &'static str {
     }
 }
 
-/// Sets whether all kernels of the process use only baseline instructions, so that tests and benchmarks can run both compiled
-/// copies.
+/// Sets whether all kernels of the process use only baseline instructions, so that tests can run both compiled copies.
 pub fn use_baseline_instructions(is_baseline: bool) {
     IS_BASELINE.store(is_baseline, Ordering::Relaxed);
 }
