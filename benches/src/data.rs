@@ -1,6 +1,6 @@
 //! The data set: measurements with a sorted key, numbers that do not compress well, and strings that repeat.
 
-pub mod table_writer;
+pub(crate) mod table_writer;
 pub mod workloads;
 
 use std::sync::Arc;

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `report.rs`, `report/` | Hold the results, and write them as tables, JSON and HTML. |
 //! | `harness.rs`, `harness/` | Open the object store, simulate its latency, and run servers and other engines. |
-//! | `data.rs`, `data/` | Generate rows, Iceberg and Delta tables, and access traces. |
+//! | `data.rs`, `data/` | Generate rows, a Delta table, and access traces. |
 //! | `commands.rs`, `commands/`, `main.rs` | Run the benchmarks. |
 
 pub mod commands;

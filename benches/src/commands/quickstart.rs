@@ -1,7 +1,7 @@
 //! The `quickstart` command, which takes about a minute: replays access traces with and without a cache, prints a one-screen
 //! summary, and leaves a server running for the user to query.
 
-pub(crate) mod lake;
+mod lake;
 mod open_orders;
 mod summary;
 

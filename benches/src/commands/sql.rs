@@ -1,12 +1,9 @@
 //! The `sql` command: runs the queries of a suite or a file through each *door* (way to query the cache), and compares the
 //! results and times with plain `DataFusion`, `DuckDB` and `ClickHouse` over the same Parquet files.
-//!
-//! With `--format`, the doors read Iceberg or Delta tables over those files.
 
 mod answer;
 mod connections;
 mod kill;
-mod layout;
 mod rounds;
 mod scaling;
 mod script;
@@ -14,15 +11,14 @@ mod show;
 mod side;
 mod suite;
 mod sweep;
-mod table_sides;
 #[cfg(test)]
 mod tests;
 
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
+use clap::Args;
 use clap::builder::ArgPredicate;
-use clap::{Args, ValueEnum};
 use connections::Throughput;
 use flightcache_object::Freshness;
 use kill::ask_and_kill;
@@ -32,15 +28,12 @@ use side::{QueryPath, Side};
 use suite::{QuerySet, Suite};
 use sweep::ranking::Ranking;
 
-use crate::data::table_writer::TableFormat;
 use crate::harness::peer::PeerOptions;
 use crate::harness::place::{Distance, Reuse};
 use crate::harness::server_program::ProgramOptions;
 use crate::report::output::{self, Output};
 use crate::report::{Sql, SqlSide, statements_per_dollar};
 
-/// The default value of `--doors` (the engines to benchmark) for Iceberg and Delta tables.
-const TABLE_DOORS: &str = "flight-sql,duckdb";
 /// The default value of `--doors` (the engines to benchmark) when `--server-program` is given.
 const PEER_DOORS: &str = "duckdb,duckdb-files,duckdb-tables,clickhouse";
 /// The default SQL memory limit of an in-process server, which shares the machine with the other engines.
@@ -69,18 +62,9 @@ pub struct Options {
     /// Random seed from which the suites sweep and functions generate their statements. The default is 7.
     #[arg(long)]
     pub seed: Option<u64>,
-    /// The table format. With iceberg or delta, the files are copied to memory, and metadata of that format is added. Each
-    /// engine then reads them as plain Parquet, as tables, and as tables with deleted rows. The default of --doors becomes
-    /// flight-sql and duckdb.
-    #[arg(long, value_enum, default_value = "parquet")]
-    pub format: Format,
-    /// The fraction of each file's rows that is deleted in Iceberg or Delta tables.
-    #[arg(long, value_name = "FRACTION", default_value = "0.01", value_parser = fraction)]
-    pub deleted: f64,
     /// The engines and interfaces that run the queries, in addition to --reference. With --server-program, the default is all
     /// variants of `DuckDB` and `ClickHouse`.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "plain,provider")]
-    #[arg(default_value_ifs = [("format", "iceberg", TABLE_DOORS), ("format", "delta", TABLE_DOORS)])]
     #[arg(default_value_if("server_program", ArgPredicate::IsPresent, PEER_DOORS))]
     pub doors: Vec<QueryPath>,
     /// The engine whose results count as correct: plain (`DataFusion`), duckdb, duckdb-files or duckdb-tables. Choosing
@@ -160,34 +144,6 @@ impl Options {
     }
 }
 
-/// The format of the tables.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    /// Plain Parquet files, without table metadata.
-    Parquet,
-    /// Iceberg, format version 2, with position deletes.
-    Iceberg,
-    /// Delta, with deletion vectors.
-    Delta,
-}
-
-impl Format {
-    fn table_format(self) -> Option<TableFormat> {
-        match self {
-            Self::Parquet => None,
-            Self::Iceberg => Some(TableFormat::Iceberg),
-            Self::Delta => Some(TableFormat::Delta),
-        }
-    }
-}
-
-fn fraction(text: &str) -> Result<f64, String> {
-    text.parse::<f64>()
-        .ok()
-        .filter(|number| (0.0..=1.0).contains(number))
-        .ok_or_else(|| "a number from 0 to 1 is needed".to_owned())
-}
-
 /// Runs the queries, compares the results, prints tables, and writes the report.
 ///
 /// # Errors
@@ -200,21 +156,11 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
         options.suite.queries(options.query_file.as_deref(), &options.queries)?
     };
     let left_out = leave_out_missing_peers(&mut options);
-    let table_format = options.format.table_format();
-    if let Some(format) = table_format {
-        table_sides::check(&options, format)?;
-    }
     options.output.create()?;
-    let mut rounds = if let Some(format) = table_format {
-        let (sides, known) = table_sides::start(&options, format, &queries).await?;
-        Rounds::new(sides, &queries, known, None)
-    } else {
-        let planner = side::planner(&options, crate::harness::place::open(&options.data)?).await?;
-        Rounds::new(side::start(&options).await?, &queries, [Vec::new(), Vec::new()], Some(planner))
-    };
+    let planner = side::planner(&options, crate::harness::place::open(&options.data)?).await?;
+    let mut rounds = Rounds::new(side::start(&options).await?, &queries, planner);
     let mut report = output::report("Flightcache: SQL");
     report.notes = notes(&options, &name, queries.len());
-    report.notes.extend(table_format.map(|format| table_sides::note(&options, format)));
     report.notes.push(output::versions(rounds.sides.iter().map(|side| (side.name.as_str(), side.version()))));
     report.notes.iter().for_each(|note| println!("{note}"));
     report.notes.extend(left_out);
@@ -225,16 +171,14 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
     let numbers = queries.iter().map(|query| query.number as u64).collect();
     let measured = Sql { suite: name, queries: numbers, sides: rounds.figures() };
     let Rounds { mut sides, known, measured: turns, mut differences, .. } = rounds;
-    let compared = contenders(&sides, &measured).filter(|_| options.rounds > 0 && table_format.is_none());
+    let compared = contenders(&sides, &measured).filter(|_| options.rounds > 0);
     if options.measures_scaling() {
         println!("{}", summary::statements(&measured));
     } else if !options.is_sweep() || compared.is_none() {
         println!("{}", show::figures(&measured));
     }
     println!("{}", measured.last_store_requests());
-    if table_format.is_some() {
-        report.headlines = table_sides::ratios(&measured);
-    } else if let Some(cores) = options.estimate_cores {
+    if let Some(cores) = options.estimate_cores {
         report.headlines = summary::of_cores(&measured, cores);
     } else if let Some(first) = sides.iter().position(Side::is_program).filter(|_| !options.nodes.is_empty()) {
         report.headlines = summary::of_nodes(&measured.sides[first..], options.nodes.len());
@@ -273,8 +217,7 @@ pub async fn run(mut options: Options) -> Result<(), Box<dyn std::error::Error>>
             println!("{}: its servers ran {tasks:?} parts of statements that are for all of them", side.name);
         }
         if options.kill && !tasks.is_empty() {
-            let known = &known[usize::from(side.has_deletes)];
-            let failed = usize::from(ask_and_kill(side, turns, known, &mut differences).await);
+            let failed = usize::from(ask_and_kill(side, turns, &known, &mut differences).await);
             println!(
                 "{}: a server was killed in the middle of {} queries, of which {failed} failed for it",
                 side.name,

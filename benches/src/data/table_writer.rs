@@ -1,73 +1,39 @@
-//! A small writer of Iceberg and Delta tables, for the benchmarks and the quickstart. It appends Parquet files and deletes rows by position.
+//! A small writer of Delta tables, for the quickstart. It appends Parquet files and deletes rows by position.
 //!
-//! It shares no code with the server's readers. `data_file` reads a file's columns and statistics. `delta` and `iceberg` turn a commit into
-//! the objects to store.
+//! It shares no code with the server's readers. `data_file` reads a file's columns and statistics. `delta` turns a commit into the objects
+//! to store.
 
-mod avro;
 mod data_file;
 mod delta;
-mod iceberg;
-mod manifest;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use clap::ValueEnum;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use roaring::RoaringTreemap;
-
-use crate::harness::place::SOURCE;
 
 use data_file::Column;
 pub(crate) use data_file::DataFile;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// A format of table metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum TableFormat {
-    /// Iceberg, format version 2, with position deletes.
-    Iceberg,
-    /// Delta, with deletion vectors and without checkpoints.
-    Delta,
-}
-
-impl fmt::Display for TableFormat {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Iceberg => "Iceberg",
-            Self::Delta => "Delta",
-        })
-    }
-}
-
 /// Creates one table in a directory of a store.
-///
-/// Iceberg's metadata holds absolute URLs, so the store must be served as [`SOURCE`]. A Delta table can be served from anywhere.
 pub(crate) struct TableWriter {
     store: Arc<dyn ObjectStore>,
     directory: String,
     table: Table,
-    log: Log,
+    log: delta::Log,
 }
 
-/// The table-level properties that both formats record.
+/// The table-level properties that the log records.
 struct Table {
     uuid: u128,
-    /// The URL of the table's directory, without a trailing slash.
-    location: String,
     /// The table's columns, taken from its first file.
     columns: Vec<Column>,
-}
-
-enum Log {
-    Iceberg(iceberg::Log),
-    Delta(delta::Log),
 }
 
 /// The change that one commit makes to a table.
@@ -82,13 +48,9 @@ type Objects = Vec<(String, Vec<u8>)>;
 
 impl TableWriter {
     /// Creates a writer for a new table, which has no commits yet.
-    pub(crate) fn new(format: TableFormat, store: Arc<dyn ObjectStore>, directory: &str) -> Self {
-        let table = Table { uuid: random_uuid(), location: format!("{SOURCE}{directory}"), columns: Vec::new() };
-        let log = match format {
-            TableFormat::Iceberg => Log::Iceberg(iceberg::Log::default()),
-            TableFormat::Delta => Log::Delta(delta::Log::default()),
-        };
-        Self { store, directory: directory.to_owned(), table, log }
+    pub(crate) fn new(store: Arc<dyn ObjectStore>, directory: &str) -> Self {
+        let table = Table { uuid: random_uuid(), columns: Vec::new() };
+        Self { store, directory: directory.to_owned(), table, log: delta::Log::default() }
     }
 
     /// Stores a Parquet file for a later [`Self::append`]. The path is relative to the table, and must need no escaping in a URL.
@@ -116,10 +78,7 @@ impl TableWriter {
 
     async fn commit(&mut self, change: Change<'_>) -> Result<()> {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
-        let objects = match &mut self.log {
-            Log::Iceberg(log) => log.commit(&self.table, change, now_ms)?,
-            Log::Delta(log) => log.commit(&self.table, change, now_ms)?,
-        };
+        let objects = self.log.commit(&self.table, change, now_ms)?;
         for (path, bytes) in objects {
             self.put(&path, bytes.into()).await?;
         }

@@ -94,13 +94,13 @@ struct Header {
 }
 
 impl Peer {
-    /// Starts an engine for tables of `format`: `parquet`, `iceberg` or `delta`. Fails if the Python lacks a package.
-    pub(crate) fn start(kind: PeerKind, format: &str, options: &PeerOptions) -> Result<Self> {
+    /// Starts an engine. Fails if the Python lacks a package.
+    pub(crate) fn start(kind: PeerKind, options: &PeerOptions) -> Result<Self> {
         let with_httpfs =
             options.httpfs_python.as_deref().filter(|_| matches!(kind, PeerKind::DuckDbS3 | PeerKind::DuckDbServer));
         let spill = tempfile::tempdir()?;
         let timeout = options.timeout;
-        let settings = json!({ "engine": kind, "format": format, "timeout_s": timeout.as_secs_f64(), "spill": spill.path() });
+        let settings = json!({ "engine": kind, "timeout_s": timeout.as_secs_f64(), "spill": spill.path() });
         let mut command = Command::new(process::python(with_httpfs.or(options.python.as_deref())));
         command.args(["-c", SCRIPT, &settings.to_string()]);
         let process = Process::start(command)?;
@@ -122,8 +122,7 @@ impl Peer {
         self.request(&json!({ "threads": threads }))
     }
 
-    /// Creates or replaces the table `name` over `urls`, which are either Parquet files or the directory of an Iceberg or
-    /// Delta table.
+    /// Creates or replaces the table `name` over the Parquet files `urls`.
     pub(crate) fn register(&mut self, name: &str, urls: &[String]) -> Result<()> {
         self.request(&json!({ "name": name, "urls": urls }))
     }

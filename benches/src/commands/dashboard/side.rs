@@ -115,7 +115,7 @@ pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, 
                     SideKind::DuckdbTables => PeerKind::DuckDbTables,
                     _ => PeerKind::DuckDbServer,
                 };
-                match Peer::start(peer_kind, "parquet", &options.peers) {
+                match Peer::start(peer_kind, &options.peers) {
                     Ok(mut peer) if kind == SideKind::Duckdb => {
                         peer.read_from(store()).await?;
                         sides.push(side(peer_kind.name(), Engine::Peer(peer)));

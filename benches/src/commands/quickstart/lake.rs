@@ -21,7 +21,7 @@ const GROUP_ROWS: usize = 100_000;
 pub(super) const TABLES: [&str; 8] = ["customer", "lineitem", "nation", "orders", "part", "partsupp", "region", "supplier"];
 
 /// Writes each table to a file of its own: `lineitem.parquet` and so on. At scale 1 they have 8.7 million rows together.
-pub(crate) fn write(directory: &Path, scale: f64) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+pub(super) fn write(directory: &Path, scale: f64) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let tables: [Box<dyn RecordBatchIterator>; 8] = [
         Box::new(CustomerArrow::new(CustomerGenerator::new(scale, 1, 1))),
         Box::new(LineItemArrow::new(LineItemGenerator::new(scale, 1, 1))),

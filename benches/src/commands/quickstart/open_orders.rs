@@ -16,7 +16,7 @@ use roaring::RoaringTreemap;
 use tpchgen::generators::OrderGenerator;
 use tpchgen_arrow::{OrderArrow, RecordBatchIterator as _};
 
-use crate::data::table_writer::{TableFormat, TableWriter};
+use crate::data::table_writer::TableWriter;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -25,7 +25,7 @@ pub(super) const NAME: &str = "open_orders";
 const APPENDS: i32 = 2;
 
 pub(super) async fn write(store: Arc<dyn ObjectStore>, scale: f64) -> Result<()> {
-    let mut table = TableWriter::new(TableFormat::Delta, store, NAME);
+    let mut table = TableWriter::new(store, NAME);
     let mut deletes = Vec::new();
     for part in 1..=APPENDS {
         let (parquet, urgent) = open_orders(OrderArrow::new(OrderGenerator::new(scale, part, APPENDS)))?;

@@ -56,11 +56,10 @@ pub(super) struct QueryTurns {
 pub(super) struct Rounds<'a> {
     pub(super) sides: Vec<Side>,
     queries: &'a [Query],
-    /// The expected results of all queries. Index 0 is for the complete tables, and index 1 for the tables with deleted rows.
-    pub(super) known: [Vec<Expected<'a>>; 2],
-    /// A session that plans the queries to find out how their results are sorted. It is `None` if all expected results are
-    /// known beforehand. Otherwise the first engine provides the expected results.
-    planner: Option<SessionContext>,
+    /// The expected results of the queries, which the first engine provides.
+    pub(super) known: Vec<Expected<'a>>,
+    /// A session that plans the queries to find out how their results are sorted.
+    planner: SessionContext,
     /// The measurements, indexed by engine and then by query.
     pub(super) measured: Vec<Vec<QueryTurns>>,
     /// Descriptions of failed queries and of differing results. If there are any, the run fails at its end.
@@ -72,14 +71,9 @@ pub(super) struct Rounds<'a> {
 }
 
 impl<'a> Rounds<'a> {
-    pub(super) fn new(
-        sides: Vec<Side>,
-        queries: &'a [Query],
-        known: [Vec<Expected<'a>>; 2],
-        planner: Option<SessionContext>,
-    ) -> Self {
+    pub(super) fn new(sides: Vec<Side>, queries: &'a [Query], planner: SessionContext) -> Self {
         let measured = vec![vec![QueryTurns::default(); queries.len()]; sides.len()];
-        Self { sides, queries, known, planner, measured, differences: Vec::new(), probe: None, settling_runs: 0 }
+        Self { sides, queries, known: Vec::new(), planner, measured, differences: Vec::new(), probe: None, settling_runs: 0 }
     }
 
     pub(super) async fn run(&mut self, warm_rounds: usize) -> Result<()> {
@@ -128,7 +122,7 @@ impl<'a> Rounds<'a> {
         }
         let is_cold = measured.turns.is_empty();
         let place = format!("query {}, {}, {}", query.number, side.name, if is_cold { "cold" } else { "warm" });
-        let is_reference = self.known[usize::from(side.has_deletes)].len() <= at;
+        let is_reference = self.known.len() <= at;
         let mut probe = self.probe.as_mut().filter(|_| !is_cold && !side.pids().is_empty());
         if let Some(probe) = &mut probe {
             probe.begin(side)?;
@@ -154,8 +148,8 @@ impl<'a> Rounds<'a> {
         };
         measured.turns.push(Turn { elapsed: result.elapsed, cpu, moved_bytes, store_requests });
         let answer = QueryAnswer::new(&result.schema, &result.batches)?;
-        if let Some(planner) = self.planner.as_ref().filter(|_| is_reference) {
-            self.known[0].push(expectation(side, planner, query, answer).await?);
+        if is_reference {
+            self.known.push(expectation(side, &self.planner, query, answer).await?);
         } else if let Err(difference) = self.check(of, at, answer).await? {
             // ClickHouse interprets some standard SQL differently, so a different result from it does not fail the run.
             if self.sides[of].peer() == Some(PeerKind::ClickHouse) {
@@ -171,7 +165,7 @@ impl<'a> Rounds<'a> {
     /// inner error describes a difference.
     async fn check(&mut self, of: usize, at: usize, answer: QueryAnswer) -> Result<std::result::Result<(), String>> {
         let is_of_other_engine = self.sides[of].peer().is_some() || self.has_peer_as_reference();
-        let expected = &mut self.known[usize::from(self.sides[of].has_deletes)][at];
+        let expected = &mut self.known[at];
         let answer =
             if is_of_other_engine { answer.aligned_with(&expected.answer) } else { answer.with_numbers_of(&expected.answer) };
         let check = |expected: &Expected| answer.check(&expected.answer, expected.all.as_ref(), &expected.sorted_by);
@@ -187,15 +181,15 @@ impl<'a> Rounds<'a> {
     }
 
     fn has_peer_as_reference(&self) -> bool {
-        self.planner.is_some() && self.sides[0].peer().is_some()
+        self.sides[0].peer().is_some()
     }
 
     async fn check_without_limits(&mut self) -> Result<()> {
         if self.has_peer_as_reference() {
             return Ok(());
         }
-        for side in self.sides.iter_mut().skip(usize::from(self.planner.is_some())).filter(|side| side.peer().is_none()) {
-            for Expected { query, all, sorted_by, .. } in &self.known[usize::from(side.has_deletes)] {
+        for side in self.sides.iter_mut().skip(1).filter(|side| side.peer().is_none()) {
+            for Expected { query, all, sorted_by, .. } in &self.known {
                 let (Some(all), Some(sql)) = (all, query.unlimited()) else { continue };
                 if let Err(difference) = side.answer(&sql).await?.check(all, None, sorted_by) {
                     self.differences.push(format!("query {} without its limit, {}: {difference}", query.number, side.name));
@@ -216,7 +210,7 @@ impl<'a> Rounds<'a> {
 
 /// Builds the expected result of `query` from the reference engine's `answer`, adding its sort order and its result without a
 /// limit.
-pub(super) async fn expectation<'a>(
+async fn expectation<'a>(
     reference: &mut Side,
     planner: &SessionContext,
     query: &'a Query,

@@ -49,8 +49,8 @@ pub enum QueryPath {
     InMemory,
     /// The engine of the Python package, in a process of its own.
     Python,
-    /// `DuckDB` over S3 with all its caches, in a Python process. It is left out if the Python lacks duckdb, pyarrow or one of the packages
-    /// duckdb-extension-httpfs, -avro, -iceberg and -delta that the format needs.
+    /// `DuckDB` over S3 with all its caches, in a Python process. It is left out if the Python lacks duckdb,
+    /// duckdb-extension-httpfs or pyarrow.
     Duckdb,
     /// `DuckDB` over local Parquet files.
     DuckdbFiles,
@@ -78,8 +78,6 @@ const PYTHON: &str = include_str!("python.py");
 /// One of the compared engines, with its own store and servers.
 pub(super) struct Side {
     pub(super) name: String,
-    /// Whether this engine's tables have deleted rows, in which case different results are expected.
-    pub(super) has_deletes: bool,
     engine: Engine,
     /// The engine's simulated remote store, or `None` if the engine reads local files directly.
     store: Option<Arc<SlowStore>>,
@@ -162,7 +160,7 @@ pub(super) async fn sorted_by(planner: &SessionContext, sql: &str) -> Result<Vec
 }
 
 /// Starts the engine that `door` selects, over the tables in `store`.
-pub(super) async fn open(options: &Options, door: QueryPath, store: Arc<SlowStore>) -> Result<Side> {
+async fn open(options: &Options, door: QueryPath, store: Arc<SlowStore>) -> Result<Side> {
     match door {
         QueryPath::Plain => plain(options, store).await,
         QueryPath::Provider => provider(options, store).await,
@@ -197,7 +195,7 @@ async fn file(store: &dyn ObjectStore, table: &str) -> Result<String> {
 }
 
 /// Returns the files of a plain Parquet table, sorted by path.
-pub(super) async fn parquet_files(store: &dyn ObjectStore, table: &str) -> Result<Vec<Path>> {
+async fn parquet_files(store: &dyn ObjectStore, table: &str) -> Result<Vec<Path>> {
     let name = file(store, table).await?;
     if !name.ends_with('/') {
         return Ok(vec![Path::from(name)]);
@@ -371,7 +369,7 @@ impl ServedCache {
 
 impl Side {
     fn new(name: &str, engine: Engine, store: Option<Arc<SlowStore>>, cache: Option<ServedCache>) -> Self {
-        Self { name: name.to_owned(), has_deletes: false, engine, store, cache }
+        Self { name: name.to_owned(), engine, store, cache }
     }
 
     /// Returns whether this engine reads through Flightcache.

@@ -10,7 +10,6 @@ use object_store::ObjectStoreExt as _;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
 use super::answer::QueryAnswer;
 use super::suite::Query;
@@ -146,16 +145,18 @@ async fn every_side_answers_and_leaves_its_figures() {
         queries: vec![1, 3, 4],
         kinds: Vec::new(),
         seed: None,
-        format: Format::Parquet,
-        deleted: 0.01,
         // The Python query path is omitted: it needs the Python package, and is tested there.
-        doors: vec![QueryPath::Plain, QueryPath::Provider, QueryPath::Rule, QueryPath::FlightSql],
+        doors: vec![QueryPath::Plain, QueryPath::Provider, QueryPath::Rule, QueryPath::FlightSql, QueryPath::Duckdb],
         reference: QueryPath::Plain,
         programs: ProgramOptions::default(),
         reuse: Reuse::Off,
         nodes: Vec::new(),
         estimate_cores: None,
-        peers: PeerOptions { python: None, httpfs_python: None, timeout: Duration::from_mins(1) },
+        peers: PeerOptions {
+            python: Some(directory.path().join("no-python")),
+            httpfs_python: None,
+            timeout: Duration::from_mins(1),
+        },
         servers: 2,
         capacity: ByteSize::mib(64),
         disk: Some(directory.path().to_owned()),
@@ -170,6 +171,7 @@ async fn every_side_answers_and_leaves_its_figures() {
     };
     run(options).await.unwrap();
     let report: crate::report::Report = serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap();
+    assert!(report.notes.iter().any(|note| note.starts_with("DuckDB over S3 is left out")), "{:?}", report.notes);
     let [sql] = &report.sql[..] else { panic!("{report:?}") };
     assert_eq!(sql.queries, [1, 3, 4]);
     assert_eq!(sql.suite, format!("Query file {}", query_file.display()));
@@ -216,6 +218,7 @@ fn ratios_are_of_the_queries_that_both_sides_ran() {
 
 #[test]
 fn server_programs_compute_and_are_held_against_the_peers() {
+    assert_eq!(parse(&["--data", "none"]).unwrap().doors, [QueryPath::Plain, QueryPath::Provider]);
     let options = parse(&["--data", "none", "--server-program", "old=flightcache"]).unwrap();
     assert_eq!((options.reuse, options.sql_memory), (Reuse::Off, None));
     assert!(options.doors.len() == 4 && options.doors.iter().all(|door| door.peer().is_some()));
@@ -232,58 +235,4 @@ pub(super) fn parse(arguments: &[&str]) -> Result<Options, clap::Error> {
         options: Options,
     }
     Ok(Command::try_parse_from(["sql", "--latency", "0s"].iter().chain(arguments))?.options)
-}
-
-fn small_tpch() -> tempfile::TempDir {
-    let directory = tempfile::tempdir().unwrap();
-    crate::commands::quickstart::lake::write(directory.path(), 0.001).unwrap();
-    directory
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn each_table_format_is_compared_with_plain_parquet() {
-    let directory = small_tpch();
-    let data = directory.path().to_str().unwrap();
-    let json = format!("{data}/report.json");
-    let python = format!("{data}/no-python");
-    for format in ["Iceberg", "Delta"] {
-        let flag = format.to_lowercase();
-        let common = ["--data", data, "--json", &json, "--python", &python, "--queries", "1,3,13", "--rounds", "1"];
-        run(parse(&[&common[..], &["--format", &flag, "--deleted", "0.07"]].concat()).unwrap()).await.unwrap();
-        let report: crate::report::Report = serde_json::from_slice(&std::fs::read(&json).unwrap()).unwrap();
-        let names: Vec<&str> = report.sql[0].sides.iter().map(|side| side.name.as_str()).collect();
-        let table = format!("Flight SQL, {format}");
-        assert_eq!(names, ["Flight SQL, Parquet", &table, &format!("{table}, 7 % deleted")]);
-        assert_eq!(report.headlines.len(), 2);
-        assert!(report.headlines[0].starts_with(&format!("{table}: warm ")), "{:?}", report.headlines);
-        assert!(report.notes.iter().any(|note| note.starts_with("DuckDB over S3 is left out")), "{:?}", report.notes);
-    }
-}
-
-#[tokio::test]
-async fn the_rewritten_files_lack_the_deleted_rows() {
-    let directory = small_tpch();
-    let data = LocalFileSystem::new_with_prefix(directory.path()).unwrap();
-    let layouts = layout::Layouts::write(&data, &["orders", "region"], TableFormat::Delta, 0.01).await.unwrap();
-    for (path, rows) in [("orders/00000.parquet", 1_485), ("region/00000.parquet", 5)] {
-        let file = layouts.remaining_rows.get(&Path::from(path)).await.unwrap().bytes().await.unwrap();
-        assert_eq!(ParquetRecordBatchReaderBuilder::try_new(file).unwrap().metadata().file_metadata().num_rows(), rows);
-    }
-}
-
-#[tokio::test]
-async fn options_that_do_not_fit_a_table_format_are_refused() {
-    assert_eq!(parse(&["--data", "none"]).unwrap().doors, [QueryPath::Plain, QueryPath::Provider]);
-    for fraction in ["1.5", "NaN", "some"] {
-        assert!(parse(&["--data", "none", "--deleted", fraction]).unwrap_err().to_string().contains("from 0 to 1"));
-    }
-    for (arguments, fault) in [
-        (&["--doors", "rule"][..], "the door rule reads no Delta tables"),
-        (&["--doors", "plain"], "needs a door that reads Delta tables"),
-        (&["--doors", "provider", "--local", "none"], "--local reads no Delta tables"),
-    ] {
-        let options = parse(&[&["--data", "none", "--format", "delta"][..], arguments].concat()).unwrap();
-        let error = run(options).await.unwrap_err().to_string();
-        assert!(error.contains(fault), "{error}");
-    }
 }

@@ -6,7 +6,6 @@ use arrow::array::{Array as _, ArrayRef};
 use arrow::datatypes::{DataType, Field};
 use bytes::Bytes;
 use datafusion::common::ScalarValue;
-use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 
@@ -18,7 +17,7 @@ pub(crate) struct DataFile {
     /// The file's path, relative to the table's directory.
     pub(super) path: String,
     pub(super) size_bytes: u64,
-    pub(crate) rows: u64,
+    pub(super) rows: u64,
     /// The statistics of each column, in schema order.
     pub(super) statistics: Vec<ColumnStatistics>,
 }
@@ -26,8 +25,6 @@ pub(crate) struct DataFile {
 /// The statistics of one column in one file. `None` means that a value is unknown.
 #[derive(Clone, Debug)]
 pub(super) struct ColumnStatistics {
-    pub(super) field_id: i32,
-    pub(super) size_bytes: u64,
     pub(super) nulls: Option<u64>,
     pub(super) lower: Option<ScalarValue>,
     pub(super) upper: Option<ScalarValue>,
@@ -36,9 +33,6 @@ pub(super) struct ColumnStatistics {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Column {
     pub(super) name: String,
-    /// The field id from the Parquet file or, if it has none, the column's position counted from 1.
-    pub(super) field_id: i32,
-    pub(super) iceberg_type: String,
     pub(super) delta_type: String,
     pub(super) is_nullable: bool,
 }
@@ -46,16 +40,13 @@ pub(super) struct Column {
 impl DataFile {
     pub(super) fn read(path: &str, parquet: &Bytes) -> Result<(Self, Vec<Column>)> {
         let footer = ArrowReaderMetadata::load(parquet, ArrowReaderOptions::new().with_skip_arrow_metadata(true))?;
-        let fields = footer.schema().fields().iter().zip(1..);
-        let columns = fields.map(|(field, position)| Column::new(field, position)).collect::<Result<Vec<_>>>()?;
+        let columns = footer.schema().fields().iter().map(|field| Column::new(field)).collect::<Result<Vec<_>>>()?;
         let groups = footer.metadata().row_groups();
         let mut statistics = Vec::new();
-        for (at, column) in columns.iter().enumerate() {
+        for column in &columns {
             let converter = StatisticsConverter::try_new(&column.name, footer.schema(), footer.parquet_schema())?
                 .with_missing_null_counts_as_zero(false);
             statistics.push(ColumnStatistics {
-                field_id: column.field_id,
-                size_bytes: groups.iter().map(|group| group.column(at).compressed_size() as u64).sum(),
                 nulls: converter.row_group_null_counts(groups)?.iter().sum(),
                 lower: extreme(&converter.row_group_mins(groups)?, Ordering::Less)?,
                 upper: extreme(&converter.row_group_maxes(groups)?, Ordering::Greater)?,
@@ -72,9 +63,9 @@ impl DataFile {
 }
 
 impl Column {
-    fn new(field: &Field, position: i32) -> Result<Self> {
-        let iceberg_type = match field.data_type() {
-            DataType::Int32 => "int".to_owned(),
+    fn new(field: &Field) -> Result<Self> {
+        let delta_type = match field.data_type() {
+            DataType::Int32 => "integer".to_owned(),
             DataType::Int64 => "long".to_owned(),
             DataType::Float64 => "double".to_owned(),
             DataType::Date32 => "date".to_owned(),
@@ -82,13 +73,7 @@ impl Column {
             DataType::Decimal128(precision, scale) => format!("decimal({precision},{scale})"),
             other => return Err(format!("the benchmark writes no table with a column of type {other} ({})", field.name()).into()),
         };
-        Ok(Self {
-            name: field.name().clone(),
-            field_id: field.metadata().get(PARQUET_FIELD_ID_META_KEY).map_or(Ok(position), |id| id.parse())?,
-            delta_type: if iceberg_type == "int" { "integer".to_owned() } else { iceberg_type.clone() },
-            iceberg_type,
-            is_nullable: field.is_nullable(),
-        })
+        Ok(Self { name: field.name().clone(), delta_type, is_nullable: field.is_nullable() })
     }
 }
 

@@ -1,8 +1,6 @@
-//! Checks the encodings against known values, and the metadata against an independent Avro reader.
+//! Checks the commits and their encodings against known values.
 
-use apache_avro::Reader;
 use arrow::array::{ArrayRef, Date32Array, Decimal128Array, Int16Array, Int64Array, RecordBatch, StringArray};
-use datafusion::common::ScalarValue;
 use object_store::memory::InMemory;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
@@ -31,28 +29,14 @@ fn sales() -> Bytes {
     ])
 }
 
-/// Writes a table with one file, whose first and last rows are deleted by a second commit.
-async fn table(format: TableFormat) -> Arc<dyn ObjectStore> {
+#[tokio::test]
+async fn a_delta_commit_has_statistics_and_a_deletion_vector() {
     let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
-    let mut writer = TableWriter::new(format, Arc::clone(&store), "sales");
+    let mut writer = TableWriter::new(Arc::clone(&store), "sales");
     let file = writer.put_file("data/0.parquet", sales()).await.unwrap();
     writer.append(std::slice::from_ref(&file)).await.unwrap();
     writer.delete(&[(file, RoaringTreemap::from_iter([0_u64, 2]))]).await.unwrap();
-    store
-}
-
-async fn read(store: &Arc<dyn ObjectStore>, url: &str) -> Bytes {
-    store.get(&Path::from(url.trim_start_matches(SOURCE))).await.unwrap().bytes().await.unwrap()
-}
-
-async fn records(store: &Arc<dyn ObjectStore>, url: &Value) -> Vec<Value> {
-    let file = read(store, url.as_str().unwrap()).await;
-    Reader::new(&file[..]).unwrap().map(|record| Value::try_from(record.unwrap()).unwrap()).collect()
-}
-
-#[tokio::test]
-async fn a_delta_commit_has_statistics_and_a_deletion_vector() {
-    let commit = read(&table(TableFormat::Delta).await, "sales/_delta_log/00000000000000000001.json").await;
+    let commit = store.get(&Path::from("sales/_delta_log/00000000000000000001.json")).await.unwrap().bytes().await.unwrap();
     let actions: Vec<Value> =
         serde_json::Deserializer::from_slice(&commit).into_iter().collect::<serde_json::Result<_>>().unwrap();
     assert_eq!(actions[1]["remove"]["path"], "data/0.parquet");
@@ -69,29 +53,8 @@ async fn a_delta_commit_has_statistics_and_a_deletion_vector() {
 }
 
 #[tokio::test]
-async fn an_iceberg_snapshot_leads_to_data_files_and_delete_files() {
-    let store = table(TableFormat::Iceberg).await;
-    assert_eq!(read(&store, "sales/metadata/version-hint.text").await, "2");
-    let metadata: Value = serde_json::from_slice(&read(&store, "sales/metadata/v2.metadata.json").await).unwrap();
-    let manifests = records(&store, &metadata["snapshots"][1]["manifest-list"]).await;
-    assert_eq!(manifests.len(), 2);
-    for (content, (manifest, rows)) in manifests.iter().zip([3, 2]).enumerate() {
-        assert_eq!(manifest["content"], content);
-        assert_eq!(manifest["sequence_number"], content + 1);
-        assert_eq!(manifest["added_rows_count"], rows);
-        let file = &records(&store, &manifest["manifest_path"]).await[0]["data_file"];
-        assert_eq!(file["content"], content);
-        assert_eq!(file["record_count"], rows);
-        assert_eq!(file["file_size_in_bytes"], read(&store, file["file_path"].as_str().unwrap()).await.len());
-    }
-    let data_file = &records(&store, &manifests[0]["manifest_path"]).await[0]["data_file"];
-    assert_eq!(data_file["lower_bounds"][0], json!({"key": 1, "value": (-3_i64).to_le_bytes()}));
-    assert_eq!(data_file["null_value_counts"][3], json!({"key": 4, "value": 1}));
-}
-
-#[tokio::test]
 async fn files_that_do_not_fit_the_table_are_refused() {
-    let mut writer = TableWriter::new(TableFormat::Delta, Arc::new(InMemory::new()), "sales");
+    let mut writer = TableWriter::new(Arc::new(InMemory::new()), "sales");
     writer.put_file("0.parquet", sales()).await.unwrap();
     for (file, fault) in [
         (parquet(vec![("day", Arc::new(Date32Array::from(vec![DAY])))]), "columns differ"),
@@ -100,13 +63,6 @@ async fn files_that_do_not_fit_the_table_are_refused() {
         let error = writer.put_file("1.parquet", file).await.unwrap_err().to_string();
         assert!(error.starts_with("sales/1.parquet: ") && error.contains(fault), "{error}");
     }
-}
-
-#[test]
-fn decimal_bounds_take_the_fewest_bytes() {
-    let bound = |unscaled| manifest::bound(&ScalarValue::Decimal128(Some(unscaled), 15, 2)).unwrap();
-    assert_eq!([0, 127, -1, -128].map(bound), [[0], [0x7f], [0xff], [0x80]]);
-    assert_eq!([128, -129].map(bound), [[0, 0x80], [0xff, 0x7f]]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 """DuckDB or ClickHouse as a side of a benchmark. It reads requests as lines of JSON, and responds in Arrow IPC.
 
-The argument is JSON: the engine, the format of the tables, a timeout for statements, and a directory to spill to. The first response
+The argument is JSON: the engine, a timeout for statements, and a directory to spill to. The first response
 holds the engine's version, or says why the engine could not be loaded.
 """
 
@@ -16,8 +16,6 @@ from dataclasses import dataclass
 from importlib.resources import files
 from typing import Any
 
-# The DuckDB extensions that each table format needs, in the order in which they must be loaded.
-EXTENSIONS = {"parquet": ["httpfs"], "iceberg": ["httpfs", "avro", "iceberg"], "delta": ["httpfs", "delta"]}
 # DuckDB keeps data and footers in memory, and never checks whether a file has changed.
 CACHING = {"enable_http_metadata_cache": "true", "parquet_metadata_cache": "true", "validate_external_file_cache": "NO_VALIDATION"}
 # Macros that give DuckDB's functions their DataFusion names, so that all engines can run the same SQL.
@@ -52,7 +50,6 @@ class DuckDb:
         self.version = f"DuckDB {duckdb.__version__}"
         # Choose the faster DuckDB API. From version 2 on, `execute` makes an extra copy of the rows. In version 1, `sql` binds each statement twice.
         self.has_fast_relations = not duckdb.__version__.startswith("1.")
-        self.format = settings["format"]
         self.timeout_s = settings["timeout_s"]
         self.has_own_tables = settings["engine"] in ("duckdb-tables", "duckdb-server")
         # Extensions are loaded from installed Python wheels, so DuckDB's automatic downloads are turned off.
@@ -76,27 +73,12 @@ class DuckDb:
         return [self.session() for _ in range(count)]
 
     def use_endpoint(self, address: str) -> None:
-        """Configures the S3 endpoint, which checks no signatures. Keys are set anyway, because the Delta extension would otherwise look for the host's
-        credentials.
-        """
+        """Configures the S3 endpoint, which checks no signatures. Keys are set anyway, so that DuckDB does not look for the host's credentials."""
         keys = "KEY_ID 'bench', SECRET 'bench', REGION 'us-east-1'"
         self.connection.execute(f"CREATE SECRET (TYPE s3, ENDPOINT {literal(address)}, URL_STYLE 'path', USE_SSL false, {keys})")
 
     def register(self, name: str, urls: list[str]) -> None:
-        """`urls` are the files of a plain table, or the directory of an Iceberg or Delta table."""
-        session = self.session()
-        if self.format == "parquet":
-            source = read_parquet(urls)
-        elif self.format == "iceberg":
-            # Read the Iceberg version once and pass it explicitly. Otherwise DuckDB would read `version-hint.text` again for each scan.
-            hint = literal(f"{urls[0]}metadata/version-hint.text")
-            [(version,)] = session.execute(f"SELECT content FROM read_text({hint})").fetchall()
-            source = f"iceberg_scan({literal(urls[0].rstrip('/'))}, version = {literal(version)})"
-        else:
-            # With a pinned snapshot, DuckDB does not look for new commits. It still reads the known ones again for each scan.
-            source = f"delta_{name}"
-            session.execute(f"ATTACH {literal(urls[0])} AS {source} (TYPE delta, READ_ONLY, PIN_SNAPSHOT)")
-        session.execute(f"CREATE OR REPLACE {'TABLE' if self.has_own_tables else 'VIEW'} {name} AS SELECT * FROM {source}")
+        self.session().execute(f"CREATE OR REPLACE {'TABLE' if self.has_own_tables else 'VIEW'} {name} AS SELECT * FROM {read_parquet(urls)}")
 
     def insert(self, name: str, urls: list[str]) -> None:
         self.session().execute(f"INSERT INTO {name} SELECT * FROM {read_parquet(urls)}")
@@ -220,7 +202,7 @@ def start(settings: dict[str, Any]) -> DuckDb | ClickHouse:
         return ClickHouse(settings)
     if settings["engine"] == "duckdb-server":
         return DuckDbServer(settings)
-    return DuckDb(settings, EXTENSIONS[settings["format"]] if settings["engine"] == "duckdb-s3" else [])
+    return DuckDb(settings, ["httpfs"] if settings["engine"] == "duckdb-s3" else [])
 
 
 def main() -> None:

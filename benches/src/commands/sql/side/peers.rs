@@ -2,19 +2,17 @@
 
 use std::sync::Arc;
 
-use clap::ValueEnum as _;
 use object_store::ObjectStore;
 
-use super::{Engine, Result, Side, file, parquet_files};
-use crate::commands::sql::{Format, Options};
+use super::{Engine, Result, Side, parquet_files};
+use crate::commands::sql::Options;
 use crate::harness::peer::{Peer, PeerKind};
 use crate::harness::place::{self, SOURCE};
 use crate::harness::slow_store::SlowStore;
 
-/// Starts the engine with the extensions for `options.format`. Fails if the Python lacks one of them.
+/// Starts the engine. Fails if the Python lacks one of its packages.
 pub(in crate::commands::sql) fn load(options: &Options, kind: PeerKind) -> Result<Peer> {
-    let format = options.format.to_possible_value().ok_or("a format without a name")?;
-    let mut peer = Peer::start(kind, format.get_name(), &options.peers)?;
+    let mut peer = Peer::start(kind, &options.peers)?;
     if let Some(cores) = options.estimate_cores.filter(|_| kind != PeerKind::ClickHouse) {
         peer.set_threads(cores)?;
     }
@@ -26,11 +24,7 @@ pub(super) async fn over_s3(options: &Options, store: Arc<SlowStore>) -> Result<
     let mut peer = load(options, PeerKind::DuckDbS3)?;
     peer.read_from(Arc::clone(&store) as Arc<dyn ObjectStore>).await?;
     for table in options.suite.tables() {
-        let urls: Vec<String> = if options.format == Format::Parquet {
-            parquet_files(&*store, table).await?.iter().map(|path| format!("{SOURCE}{path}")).collect()
-        } else {
-            vec![format!("{SOURCE}{}", file(&*store, table).await?)]
-        };
+        let urls: Vec<String> = parquet_files(&*store, table).await?.iter().map(|path| format!("{SOURCE}{path}")).collect();
         peer.register(table, &urls)?;
     }
     Ok(Side::new(peer.kind.name(), Engine::Peer(peer), Some(store), None))
