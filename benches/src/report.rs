@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use sql::{ANOTHER_RESULT, TIMED_OUT};
 pub use sql::{Sql, SqlQuery, SqlScaling, SqlSide};
 pub use units::servers_text;
-pub use wire::{Wire, WireMemory, WirePoint, WireRate};
+pub use wire::{Wire, WirePoint, WireRate};
 
 pub(crate) use self::ranks::{median, percentile};
 

@@ -10,9 +10,7 @@ fn all_sides_read_the_same_and_are_reported() {
     let (json, html) = (place.join("wire.json"), place.join("wire.html"));
     // Run without pyarrow, which is not installed everywhere.
     let output = Command::new(env!("CARGO_BIN_EXE_flightcache-bench"))
-        .args([
-            "wire", "--rows", "20000", "--bytes", "1KiB", "--rounds", "1", "--tables", "--small", "--rss", "--python", "false",
-        ])
+        .args(["wire", "--rows", "20000", "--bytes", "1KiB", "--rounds", "1", "--tables", "--small", "--python", "false"])
         .args([std::ffi::OsStr::new("--json"), json.as_os_str(), std::ffi::OsStr::new("--html"), html.as_os_str()])
         .output()
         .unwrap();
@@ -26,8 +24,6 @@ fn all_sides_read_the_same_and_are_reported() {
     assert!(points.iter().all(|point| point["gib_per_s"].as_f64().unwrap() > 0.0));
     // Four configurations: Flightcache with DoGet, with DoExchange and with TLS, and arrow-rs.
     assert_eq!(wire["rates"].as_array().unwrap().len(), 4 * 3);
-    let memory = |bytes: &str| wire["memory"][bytes].as_u64().unwrap();
-    assert!(memory("accounted_bytes") > 20_000 * 150 && memory("encoded_bytes") > 1 << 20, "{}", wire["memory"]);
     assert!(std::fs::read_to_string(html).unwrap().contains("The wire"));
     std::fs::remove_dir_all(place).unwrap();
 }

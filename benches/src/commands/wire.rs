@@ -6,13 +6,11 @@
 //!                                                      └─ pyarrow.py   (server, reader) ─────────────────┘
 //! ```
 //!
-//! Reading order: `tables` (what is served), `process` and `end` (who serves and who reads), `whole`, `small` and `memory` (what
-//! is measured), `link` (over what).
+//! Reading order: `tables` (what is served), `process` and `end` (who serves and who reads), `whole` and `small` (what is
+//! measured).
 
 mod arrow_rs;
 mod end;
-mod link;
-pub(crate) mod memory;
 mod process;
 mod raw;
 mod reader;
@@ -28,7 +26,6 @@ use bytesize::ByteSize;
 use clap::Args;
 
 pub use self::end::{EndOptions, run_end};
-use self::link::Link;
 use self::process::Launcher;
 use self::tables::{Kind, Table};
 use crate::harness::server_program::ServerProgram;
@@ -43,9 +40,6 @@ pub struct Options {
     /// Number of rows in each generated table. The default fills 256 MiB as Arrow.
     #[arg(long)]
     rows: Option<usize>,
-    /// A Parquet file with the TPC-H table lineitem, to measure in addition to the generated tables.
-    #[arg(long, value_name = "FILE")]
-    lineitem: Option<PathBuf>,
     /// Number of rows per batch for the servers other than Flightcache.
     #[arg(long, value_delimiter = ',', default_value = "8192,65536")]
     batch_rows: Vec<usize>,
@@ -60,20 +54,14 @@ pub struct Options {
     python: Option<PathBuf>,
     /// Use this `flightcache` or `flightcache-server` program instead of the benchmark's built-in server. Only pyarrow clients
     /// are then measured, because the Rust clients belong to the benchmark's own build.
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["small", "rss", "link"])]
+    #[arg(long, value_name = "PATH", conflicts_with = "small")]
     server_program: Option<ServerProgram>,
-    /// Measure reads of whole tables, even if another measurement is selected.
+    /// Measure reads of whole tables, even with --small.
     #[arg(long)]
     tables: bool,
     /// Measure requests per second for responses of 1 KiB, from one client with 1, 16 and 128 requests in flight.
     #[arg(long)]
     small: bool,
-    /// Compare the memory that a server accounts for with its resident set, after each column was read twice.
-    #[arg(long)]
-    rss: bool,
-    /// Measure whole tables over a link of this rate, such as 2.5gbit, between two network namespaces (Linux, as root).
-    #[arg(long, value_name = "RATE")]
-    link: Option<String>,
     /// The report files to write.
     #[command(flatten)]
     output: Output,
@@ -87,43 +75,19 @@ pub async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     report.notes.extend(launcher.missing().map(ToOwned::to_owned));
     report.notes.iter().for_each(|note| println!("{note}"));
     let directory = tempfile::tempdir()?;
-    let tables = tables::write_selected(&options, directory.path())?;
-    let over_loopback = options.tables || !(options.small || options.rss || options.link.is_some());
-    if over_loopback || options.link.is_some() {
-        let link = match &options.link {
-            None => None,
-            Some(rate) => match Link::up(rate) {
-                Ok(link) => Some(link),
-                Err(error) => {
-                    println!("no link: {error}");
-                    report.notes.push(format!("--link was left out: {error}"));
-                    None
-                }
-            },
-        };
-        for table in &tables {
+    if options.tables || !options.small {
+        for &kind in &options.data {
+            let table = Table::generated(directory.path(), kind, options.rows)?;
             let served = table.as_served(&options.batch_rows).await?;
             println!("{}: {} rows, {} as Arrow", table.name, served.rows, ByteSize(served.bytes).display().iec());
-            if over_loopback {
-                let points = whole::measure(&launcher, &options, table, &served, None)?;
-                println!("{}", show::points(&points));
-                report.wire.points.extend(points);
-            }
-            if let Some(link) = &link {
-                let points = whole::measure(&launcher, &options, table, &served, Some(link))?;
-                println!("{}", show::points(&points));
-                report.wire.points.extend(points);
-            }
+            let points = whole::measure(&launcher, &options, &table, &served)?;
+            println!("{}", show::points(&points));
+            report.wire.points.extend(points);
         }
     }
     if options.small {
         report.wire.rates = small::measure(&launcher, &options, &Table::small(directory.path())?).await?;
         println!("{}", show::rates(&report.wire.rates));
-    }
-    if options.rss {
-        let memory = memory::measure(&launcher, &tables).await?;
-        println!("{}", show::memory(&memory));
-        report.wire.memory = Some(memory);
     }
     options.output.write(&report)
 }
@@ -144,7 +108,7 @@ fn notes(options: &Options) -> Vec<String> {
         ),
         "arrow-rs is tonic's server with FlightDataEncoder and arrow-flight's FlightClient: once with its defaults (messages of 2 MiB, HTTP/2 frames \
          of 16 KiB), once with messages of 1 MiB, once with frames of 1 MiB as well. pyarrow's server sends a RecordBatchStream of a table in memory. \
-         raw TCP is as many bytes, written 1 MiB at a time from memory, and read into 1 MiB. What travels compressed or as chunks still counts as \
+         raw TCP is as many bytes, written 1 MiB at a time from memory, and read into 1 MiB. What travels as chunks still counts as \
          the Arrow it stands for."
             .to_owned(),
     ]

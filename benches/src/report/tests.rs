@@ -1,6 +1,6 @@
 //! Tests that reports render as HTML, including reports with unusual values.
 
-use super::{Load, LoadStep, Replay, Report, Response, Side, Simulation, SimulationPoint, Wire, WireMemory, WirePoint, WireRate};
+use super::{Load, LoadStep, Replay, Report, Response, Side, Simulation, SimulationPoint, Wire, WirePoint, WireRate};
 
 const ODD: [f64; 7] = [0.0, -1.0, f64::NAN, f64::INFINITY, f64::NEG_INFINITY, f64::MAX, 5e-324];
 
@@ -70,11 +70,7 @@ fn wire(number: f64) -> Report {
         to_pyarrow: None,
     };
     let rate = |in_flight| WireRate { side: "a".into(), in_flight, requests_per_s: number, ..WireRate::default() };
-    let wire = Wire {
-        points: vec![point("a", None), point("b", Some(8_192))],
-        rates: vec![rate(1), rate(16)],
-        memory: Some(WireMemory { accounted_bytes: 1 << 20, ..WireMemory::default() }),
-    };
+    let wire = Wire { points: vec![point("a", None), point("b", Some(8_192))], rates: vec![rate(1), rate(16)] };
     Report { wire, ..Report::default() }
 }
 

@@ -7,20 +7,19 @@ use super::axis::{Axis, Scale};
 use super::curves::distinct;
 use super::figure::{self, Rendered};
 use super::plot::{Bar, BarPlot, Line, LinePlot};
-use super::units::{bytes, count, number, ratio};
+use super::units::{count, number, ratio};
 
-/// The results of the `wire` benchmark: bulk throughput, rates of small requests, and server memory.
+/// The results of the `wire` benchmark: bulk throughput, and rates of small requests.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Wire {
     pub points: Vec<WirePoint>,
     pub rates: Vec<WireRate>,
-    pub memory: Option<WireMemory>,
 }
 
 /// The throughput of one client that repeatedly reads a whole table from one server. Values are medians over the rounds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WirePoint {
-    /// The name of the table, and of the link if it is not the plain loopback.
+    /// The name of the table.
     pub data: String,
     /// The server and the client, such as "flightcache → pyarrow".
     pub side: String,
@@ -48,30 +47,9 @@ pub struct WireRate {
     pub client_cpu_us: f64,
 }
 
-/// A server's memory use after each column was read twice, as the server accounts it and as the operating system reports it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct WireMemory {
-    /// Bytes that the server accounts for: cached data, loads in flight, and streaming buffers.
-    pub accounted_bytes: u64,
-    /// The part of `accounted_bytes` that encoded chunks take.
-    pub encoded_bytes: u64,
-    /// Resident set size of the process before anything was read. The following fields hold the size after the reads, and the
-    /// peak size.
-    pub idle_rss_bytes: u64,
-    pub rss_bytes: u64,
-    pub peak_rss_bytes: u64,
-}
-
 impl Wire {
     pub(super) fn is_empty(&self) -> bool {
-        self.points.is_empty() && self.rates.is_empty() && self.memory.is_none()
-    }
-}
-
-impl WireMemory {
-    /// Returns the growth of the resident set since the server was idle, divided by the bytes that the server accounts for.
-    pub fn rss_to_accounted(&self) -> f64 {
-        self.rss_bytes.saturating_sub(self.idle_rss_bytes) as f64 / self.accounted_bytes as f64
+        self.points.is_empty() && self.rates.is_empty()
     }
 }
 
@@ -100,10 +78,6 @@ pub(super) fn section(wire: &Wire) -> Rendered {
                     })?)
                     (rate_table(&wire.rates))
                 }
-            }
-            @if let Some(memory) = &wire.memory {
-                h3 { "Memory of a server" }
-                (memory_table(memory))
             }
         }
     })
@@ -186,28 +160,6 @@ fn rate_table(rates: &[WireRate]) -> Markup {
                 td { (number(rate.server_cpu_us)) }
                 td { (number(rate.client_cpu_us)) }
             } } }
-        } }
-    }
-}
-
-fn memory_table(memory: &WireMemory) -> Markup {
-    let sizes = [
-        ("accounted", memory.accounted_bytes),
-        ("of it encoded", memory.encoded_bytes),
-        ("RSS when idle", memory.idle_rss_bytes),
-        ("RSS when full", memory.rss_bytes),
-        ("RSS at its peak", memory.peak_rss_bytes),
-    ];
-    html! {
-        div.scroll { table {
-            thead { tr {
-                @for (name, _) in sizes { th scope="col" { (name) } }
-                th scope="col" { "growth / accounted" }
-            } }
-            tbody { tr {
-                @for (_, size) in sizes { td { (bytes(size)) } }
-                td { (ratio(Some(memory.rss_to_accounted()))) }
-            } }
         } }
     }
 }

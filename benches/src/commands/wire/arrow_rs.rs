@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(super) const SMALLER: &str = "/1MiB";
 struct Tables(HashMap<String, (SchemaRef, Arc<Vec<RecordBatch>>)>);
 
 /// Starts a server for Arrow IPC files, and returns its address. A file's ticket is its name without the extension.
-pub(super) fn serve(host: IpAddr, files: &[PathBuf]) -> Result<SocketAddr, Box<dyn std::error::Error>> {
+pub(super) fn serve(files: &[PathBuf]) -> Result<SocketAddr, Box<dyn std::error::Error>> {
     let mut tables = HashMap::new();
     for path in files {
         let name = path.file_stem().and_then(|name| name.to_str()).ok_or("a file without a name")?;
@@ -42,7 +42,7 @@ pub(super) fn serve(host: IpAddr, files: &[PathBuf]) -> Result<SocketAddr, Box<d
         let (schema, batches) = (reader.schema(), reader.map(|batch| own(&batch?)).collect::<Result<Vec<_>, _>>()?);
         tables.insert(name.to_owned(), (schema, Arc::new(batches)));
     }
-    let incoming = TcpIncoming::bind((host, 0).into())?.with_nodelay(Some(true));
+    let incoming = TcpIncoming::bind((Ipv4Addr::LOCALHOST, 0).into())?.with_nodelay(Some(true));
     let address = incoming.local_addr()?;
     let server = Server::builder().add_service(FlightServiceServer::new(Tables(tables)));
     tokio::spawn(server.serve_with_incoming(incoming));

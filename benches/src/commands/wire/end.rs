@@ -2,7 +2,6 @@
 //! line.
 
 use std::io::Write as _;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -22,25 +21,19 @@ pub struct EndOptions {
 enum EndCommand {
     /// Run a Flightcache server.
     Flightcache {
-        #[arg(long)]
-        listen: IpAddr,
         /// Serve over TLS, with the certificate in this directory.
         #[arg(long)]
         tls: Option<PathBuf>,
-        /// The directories that contain the tables to serve.
-        directories: Vec<PathBuf>,
+        /// The directory that contains the table to serve.
+        directory: PathBuf,
     },
     /// Run a baseline Flight server, built from tonic and arrow-flight's `FlightDataEncoder`.
     ArrowRs {
-        #[arg(long)]
-        listen: IpAddr,
         /// The Arrow IPC files to serve. A client requests a file by sending its name as the Flight ticket.
         files: Vec<PathBuf>,
     },
     /// Run a baseline server that sends raw bytes over TCP.
     Raw {
-        #[arg(long)]
-        listen: IpAddr,
         #[arg(long)]
         bytes: u64,
     },
@@ -51,20 +44,20 @@ enum EndCommand {
 /// Runs a server or a reader until standard input is closed.
 pub async fn run_end(options: EndOptions) -> Result<(), Box<dyn std::error::Error>> {
     match options.end {
-        EndCommand::Flightcache { listen, tls, directories } => {
-            let settings = tables::settings(&directories)?;
+        EndCommand::Flightcache { tls, directory } => {
+            let settings = tables::settings(&directory)?;
             let urls = settings.sources.iter().map(|source| source.url.clone()).collect();
             let access = tls.map(|directory| tls::access(&directory, urls));
-            let settings = Settings { listen: (listen, 0).into(), access, ..settings };
+            let settings = Settings { access, ..settings };
             let server = Server::start(&settings).await?;
             until_the_end(&server.flight_addr().to_string()).await
         }
-        EndCommand::ArrowRs { listen, files } => {
-            let address = arrow_rs::serve(listen, &files)?;
+        EndCommand::ArrowRs { files } => {
+            let address = arrow_rs::serve(&files)?;
             until_the_end(&address.to_string()).await
         }
-        EndCommand::Raw { listen, bytes } => {
-            let address = raw::serve(listen, bytes)?;
+        EndCommand::Raw { bytes } => {
+            let address = raw::serve(bytes)?;
             until_the_end(&address.to_string()).await
         }
         EndCommand::Reader { kind } => {

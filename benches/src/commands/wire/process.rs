@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::link::{Link, LinkEnd};
 use super::tables::{CAPACITY, Table};
 use super::tls::Certificate;
 use crate::harness::place::Reuse;
@@ -45,8 +44,6 @@ pub(super) struct ReadRequest {
     pub(super) frame_bytes: Option<u32>,
     /// Whether to request rows as encoded column chunks where possible, instead of as Arrow.
     pub(super) chunks: bool,
-    /// The compression that a pyarrow reader requests from Flightcache: `lz4` or `zstd`.
-    pub(super) compression: Option<String>,
     /// The directory with the server's certificate, if the Flightcache client is to connect with TLS.
     pub(super) tls: Option<PathBuf>,
     /// Number of bytes in each read over raw TCP.
@@ -87,11 +84,13 @@ impl Launcher {
         self.python.as_ref().err().map(String::as_str)
     }
 
-    /// Starts a Flightcache server over `tables`, with an empty cache.
-    pub(super) fn flightcache(&self, tables: &[Table], link: Option<&Link>) -> Result<(Process, ServerReady)> {
-        let mut command = self.end(link, LinkEnd::Server);
-        command.args(["flightcache", "--listen", host(link)]);
-        command.args(tables.iter().map(|table| &table.directory));
+    /// Starts a Flightcache server over `table`, with an empty cache. With a `certificate`, the server requires TLS.
+    pub(super) fn flightcache(&self, table: &Table, certificate: Option<&Certificate>) -> Result<(Process, ServerReady)> {
+        let mut command = self.end("flightcache");
+        if let Some(certificate) = certificate {
+            command.arg("--tls").arg(certificate.directory());
+        }
+        command.arg(&table.directory);
         start_server(command)
     }
 
@@ -103,60 +102,48 @@ impl Launcher {
         Ok((process, ServerReady { address: location.rsplit('/').next().unwrap_or_default().to_owned() }))
     }
 
-    /// Starts a Flightcache server over `tables` that requires TLS.
-    pub(super) fn flightcache_tls(&self, tables: &[Table], certificate: &Certificate) -> Result<(Process, ServerReady)> {
-        let mut command = self.end(None, LinkEnd::Server);
-        command.args(["flightcache", "--listen", host(None), "--tls"]).arg(certificate.directory());
-        command.args(tables.iter().map(|table| &table.directory));
-        start_server(command)
-    }
-
     /// Starts a tonic server that sends Arrow IPC files with `FlightDataEncoder`.
-    pub(super) fn arrow_rs(&self, files: &[(usize, PathBuf)], link: Option<&Link>) -> Result<(Process, ServerReady)> {
-        let mut command = self.end(link, LinkEnd::Server);
-        command.args(["arrow-rs", "--listen", host(link)]).args(files.iter().map(|(_, path)| path));
+    pub(super) fn arrow_rs(&self, files: &[(usize, PathBuf)]) -> Result<(Process, ServerReady)> {
+        let mut command = self.end("arrow-rs");
+        command.args(files.iter().map(|(_, path)| path));
         start_server(command)
     }
 
     /// Starts a server that sends raw bytes over TCP, from a buffer of `bytes` bytes.
-    pub(super) fn raw(&self, bytes: u64, link: Option<&Link>) -> Result<(Process, ServerReady)> {
-        let mut command = self.end(link, LinkEnd::Server);
-        command.args(["raw", "--listen", host(link), "--bytes", &bytes.to_string()]);
+    pub(super) fn raw(&self, bytes: u64) -> Result<(Process, ServerReady)> {
+        let mut command = self.end("raw");
+        command.args(["--bytes", &bytes.to_string()]);
         start_server(command)
     }
 
     /// Starts pyarrow's Flight server over Arrow IPC files, or returns `None` if pyarrow is not available.
-    pub(super) fn pyarrow(&self, files: &[(usize, PathBuf)], link: Option<&Link>) -> Result<Option<(Process, ServerReady)>> {
+    pub(super) fn pyarrow(&self, files: &[(usize, PathBuf)]) -> Result<Option<(Process, ServerReady)>> {
         let Ok(python) = &self.python else { return Ok(None) };
-        let mut command = Link::command(link, LinkEnd::Server, python);
-        command.args(["-c", PYTHON, "server", host(link)]).args(files.iter().map(|(_, path)| path));
+        let mut command = Command::new(python);
+        command.args(["-c", PYTHON, "server"]).args(files.iter().map(|(_, path)| path));
         start_server(command).map(Some)
     }
 
     /// Starts a Rust reader of the given kind: `flightcache`, `exchange`, `receiver`, `arrow-rs` or `raw`.
-    pub(super) fn reader(&self, kind: &str, link: Option<&Link>) -> Result<Process> {
-        let mut command = self.end(link, LinkEnd::Client);
-        command.args(["reader", kind]);
+    pub(super) fn reader(&self, kind: &str) -> Result<Process> {
+        let mut command = self.end("reader");
+        command.arg(kind);
         Process::start(command)
     }
 
     /// Starts pyarrow's Flight client, or returns `None` if pyarrow is not available.
-    pub(super) fn pyarrow_reader(&self, link: Option<&Link>) -> Result<Option<Process>> {
+    pub(super) fn pyarrow_reader(&self) -> Result<Option<Process>> {
         let Ok(python) = &self.python else { return Ok(None) };
-        let mut command = Link::command(link, LinkEnd::Client, python);
+        let mut command = Command::new(python);
         command.args(["-c", PYTHON, "reader"]);
         Process::start(command).map(Some)
     }
 
-    fn end(&self, link: Option<&Link>, end: LinkEnd) -> Command {
-        let mut command = Link::command(link, end, &self.program);
-        command.arg("wire-end");
+    fn end(&self, subcommand: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(["wire-end", subcommand]);
         command
     }
-}
-
-fn host(link: Option<&Link>) -> &'static str {
-    if link.is_some() { Link::HOST } else { "127.0.0.1" }
 }
 
 fn start_server(command: Command) -> Result<(Process, ServerReady)> {

@@ -1,4 +1,4 @@
-"""pyarrow's end of the wire: `server HOST FILE…`, or `reader`, which does what each line of its input says."""
+"""pyarrow's end of the wire: `server FILE…`, or `reader`, which does what each line of its input says."""
 
 import json
 import pathlib
@@ -17,17 +17,17 @@ def say(what):
 class Server(flight.FlightServerBase):
     """Tables in memory, each by its file's name, in the batches that its file has."""
 
-    def __init__(self, host, files):
-        super().__init__(f"grpc://{host}:0")
+    def __init__(self, files):
+        super().__init__("grpc://127.0.0.1:0")
         self.tables = {pathlib.Path(file).stem: pa.ipc.open_file(pa.OSFile(file)).read_all() for file in files}
 
     def do_get(self, context, ticket):
         return flight.RecordBatchStream(self.tables[ticket.ticket.decode()])
 
 
-def serve(host, files):
-    server = Server(host, files)
-    say({"address": f"{host}:{server.port}"})
+def serve(files):
+    server = Server(files)
+    say({"address": f"127.0.0.1:{server.port}"})
     sys.stdin.read()
 
 
@@ -40,7 +40,7 @@ def checksum(column):
 def read(client, ask):
     answer = {"reads": 0, "rows": 0, "checksum": 0}
     # Our server takes a scan as JSON.
-    scan = {"url": ask["ticket"], "compression": ask["compression"]}
+    scan = {"url": ask["ticket"]}
     ticket = json.dumps(scan) if "://" in ask["ticket"] else ask["ticket"]
     started = time.perf_counter()
     for _ in range(ask["passes"]):
@@ -67,6 +67,6 @@ def read_all():
 
 
 if sys.argv[1] == "server":
-    serve(sys.argv[2], sys.argv[3:])
+    serve(sys.argv[2:])
 else:
     read_all()

@@ -1,7 +1,7 @@
 //! Sends plain bytes over TCP, as the baseline for the Flight servers and clients.
 
 use std::io::{Read as _, Result, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -11,8 +11,8 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// Starts a server thread that sends each connection as many bytes as it requests, from a buffer of `bytes` bytes. Returns
 /// the server's address.
-pub(super) fn serve(host: IpAddr, bytes: u64) -> Result<SocketAddr> {
-    let listener = TcpListener::bind((host, 0))?;
+pub(super) fn serve(bytes: u64) -> Result<SocketAddr> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
     // Do not use zeros, because untouched zero pages would all map to the same physical page.
     let memory: Arc<Vec<u8>> = Arc::new((0..bytes.max(1)).map(|at| at as u8).collect());
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn as_many_bytes_come_as_are_asked_for() {
-        let address = serve([127, 0, 0, 1].into(), 100).unwrap();
+        let address = serve(100).unwrap();
         let connection = Connection::open(&address.to_string()).unwrap();
         for bytes in [0, 1, 100, 1_000] {
             connection.read(bytes).unwrap();

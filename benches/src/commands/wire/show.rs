@@ -1,9 +1,8 @@
 //! Formats the results as terminal tables.
 
-use bytesize::ByteSize;
 use comfy_table::{CellAlignment, Table};
 
-use crate::report::{WireMemory, WirePoint, WireRate};
+use crate::report::{WirePoint, WireRate};
 
 pub(super) fn points(points: &[WirePoint]) -> Table {
     let header = [
@@ -44,15 +43,6 @@ pub(super) fn rates(rates: &[WireRate]) -> Table {
             format!("{:.1}", rate.client_cpu_us),
         ]);
     }
-    table
-}
-
-pub(super) fn memory(memory: &WireMemory) -> Table {
-    let mut table = table(&["accounted", "of it encoded", "RSS idle", "RSS full", "RSS peak", "growth / accounted"], 0);
-    let WireMemory { accounted_bytes, encoded_bytes, idle_rss_bytes, rss_bytes, peak_rss_bytes } = *memory;
-    let sizes = [accounted_bytes, encoded_bytes, idle_rss_bytes, rss_bytes, peak_rss_bytes];
-    let sizes = sizes.map(|size| ByteSize(size).display().iec().to_string());
-    table.add_row(sizes.into_iter().chain([format!("{:.2}", memory.rss_to_accounted())]));
     table
 }
 

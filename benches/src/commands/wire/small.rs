@@ -39,23 +39,23 @@ pub(super) async fn measure(
     table: &Table,
 ) -> Result<Vec<WireRate>, Box<dyn std::error::Error>> {
     let served = table.as_served(&[ROWS]).await?;
-    let (ours, at) = launcher.flightcache(std::slice::from_ref(table), None)?;
+    let (ours, at) = launcher.flightcache(table, None)?;
     let mut servers = vec![("flightcache → flightcache", ours, at, "flightcache", table.url()?)];
-    let (ours, at) = launcher.flightcache(std::slice::from_ref(table), None)?;
+    let (ours, at) = launcher.flightcache(table, None)?;
     servers.push(("… by DoExchange", ours, at, "exchange", table.url()?));
     let certificate = Certificate::new()?;
-    let (ours, at) = launcher.flightcache_tls(std::slice::from_ref(table), &certificate)?;
+    let (ours, at) = launcher.flightcache(table, Some(&certificate))?;
     servers.push((WITHIN_TLS, ours, at, "flightcache", table.url()?));
-    let (arrow_rs, at) = launcher.arrow_rs(&served.files, None)?;
+    let (arrow_rs, at) = launcher.arrow_rs(&served.files)?;
     servers.push(("arrow-rs → arrow-rs", arrow_rs, at, "arrow-rs", ROWS.to_string()));
-    if let Some((pyarrow, at)) = launcher.pyarrow(&served.files, None)? {
+    if let Some((pyarrow, at)) = launcher.pyarrow(&served.files)? {
         servers.push(("pyarrow → our receiver", pyarrow, at, "receiver", ROWS.to_string()));
     }
     let mut sides = Vec::new();
     for (name, server, ready, reader_kind, ticket) in servers {
         let tls = (name == WITHIN_TLS).then(|| certificate.directory().to_owned());
         let ask = ReadRequest { address: ready.address, ticket, tls, ..ReadRequest::default() };
-        let mut reader = launcher.reader(reader_kind, None)?;
+        let mut reader = launcher.reader(reader_kind)?;
         // Read twice, because chunks are encoded on their second use.
         let answer = reader.ask(&ReadRequest { passes: 2, ..ask.clone() })?;
         if answer.rows != 2 * served.rows {

@@ -22,7 +22,6 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use url::Url;
 
-use super::Options;
 use crate::harness::place::Reuse;
 
 /// Number of rows in a row group. One row group is generated at a time.
@@ -85,32 +84,12 @@ impl Kind {
     }
 }
 
-/// Returns the settings of a server that has `directories` as its sources, and listens on free ports.
-pub(super) fn settings(directories: &[PathBuf]) -> Result<Settings, String> {
-    let source = |directory: &PathBuf| {
-        let url = Url::from_directory_path(directory).map_err(|()| format!("{}: not a directory", directory.display()))?;
-        Ok(SourceSettings { url: url.into(), ..SourceSettings::default() })
-    };
+/// Returns the settings of a server that has `directory` as its source, and listens on free ports.
+pub(super) fn settings(directory: &Path) -> Result<Settings, String> {
+    let url = Url::from_directory_path(directory).map_err(|()| format!("{}: not a directory", directory.display()))?;
+    let sources = vec![SourceSettings { url: url.into(), ..SourceSettings::default() }];
     let any = ([127, 0, 0, 1], 0).into();
-    let sources = directories.iter().map(source).collect::<Result<_, String>>()?;
     Ok(Settings { listen: any, admin: any, capacity: CAPACITY, sources, ..Reuse::Off.settings() })
-}
-
-/// Writes the tables that `options` selects into directories under `place`.
-pub(super) fn write_selected(options: &Options, place: &Path) -> Result<Vec<Table>, Box<dyn std::error::Error>> {
-    let mut tables = Vec::new();
-    for kind in &options.data {
-        let table = Table::at(place, kind.name())?;
-        let rows = options.rows.unwrap_or(BYTES / kind.row_bytes()).max(1);
-        write(&table.file(), rows, |random, start, rows| columns(*kind, random, start, rows))?;
-        tables.push(table);
-    }
-    if let Some(file) = &options.lineitem {
-        let table = Table::at(place, "lineitem")?;
-        std::fs::copy(file, table.file()).map_err(|e| format!("{}: {e}", file.display()))?;
-        tables.push(table);
-    }
-    Ok(tables)
 }
 
 impl Table {
@@ -118,6 +97,14 @@ impl Table {
         let directory = place.join(name);
         std::fs::create_dir(&directory)?;
         Ok(Self { name, directory })
+    }
+
+    /// Writes a table of `kind` into a directory under `place`. Without `rows`, the table has about [`BYTES`] as Arrow.
+    pub(super) fn generated(place: &Path, kind: Kind, rows: Option<usize>) -> Result<Self, Box<dyn std::error::Error>> {
+        let table = Self::at(place, kind.name())?;
+        let rows = rows.unwrap_or(BYTES / kind.row_bytes()).max(1);
+        write(&table.file(), rows, |random, start, rows| columns(kind, random, start, rows))?;
+        Ok(table)
     }
 
     /// Writes a table of 1 KiB, which has 16 rows of 8 integers.
@@ -140,7 +127,7 @@ impl Table {
     /// Reads the table through a Flightcache server, and writes one Arrow IPC file for each batch size in `batch_rows`. This
     /// ensures that every server sends the same types.
     pub(super) async fn as_served(&self, batch_rows: &[usize]) -> Result<ServedTable, Box<dyn std::error::Error>> {
-        let server = Server::start(&settings(std::slice::from_ref(&self.directory))?).await?;
+        let server = Server::start(&settings(&self.directory)?).await?;
         let client = Client::connect(&format!("grpc://{}", server.flight_addr())).await?;
         let directory = tempfile::tempdir_in(&self.directory)?;
         let mut served = ServedTable { rows: 0, bytes: 0, files: Vec::new(), directory };

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::link::Link;
 use super::process::{Launcher, Process, ReadRequest};
 use super::tables::{ServedTable, Table};
 use super::tls::Certificate;
@@ -44,7 +43,6 @@ struct Sample {
 }
 
 /// All server and reader processes of a measurement, by name.
-#[derive(Default)]
 struct EndProcesses {
     servers: BTreeMap<&'static str, (Process, String)>,
     readers: BTreeMap<&'static str, Process>,
@@ -52,18 +50,12 @@ struct EndProcesses {
 }
 
 /// Measures the throughput and the CPU cost of each server/client pair for one table.
-pub(super) fn measure(
-    launcher: &Launcher,
-    options: &Options,
-    table: &Table,
-    served: &ServedTable,
-    link: Option<&Link>,
-) -> Result<Vec<WirePoint>> {
+pub(super) fn measure(launcher: &Launcher, options: &Options, table: &Table, served: &ServedTable) -> Result<Vec<WirePoint>> {
     let mut ends = match &options.server_program {
         Some(program) => start_for_pyarrow(launcher, program, table, served)?,
-        None => start(launcher, table, served, link)?,
+        None => start(launcher, table, served)?,
     };
-    let mut sides = sides(&ends, table, served, link.is_some())?;
+    let mut sides = sides(&ends, table, served)?;
     check(&mut ends, &sides, served)?;
     let passes = ((options.bytes.as_u64() as f64 / served.bytes as f64).round() as u64).max(1);
     let count = sides.len();
@@ -75,44 +67,40 @@ pub(super) fn measure(
             side.samples.push(sample);
         }
     }
-    let data = link.map_or_else(|| table.name.to_owned(), |link| format!("{}, {}", table.name, link.rate));
-    Ok(points(&data, &sides))
+    Ok(points(table.name, &sides))
 }
 
-fn start(launcher: &Launcher, table: &Table, served: &ServedTable, link: Option<&Link>) -> Result<EndProcesses> {
-    let mut ends = EndProcesses::default();
-    let mut servers =
-        vec![(FLIGHTCACHE, launcher.flightcache(std::slice::from_ref(table), link)?), (RAW, launcher.raw(served.bytes, link)?)];
-    servers.extend(launcher.pyarrow(&served.files, link)?.map(|server| (PYARROW, server)));
-    let mut readers = vec![FLIGHTCACHE, RAW];
-    if link.is_none() {
-        servers.push((ARROW_RS, launcher.arrow_rs(&served.files, link)?));
-        readers.extend([ARROW_RS, RECEIVER]);
-        let certificate = Certificate::new()?;
-        servers.push((FLIGHTCACHE_TLS, launcher.flightcache_tls(std::slice::from_ref(table), &certificate)?));
-        ends.certificate = Some(certificate);
+fn start(launcher: &Launcher, table: &Table, served: &ServedTable) -> Result<EndProcesses> {
+    let certificate = Certificate::new()?;
+    let mut servers = vec![
+        (FLIGHTCACHE, launcher.flightcache(table, None)?),
+        (FLIGHTCACHE_TLS, launcher.flightcache(table, Some(&certificate))?),
+        (ARROW_RS, launcher.arrow_rs(&served.files)?),
+        (RAW, launcher.raw(served.bytes)?),
+    ];
+    servers.extend(launcher.pyarrow(&served.files)?.map(|server| (PYARROW, server)));
+    let mut readers = BTreeMap::new();
+    for name in [FLIGHTCACHE, RAW, ARROW_RS, RECEIVER] {
+        readers.insert(name, launcher.reader(name)?);
     }
-    ends.servers = servers.into_iter().map(|(name, (process, ready))| (name, (process, ready.address))).collect();
-    for name in readers {
-        ends.readers.insert(name, launcher.reader(name, link)?);
-    }
-    ends.readers.extend(launcher.pyarrow_reader(link)?.map(|reader| (PYARROW, reader)));
-    Ok(ends)
+    readers.extend(launcher.pyarrow_reader()?.map(|reader| (PYARROW, reader)));
+    let servers = servers.into_iter().map(|(name, (process, ready))| (name, (process, ready.address))).collect();
+    Ok(EndProcesses { servers, readers, certificate: Some(certificate) })
 }
 
 /// Starts only the processes that `--server-program` needs: that program, pyarrow's server and pyarrow's client.
 fn start_for_pyarrow(launcher: &Launcher, program: &ServerProgram, table: &Table, served: &ServedTable) -> Result<EndProcesses> {
     let missing = || launcher.missing().unwrap_or_default();
     let ours = Launcher::server_program(program, table)?;
-    let servers = [(FLIGHTCACHE, ours), (PYARROW, launcher.pyarrow(&served.files, None)?.ok_or_else(missing)?)];
+    let servers = [(FLIGHTCACHE, ours), (PYARROW, launcher.pyarrow(&served.files)?.ok_or_else(missing)?)];
     Ok(EndProcesses {
         servers: servers.map(|(name, (process, ready))| (name, (process, ready.address))).into(),
-        readers: [(PYARROW, launcher.pyarrow_reader(None)?.ok_or_else(missing)?)].into(),
+        readers: [(PYARROW, launcher.pyarrow_reader()?.ok_or_else(missing)?)].into(),
         certificate: None,
     })
 }
 
-fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable, is_linked: bool) -> Result<Vec<Side>> {
+fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable) -> Result<Vec<Side>> {
     let side = |name, server: &'static str, client: &'static str, batch_rows, ask: ReadRequest| {
         let (_, address) = ends.servers.get(server)?;
         ends.readers.get(client)?;
@@ -132,13 +120,6 @@ fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable, is_linked: bo
             side("… Arrow, within TLS", FLIGHTCACHE_TLS, FLIGHTCACHE, None, secret),
         ]);
     }
-    if is_linked {
-        let compressed = |codec: &str| ReadRequest { compression: Some(codec.to_owned()), ..ours.clone() };
-        sides.extend([
-            side("… compressed with LZ4", FLIGHTCACHE, PYARROW, None, compressed("lz4")),
-            side("… compressed with Zstandard", FLIGHTCACHE, PYARROW, None, compressed("zstd")),
-        ]);
-    }
     let by_rows = |name, server, client, suffix: &str, frame_bytes| {
         let of_rows = move |(rows, _): &(usize, std::path::PathBuf)| {
             side(
@@ -152,12 +133,10 @@ fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable, is_linked: bo
         served.files.iter().map(of_rows).collect::<Vec<_>>()
     };
     sides.extend(by_rows(PYARROW_ALONE, PYARROW, PYARROW, "", None));
-    if !is_linked {
-        sides.extend(by_rows("pyarrow → our receiver", PYARROW, RECEIVER, "", None));
-        sides.extend(by_rows("arrow-rs → arrow-rs", ARROW_RS, ARROW_RS, "", None));
-        sides.extend(by_rows("… messages of 1 MiB", ARROW_RS, ARROW_RS, arrow_rs::SMALLER, None));
-        sides.extend(by_rows("… and frames of 1 MiB", ARROW_RS, ARROW_RS, arrow_rs::SMALLER, Some(1 << 20)));
-    }
+    sides.extend(by_rows("pyarrow → our receiver", PYARROW, RECEIVER, "", None));
+    sides.extend(by_rows("arrow-rs → arrow-rs", ARROW_RS, ARROW_RS, "", None));
+    sides.extend(by_rows("… messages of 1 MiB", ARROW_RS, ARROW_RS, arrow_rs::SMALLER, None));
+    sides.extend(by_rows("… and frames of 1 MiB", ARROW_RS, ARROW_RS, arrow_rs::SMALLER, Some(1 << 20)));
     sides.push(side(RAW_TCP, RAW, RAW, None, ReadRequest::default()));
     Ok(sides.into_iter().flatten().collect())
 }
