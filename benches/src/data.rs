@@ -3,12 +3,14 @@
 pub(crate) mod table_writer;
 pub mod workloads;
 
+use std::io::Write;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
 use arrow::error::ArrowError;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
+use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -20,10 +22,7 @@ const GROUP_ROWS: usize = 100_000;
 /// The output is deterministic.
 pub fn parquet(rows: usize) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
     let mut random = StdRng::seed_from_u64(7);
-    let properties =
-        WriterProperties::builder().set_compression(Compression::SNAPPY).set_max_row_group_row_count(Some(GROUP_ROWS)).build();
-    let mut writer = None;
-    for start in (0..rows).step_by(GROUP_ROWS) {
+    let batch = |start: usize| {
         let here = GROUP_ROWS.min(rows - start);
         let ids: Int64Array = (start as i64..(start + here) as i64).collect();
         let stations: StringArray = (0..here).map(|_| Some(format!("station-{:03}", random.random_range(0..500)))).collect();
@@ -32,16 +31,26 @@ pub fn parquet(rows: usize) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
             let values: Float64Array = (0..here).map(|_| Some(random.random::<f64>())).collect();
             columns.push((format!("m{m}"), Arc::new(values)));
         }
-        let batch = RecordBatch::try_from_iter(columns)?;
-        if writer.is_none() {
-            writer = Some(ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties.clone()))?);
-        }
-        if let Some(writer) = &mut writer {
-            writer.write(&batch)?;
-        }
+        RecordBatch::try_from_iter(columns)
+    };
+    Ok(write_parquet(Vec::new(), GROUP_ROWS, (0..rows).step_by(GROUP_ROWS).map(batch))?)
+}
+
+/// Writes `batches` to `out` as a Parquet file with Snappy compression, in row groups of at most `group_rows` rows.
+pub(crate) fn write_parquet<W: Write + Send>(
+    out: W,
+    group_rows: usize,
+    mut batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>,
+) -> Result<W, ParquetError> {
+    let first = batches.next().ok_or_else(|| ParquetError::General("a file of no rows".to_owned()))??;
+    let properties =
+        WriterProperties::builder().set_compression(Compression::SNAPPY).set_max_row_group_row_count(Some(group_rows)).build();
+    let mut writer = ArrowWriter::try_new(out, first.schema(), Some(properties))?;
+    writer.write(&first)?;
+    for batch in batches {
+        writer.write(&batch?)?;
     }
-    let writer = writer.ok_or("a file of no rows")?;
-    Ok(writer.into_inner()?)
+    writer.into_inner()
 }
 
 /// Generates `rows` rows with typical columns: `id` (sorted), `size` (below 1,000), `price` (with cents), `station` (500

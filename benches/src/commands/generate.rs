@@ -21,6 +21,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use self::tables::Table;
+use crate::data::write_parquet;
 use crate::harness::place;
 
 /// Indexes of the small files. `LARGE` holds the indexes of the large files.
@@ -169,29 +170,16 @@ async fn write_tables(
 /// The settings match pyarrow's defaults: Snappy compression, and dictionaries as long as they stay small.
 fn parquet(rows: u64, seed: u64, made: impl Fn(u64)) -> Result<Vec<u8>, ParquetError> {
     let mut random = StdRng::seed_from_u64(seed);
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::SNAPPY)
-        .set_max_row_group_row_count(Some(usize::try_from(rows).unwrap_or(usize::MAX)))
-        .build();
-    let mut batch = |rows: u64| {
+    let batch = |start: u64| {
+        let rows = BATCH_ROWS.min(rows - start);
+        made(rows);
         let columns = (0..original::COLUMNS).map(|column| {
             let values: Float64Array = (0..rows).map(|_| Some(random.random::<f64>())).collect();
             (column.to_string(), Arc::new(values) as ArrayRef, true)
         });
         RecordBatch::try_from_iter_with_nullable(columns)
     };
-    let mut left = rows;
-    let first = batch(left.min(BATCH_ROWS))?;
-    let mut writer = ArrowWriter::try_new(Vec::new(), first.schema(), Some(properties))?;
-    let mut next = Some(first);
-    while let Some(batch_now) = next {
-        writer.write(&batch_now)?;
-        let written = batch_now.num_rows() as u64;
-        made(written);
-        left -= written;
-        next = (left > 0).then(|| batch(left.min(BATCH_ROWS))).transpose()?;
-    }
-    writer.into_inner()
+    write_parquet(Vec::new(), rows as usize, (0..rows).step_by(BATCH_ROWS as usize).map(batch))
 }
 
 #[cfg(test)]

@@ -12,13 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arrow::array::RecordBatch;
-use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
 use tempfile::{NamedTempFile, TempDir};
 
 use super::rows::{self, EventGenerator, START_US};
+use crate::data::write_parquet;
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 type Result<T> = std::result::Result<T, Error>;
@@ -60,7 +58,7 @@ impl Lake {
         if !missing.is_empty() {
             lake.generate(&missing)?;
         }
-        write(&lake.directory().join(TENANTS_FILE), std::iter::once(rows::tenants().map_err(Error::from)))?;
+        write(&lake.directory().join(TENANTS_FILE), std::iter::once(rows::tenants()))?;
         std::fs::create_dir(lake.directory().join("events"))?;
         lake.files.iter().try_for_each(|ids| lake.link(ids).map(drop))?;
         Ok(lake)
@@ -104,7 +102,7 @@ impl Lake {
                 let file = File::open(self.generated.join(file_name(ids)))?;
                 readers.push(ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(ROW_GROUP_ROWS as usize).build()?);
             }
-            write(&path, readers.into_iter().flatten().map(|batch| Ok(batch?)))?;
+            write(&path, readers.into_iter().flatten())?;
         }
         for ids in &merged {
             std::fs::remove_file(self.directory().join(key(ids)))?;
@@ -152,7 +150,7 @@ impl Lake {
         let work = || -> Result<()> {
             while let Some(ids) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let is_appended = ids.start >= self.history_rows;
-                let batch = |start: u64| Ok(generator.batch(start..ids.end.min(start + ROW_GROUP_ROWS), is_appended)?);
+                let batch = |start: u64| generator.batch(start..ids.end.min(start + ROW_GROUP_ROWS), is_appended);
                 write(&self.generated.join(file_name(ids)), ids.clone().step_by(ROW_GROUP_ROWS as usize).map(batch))?;
             }
             Ok(())
@@ -174,18 +172,8 @@ fn key(ids: &Range<u64>) -> String {
 }
 
 /// Writes a Parquet file under a temporary name and then renames it, so that an interrupted run leaves no partial file.
-fn write(path: &Path, mut batches: impl Iterator<Item = Result<RecordBatch>>) -> Result<()> {
-    let first = batches.next().ok_or("a file of no rows")??;
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::SNAPPY)
-        .set_max_row_group_row_count(Some(ROW_GROUP_ROWS as usize))
-        .build();
+fn write(path: &Path, batches: impl Iterator<Item = arrow::error::Result<RecordBatch>>) -> Result<()> {
     let file = NamedTempFile::new_in(path.parent().ok_or("a file without a directory")?)?;
-    let mut writer = ArrowWriter::try_new(file, first.schema(), Some(properties))?;
-    writer.write(&first)?;
-    for batch in batches {
-        writer.write(&batch?)?;
-    }
-    writer.into_inner()?.persist(path)?;
+    write_parquet(file, ROW_GROUP_ROWS as usize, batches)?.persist(path)?;
     Ok(())
 }

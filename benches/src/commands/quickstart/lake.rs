@@ -2,9 +2,6 @@
 
 use std::path::Path;
 
-use parquet::arrow::ArrowWriter;
-use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
 use tpchgen::generators::{
     CustomerGenerator, LineItemGenerator, NationGenerator, OrderGenerator, PartGenerator, PartSuppGenerator, RegionGenerator,
     SupplierGenerator,
@@ -13,6 +10,8 @@ use tpchgen_arrow::{
     CustomerArrow, LineItemArrow, NationArrow, OrderArrow, PartArrow, PartSuppArrow, RecordBatchIterator, RegionArrow,
     SupplierArrow,
 };
+
+use crate::data::write_parquet;
 
 /// Maximum number of rows in a row group.
 const GROUP_ROWS: usize = 100_000;
@@ -33,16 +32,8 @@ pub(super) fn write(directory: &Path, scale: f64) -> Result<(), Box<dyn std::err
         Box::new(SupplierArrow::new(SupplierGenerator::new(scale, 1, 1))),
     ];
     for (name, table) in TABLES.into_iter().zip(tables) {
-        let properties = WriterProperties::builder()
-            .set_compression(Compression::SNAPPY)
-            .set_max_row_group_row_count(Some(GROUP_ROWS))
-            .build();
         let file = std::fs::File::create(directory.join(format!("{name}.parquet")))?;
-        let mut writer = ArrowWriter::try_new(file, table.schema().clone(), Some(properties))?;
-        for batch in table {
-            writer.write(&batch)?;
-        }
-        writer.close()?;
+        write_parquet(file, GROUP_ROWS, table.map(Ok))?;
     }
     Ok(())
 }

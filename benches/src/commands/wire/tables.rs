@@ -15,13 +15,11 @@ use flightcache::Client;
 use flightcache_server::settings::SourceSettings;
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
-use parquet::basic::Compression;
-use parquet::file::properties::WriterProperties;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use url::Url;
 
+use crate::data::write_parquet;
 use crate::harness::place::Reuse;
 
 /// Number of rows in a row group. One row group is generated at a time.
@@ -167,19 +165,8 @@ fn write(
     columns: impl Fn(&mut StdRng, usize, usize) -> Columns,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let mut random = StdRng::seed_from_u64(7);
-    let properties =
-        WriterProperties::builder().set_compression(Compression::SNAPPY).set_max_row_group_row_count(Some(GROUP_ROWS)).build();
-    let mut writer = None;
-    for start in (0..rows).step_by(GROUP_ROWS) {
-        let batch = RecordBatch::try_from_iter(columns(&mut random, start, GROUP_ROWS.min(rows - start)))?;
-        if writer.is_none() {
-            writer = Some(ArrowWriter::try_new(File::create(path)?, batch.schema(), Some(properties.clone()))?);
-        }
-        if let Some(writer) = &mut writer {
-            writer.write(&batch)?;
-        }
-    }
-    writer.ok_or("a table of no rows")?.close()?;
+    let batch = |start: usize| RecordBatch::try_from_iter(columns(&mut random, start, GROUP_ROWS.min(rows - start)));
+    write_parquet(File::create(path)?, GROUP_ROWS, (0..rows).step_by(GROUP_ROWS).map(batch))?;
     Ok(())
 }
 
