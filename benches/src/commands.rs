@@ -13,3 +13,10 @@ pub mod restart;
 pub mod simulate;
 pub mod sql;
 pub mod wire;
+
+/// Parses the arguments that follow a command's name.
+#[cfg(test)]
+fn parse_options<T: clap::Args>(arguments: &[&str]) -> Result<T, clap::Error> {
+    let command = T::augment_args(clap::Command::new("flightcache-bench").no_binary_name(true));
+    T::from_arg_matches(&command.try_get_matches_from(arguments)?)
+}

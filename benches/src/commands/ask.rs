@@ -265,14 +265,8 @@ mod tests {
     use crate::data;
     use crate::harness::place;
 
-    #[derive(clap::Parser)]
-    struct Cli {
-        #[command(flatten)]
-        options: Options,
-    }
-
     fn options(args: &[&str]) -> Options {
-        <Cli as clap::Parser>::parse_from([&["ask", "--url", "s3://bench/t.parquet"], args].concat()).options
+        crate::commands::parse_options(&[&["--url", "s3://bench/t.parquet"], args].concat()).unwrap()
     }
 
     /// Runs `ask` against a server with 20,000 rows, and returns the outcomes. `change` selects an expected row to make

@@ -9,7 +9,6 @@ use arrow::array::{
 };
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
-use clap::Parser;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
 use super::compare::difference;
@@ -82,16 +81,11 @@ fn results_differ_by_values_and_not_by_types() {
 
 /// Runs the benchmark, and returns its report and its page.
 async fn report_of(arguments: &str) -> (Report, String) {
-    #[derive(Parser)]
-    struct Command {
-        #[command(flatten)]
-        options: Options,
-    }
     let directory = tempfile::tempdir().unwrap();
     let json = directory.path().join("report.json");
     let html = directory.path().join("report.html");
-    let arguments = format!("dashboard --rows 20000 --latency 0s --freshness always {arguments}");
-    let options = Command::parse_from(arguments.split_whitespace()).options;
+    let arguments = format!("--rows 20000 --latency 0s --freshness always {arguments}");
+    let options: Options = crate::commands::parse_options(&arguments.split_whitespace().collect::<Vec<_>>()).unwrap();
     run(Options { output: Output { json: Some(json.clone()), html: Some(html.clone()) }, ..options }).await.unwrap();
     (serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap(), std::fs::read_to_string(html).unwrap())
 }

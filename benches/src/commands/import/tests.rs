@@ -1,22 +1,16 @@
 use std::path::Path;
 
-use clap::Parser;
 use flightcache_traces::Access;
 
 use super::*;
-
-#[derive(Parser)]
-struct Cli {
-    #[command(flatten)]
-    options: Options,
-}
+use crate::commands::parse_options;
 
 fn import(directory: &Path, csv: &str, args: &[&str]) -> Result<Trace, String> {
     let (input, output) = (directory.join("in.csv"), directory.join("out.jsonl"));
     std::fs::write(&input, csv).unwrap();
     let files = [input.to_str().unwrap(), output.to_str().unwrap()];
-    let cli = Cli::try_parse_from([&["import", "--format"], args, &files].concat()).map_err(|error| error.to_string())?;
-    run(&cli.options).map_err(|error| error.to_string())?;
+    let options: Options = parse_options(&[&["--format"], args, &files].concat()).map_err(|error| error.to_string())?;
+    run(&options).map_err(|error| error.to_string())?;
     Ok(Trace::read(BufReader::new(File::open(&output).unwrap())).unwrap())
 }
 
@@ -68,6 +62,6 @@ fn options_are_checked() {
 
 #[test]
 fn a_missing_input_is_named() {
-    let cli = Cli::try_parse_from(["import", "--format", "two-column", "/nowhere/in.csv", "-"]).unwrap();
-    assert!(run(&cli.options).unwrap_err().to_string().starts_with("/nowhere/in.csv: No such file"));
+    let options: Options = parse_options(&["--format", "two-column", "/nowhere/in.csv", "-"]).unwrap();
+    assert!(run(&options).unwrap_err().to_string().starts_with("/nowhere/in.csv: No such file"));
 }

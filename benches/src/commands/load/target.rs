@@ -167,16 +167,11 @@ pub(crate) async fn read(scan: ScanBuilder) -> Result<(AnswerSize, u64), flightc
 mod tests {
     use super::*;
 
-    #[derive(clap::Parser)]
-    struct Cli {
-        #[command(flatten)]
-        options: Options,
-    }
-
     #[tokio::test]
     async fn an_answer_of_other_rows_is_an_error() {
-        let args = ["load", "--file-rows", "100", "--limit", "7", "--latency", "0ms"];
-        let mut target = Target::start(&<Cli as clap::Parser>::parse_from(args).options, 1).await.unwrap();
+        let options: Options =
+            crate::commands::parse_options(&["--file-rows", "100", "--limit", "7", "--latency", "0ms"]).unwrap();
+        let mut target = Target::start(&options, 1).await.unwrap();
         assert_eq!(target.ask(0).await.unwrap().rows, 7);
         target.answer.rows = 8;
         let error = target.ask(1).await.unwrap_err().to_string();

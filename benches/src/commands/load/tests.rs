@@ -1,6 +1,5 @@
 use std::io;
 
-use clap::Parser;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -10,15 +9,8 @@ const ANSWER: AnswerSize = AnswerSize { rows: 1, bytes: 1_000 };
 const LIMITS: Limits = Limits { max_outstanding: 1_000, drain: Duration::from_secs(20) };
 const SECOND: Duration = Duration::from_secs(1);
 
-#[derive(Parser)]
-struct Cli {
-    #[command(flatten)]
-    options: Options,
-}
-
 fn parse(args: &[&str]) -> Result<Options, String> {
-    let cli = Cli::try_parse_from([&["load"], args].concat());
-    cli.map(|cli| cli.options).map_err(|error| error.to_string())
+    crate::commands::parse_options(args).map_err(|error| error.to_string())
 }
 
 /// Runs an open loop of a hundred requests per second for one second.

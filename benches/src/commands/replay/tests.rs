@@ -2,21 +2,14 @@
 
 use std::time::Duration;
 
-use clap::Parser as _;
 use flightcache_traces::{Access, Trace};
 use tempfile::TempDir;
 
 use super::*;
 use crate::commands::generate::{self, Files};
 
-#[derive(clap::Parser)]
-struct Cli {
-    #[command(flatten)]
-    options: Options,
-}
-
 pub(super) fn options(args: &[&str]) -> Result<Options, clap::Error> {
-    Ok(Cli::try_parse_from([&["replay"], args].concat())?.options)
+    crate::commands::parse_options(args)
 }
 
 /// Writes small versions of the original traces' files, and writes `trace` to a file.

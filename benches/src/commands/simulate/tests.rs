@@ -1,19 +1,11 @@
-use clap::Parser;
 use flightcache_traces::{Access, Belady, ItemKey, Lru, Policy, Trace, footprint_bytes, simulate};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
 
-#[derive(Parser)]
-struct Cli {
-    #[command(flatten)]
-    options: Options,
-}
-
 fn parse(args: &[&str]) -> Result<Options, String> {
-    let cli = Cli::try_parse_from([&["simulate"], args].concat());
-    cli.map(|cli| cli.options).map_err(|error| error.to_string())
+    crate::commands::parse_options(args).map_err(|error| error.to_string())
 }
 
 /// Generates a trace of requests for whole objects, skewed towards the first objects. `sizes` gives each object's size.

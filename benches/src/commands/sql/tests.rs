@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray};
 use bytesize::ByteSize;
-use clap::Parser;
 use object_store::ObjectStoreExt as _;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -229,10 +228,5 @@ fn server_programs_compute_and_are_held_against_the_peers() {
 }
 
 pub(super) fn parse(arguments: &[&str]) -> Result<Options, clap::Error> {
-    #[derive(Parser)]
-    struct Command {
-        #[command(flatten)]
-        options: Options,
-    }
-    Ok(Command::try_parse_from(["sql", "--latency", "0s"].iter().chain(arguments))?.options)
+    crate::commands::parse_options(&[&["--latency", "0s"], arguments].concat())
 }

@@ -1,7 +1,5 @@
 //! Tests of the generated statements of the `sweep` suite, and of their ranking by relative time.
 
-use clap::{Args as _, Command, FromArgMatches as _};
-
 use super::ranking::Ranking;
 use super::{QuerySet, generate, select};
 use crate::commands::sql::tests::parse;
@@ -93,9 +91,8 @@ async fn every_call_has_the_result_of_duckdb() {
 async fn compare_with_duckdb(suite: &str) {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();
-    let command = crate::commands::generate::Options::augment_args(Command::new("generate"));
-    let matches = command.get_matches_from(["generate", data, "--suite", suite, "--rows", "3000"]);
-    crate::commands::generate::run(crate::commands::generate::Options::from_arg_matches(&matches).unwrap()).await.unwrap();
+    let options = crate::commands::parse_options(&[data, "--suite", suite, "--rows", "3000"]).unwrap();
+    crate::commands::generate::run(options).await.unwrap();
     let arguments = ["--data", data, "--suite", suite, "--reference=duckdb-tables", "--doors=flight-sql", "--rounds=0"];
     crate::commands::sql::run(parse(&arguments).unwrap()).await.unwrap();
 }
