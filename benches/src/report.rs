@@ -55,16 +55,13 @@ pub struct Report {
     /// Processor, memory and system of the machine that measured.
     pub machine: String,
     /// The main findings, one sentence each.
-    #[serde(default)]
     pub headlines: Vec<String>,
     /// Notes that a reader needs to interpret the results, one paragraph each.
     pub notes: Vec<String>,
     pub replays: Vec<Replay>,
     pub simulations: Vec<Simulation>,
     pub loads: Vec<Load>,
-    #[serde(default)]
     pub wire: Wire,
-    #[serde(default)]
     pub sql: Vec<Sql>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dashboard: Option<Dashboard>,
@@ -83,13 +80,8 @@ pub struct Replay {
     /// Seconds between the first and the last request of the trace.
     pub span_s: f64,
     /// Number of servers that each benchmarked cache ran on.
-    #[serde(default = "one")]
     pub servers: u64,
     pub sides: Vec<Side>,
-}
-
-const fn one() -> u64 {
-    1
 }
 
 impl Replay {
@@ -112,11 +104,8 @@ pub struct Side {
     /// - `cold_ms`: requests that were the first to read an object.
     /// - `joined_ms`: requests that arrived while that first read was still in flight on the slowest benchmarked system.
     /// - `repeat_ms`: all later requests.
-    #[serde(default)]
     pub cold_ms: Option<f64>,
-    #[serde(default)]
     pub joined_ms: Option<f64>,
-    #[serde(default)]
     pub repeat_ms: Option<f64>,
     /// Mean milliseconds that a request spent fetching from the store.
     ///
@@ -179,7 +168,6 @@ pub struct Simulation {
     pub footprint_bytes: u64,
     pub points: Vec<SimulationPoint>,
     /// The results of simulating a disk tier below the memory cache.
-    #[serde(default)]
     pub with_disk: Vec<TwoTierPoint>,
 }
 
@@ -221,7 +209,6 @@ pub struct Load {
     /// Number of columns that each request read.
     pub columns: u64,
     /// Number of servers, if the benchmark started them itself.
-    #[serde(default = "one")]
     pub servers: u64,
     pub steps: Vec<LoadStep>,
 }
@@ -243,7 +230,6 @@ pub struct LoadStep {
     /// Record batches received, in megabytes (10⁶ bytes) a second.
     pub mb_per_s: f64,
     /// The 99th percentile of how late the load generator sent requests, in milliseconds.
-    #[serde(default)]
     pub late_p99_ms: f64,
 }
 

@@ -91,11 +91,6 @@ impl ProgramOptions {
 }
 
 impl ServerProgram {
-    /// Returns whether the program supports `--reuse`. Older builds lack that flag, and never reuse results.
-    pub(crate) fn can_reuse(&self) -> Result<bool> {
-        Ok(self.output(self.serve_command()?.arg("--help"))?.contains("--reuse"))
-    }
-
     /// Starts the program over `store` with default settings except for `reuse` and `flags`, and waits until it is ready.
     pub(crate) async fn start(&self, store: Arc<dyn ObjectStore>, reuse: Reuse, flags: &[String]) -> Result<RunningProgram> {
         let endpoint = S3Endpoint::start(store).await?;
@@ -146,10 +141,7 @@ impl ServerProgram {
     /// Returns a command that starts the server on free loopback ports. The caller must add a source.
     pub(crate) fn loopback_command(&self, reuse: Reuse) -> Result<Command> {
         let mut command = self.serve_command()?;
-        command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--log", "warn"]);
-        if self.can_reuse()? {
-            command.args(["--reuse", reuse.as_str()]);
-        }
+        command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--log", "warn", "--reuse", reuse.as_str()]);
         // Point the metadata endpoint at the loopback, so that a benchmark never contacts the host's metadata service.
         command.env("AWS_METADATA_ENDPOINT", "http://127.0.0.1:9");
         Ok(command)

@@ -41,11 +41,9 @@ pub struct DashboardSide {
     /// The mean CPU time of a refresh in milliseconds.
     pub cpu_ms: f64,
     /// The 99th percentile of the response times of all statements, in milliseconds.
-    #[serde(default)]
     pub p99_ms: Option<f64>,
     /// The peak resident memory of the engine's processes since they started. It is unknown for an engine in the benchmark's
     /// process.
-    #[serde(default)]
     pub peak_memory_bytes: Option<u64>,
 }
 

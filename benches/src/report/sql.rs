@@ -44,7 +44,6 @@ pub struct SqlQuery {
     /// Bytes that were transferred to the engine.
     pub warm_bytes: u64,
     /// Number of requests to the object store in the last round.
-    #[serde(default)]
     pub last_store_requests: u64,
     /// The measurements of `--nodes` or `--estimate-cores`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

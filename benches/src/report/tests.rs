@@ -211,8 +211,4 @@ fn a_report_survives_json() {
     let report = replay("t", vec![side("direct", 5.0, vec![response(0.5, 5.25)])]);
     let json = serde_json::to_string(&report).unwrap();
     assert_eq!(serde_json::from_str::<Report>(&json).unwrap(), report);
-    // Simulate a report from an older version, which lacks the fields for overlapping requests and for send delays.
-    let mut before = serde_json::to_value(&report).unwrap();
-    before["replays"][0]["sides"][0].as_object_mut().unwrap().remove("joined_ms");
-    assert_eq!(serde_json::from_value::<Report>(before).unwrap(), report);
 }

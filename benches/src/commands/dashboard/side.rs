@@ -100,12 +100,8 @@ pub(super) async fn start(options: &Options, lake: &Lake) -> Result<(Vec<Side>, 
                     }
                     for program in &options.programs.server_program {
                         let name = format!("{}, {name}", program.label);
-                        if reuse == Reuse::On && !program.can_reuse()? {
-                            left_out.push(format!("{name} is left out, since that program has no --reuse."));
-                        } else {
-                            let engine = in_own_process(options, program, reuse, store(), nodes).await?;
-                            sides.push(Side { program: Some(program.label.clone()), nodes, ..side(&name, engine) });
-                        }
+                        let engine = in_own_process(options, program, reuse, store(), nodes).await?;
+                        sides.push(Side { program: Some(program.label.clone()), nodes, ..side(&name, engine) });
                     }
                 }
             }
