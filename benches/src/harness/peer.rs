@@ -79,7 +79,7 @@ pub(crate) struct Peer {
     pub(crate) kind: PeerKind,
     /// The engine's name and version, such as `DuckDB 1.5.5`.
     pub(crate) version: String,
-    process: Process,
+    pub(crate) process: Process,
     timeout: Duration,
     endpoint: Option<S3Endpoint>,
     _spill: TempDir,
@@ -156,20 +156,6 @@ impl Peer {
             }
             Ok(SessionResults { results, elapsed: Duration::try_from_secs_f64(self.receive()?.0.seconds)? })
         })
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.process.pid()
-    }
-
-    /// Returns the CPU time that the engine's process has used so far.
-    pub(crate) fn cpu(&self) -> Duration {
-        self.process.cpu()
-    }
-
-    /// Returns the peak resident set size of the engine's process, or `None` if the system does not report it.
-    pub(crate) fn peak_memory_bytes(&self) -> Option<u64> {
-        self.process.peak_memory_bytes()
     }
 
     fn request(&mut self, request: &serde_json::Value) -> Result<()> {

@@ -63,7 +63,7 @@ pub(crate) struct RunningProgram {
     pub(crate) location: String,
     /// The output of `--version`, followed by the program's path.
     pub(crate) version: String,
-    process: Process,
+    pub(crate) process: Process,
     _endpoint: S3Endpoint,
 }
 
@@ -190,27 +190,6 @@ impl ServerProgram {
 
     fn error(&self, cause: &dyn std::fmt::Display) -> String {
         format!("--server-program {}: {cause}", self.path.display())
-    }
-}
-
-impl RunningProgram {
-    /// Shuts the server down in an orderly way.
-    pub(crate) fn terminate(&mut self) -> Result<()> {
-        self.process.terminate()
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.process.pid()
-    }
-
-    /// Returns the CPU time that the server process has used so far.
-    pub(crate) fn cpu(&self) -> Duration {
-        self.process.cpu()
-    }
-
-    /// Returns the peak resident set size of the server process, or `None` if the system does not report it.
-    pub(crate) fn peak_memory_bytes(&self) -> Option<u64> {
-        self.process.peak_memory_bytes()
     }
 }
 

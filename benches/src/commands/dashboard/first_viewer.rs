@@ -42,7 +42,7 @@ pub(super) async fn run(options: &Options, data: &Path) -> Result<Vec<String>> {
             days.push(day(&server, &lake, &mut results).await?);
         }
         let bytes = server.client.stats().await?.store_bytes - before;
-        tokio::task::block_in_place(|| server.terminate())?;
+        tokio::task::block_in_place(|| server.process.terminate())?;
         server = start(options, &lake, setting, directory.path()).await?;
         let restart = day(&server, &lake, &mut results).await?;
         for (cause, [first, later]) in
@@ -96,7 +96,7 @@ async fn day(server: &RunningProgram, lake: &Lake, results: &mut Vec<QueryResult
     }
     let mut times = Vec::new();
     for _ in 0..VIEWERS {
-        until_idle(|| server.cpu()).await;
+        until_idle(|| server.process.cpu()).await;
         let window = Window { end_us: lake.now_us() - results.len() as i64 * 1_003, without_bytes: None };
         let began = Instant::now();
         for panel in &PANELS {
@@ -120,7 +120,7 @@ async fn beside_the_work(server: &RunningProgram, lake: &mut Lake) -> Result<Str
     for _ in 0..VIEWERS {
         panel_ms().await?;
     }
-    until_idle(|| server.cpu()).await;
+    until_idle(|| server.process.cpu()).await;
     night(server, lake).await?;
     let mut beside = vec![panel_ms().await?];
     while is_prefetching(server).await? {

@@ -190,8 +190,8 @@ impl Side {
     /// Returns the CPU time used so far by the processes that run this engine.
     pub(super) fn cpu(&self) -> Duration {
         match &self.engine {
-            Engine::Program(programs) => programs.iter().map(RunningProgram::cpu).sum(),
-            Engine::Peer(peer) => peer.cpu(),
+            Engine::Program(programs) => programs.iter().map(|program| program.process.cpu()).sum(),
+            Engine::Peer(peer) => peer.process.cpu(),
             Engine::Server(..) | Engine::Plain(_) => cpu_time(),
         }
     }
@@ -199,8 +199,8 @@ impl Side {
     /// Returns the sum of the peak resident memory of this engine's own processes, if it has any.
     pub(super) fn peak_memory_bytes(&self) -> Option<u64> {
         match &self.engine {
-            Engine::Program(programs) => programs.iter().map(RunningProgram::peak_memory_bytes).sum(),
-            Engine::Peer(peer) => peer.peak_memory_bytes(),
+            Engine::Program(programs) => programs.iter().map(|program| program.process.peak_memory_bytes()).sum(),
+            Engine::Peer(peer) => peer.process.peak_memory_bytes(),
             Engine::Server(..) | Engine::Plain(_) => None,
         }
     }

@@ -77,12 +77,12 @@ pub(super) async fn trace(
             // Discard the counts from before this trace.
             side.take_counts().await?;
             let server = program.filter(|_| side.name() == "flightcache");
-            let cpu = || cpu_time() + server.map_or(Duration::ZERO, RunningProgram::cpu);
+            let cpu = || cpu_time() + server.map_or(Duration::ZERO, |server| server.process.cpu());
             let cpu_before = cpu();
             let started = Instant::now();
             of_round[at] = one_side(schedule, side, &mut rows, problems).await?;
             usages[at] = usages[at].and_then(|mut usage| {
-                let memory_bytes = server.map_or(Some(0), RunningProgram::peak_memory_bytes)?;
+                let memory_bytes = server.map_or(Some(0), |server| server.process.peak_memory_bytes())?;
                 usage.add_period(started.elapsed().as_secs_f64(), cpu().saturating_sub(cpu_before).as_secs_f64(), memory_bytes);
                 Some(usage)
             });

@@ -479,8 +479,8 @@ impl Side {
     /// Returns the process ids of a server program's nodes or of `DuckDB`, and none for all other engines.
     pub(super) fn pids(&self) -> Vec<u32> {
         match &self.engine {
-            Engine::Program { nodes, .. } => nodes.iter().map(RunningProgram::pid).collect(),
-            Engine::Peer(peer) if peer.kind != PeerKind::ClickHouse => vec![peer.pid()],
+            Engine::Program { nodes, .. } => nodes.iter().map(|node| node.process.pid()).collect(),
+            Engine::Peer(peer) if peer.kind != PeerKind::ClickHouse => vec![peer.process.pid()],
             _ => Vec::new(),
         }
     }
@@ -489,8 +489,8 @@ impl Side {
     pub(super) fn cpu(&self) -> Duration {
         let elsewhere = match &self.engine {
             Engine::Python(process) => process.cpu(),
-            Engine::Program { nodes, .. } => nodes.iter().map(RunningProgram::cpu).sum(),
-            Engine::Peer(peer) => peer.cpu(),
+            Engine::Program { nodes, .. } => nodes.iter().map(|node| node.process.cpu()).sum(),
+            Engine::Peer(peer) => peer.process.cpu(),
             Engine::Here(_) | Engine::Server => Duration::ZERO,
         };
         cpu_time() + elsewhere
@@ -502,8 +502,8 @@ impl Side {
     /// Returns `None` if the engine cannot be priced: it reads no object store, or its cache shares this process's memory.
     pub(super) fn priced_memory_bytes(&self) -> Option<u64> {
         match &self.engine {
-            Engine::Program { nodes, .. } => nodes.iter().map(RunningProgram::peak_memory_bytes).sum(),
-            Engine::Peer(peer) if self.store.is_some() => peer.peak_memory_bytes(),
+            Engine::Program { nodes, .. } => nodes.iter().map(|node| node.process.peak_memory_bytes()).sum(),
+            Engine::Peer(peer) if self.store.is_some() => peer.process.peak_memory_bytes(),
             Engine::Here(_) if self.store.is_some() && self.cache.is_none() => Some(0),
             _ => None,
         }
