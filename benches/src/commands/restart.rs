@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
 use clap::Args;
-use comfy_table::{CellAlignment, Table};
+use comfy_table::Table;
 use flightcache_traces::generate::{HotObjects, RequestLoad, zipf};
 use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
@@ -34,6 +34,7 @@ use self::side::RunningSide;
 use crate::data;
 use crate::harness::place::{self, Distance};
 use crate::report::median;
+use crate::report::output::labelled_table;
 
 /// Number of times that the request list is replayed before the cache is first killed. After two replays, every chunk has been
 /// used twice and is therefore on disk.
@@ -207,11 +208,9 @@ fn ratio_to_no_disk(figure: f64, no_disk: Option<f64>) -> String {
 }
 
 fn table(sides: &[(RunningSide, Vec<Restart>)]) -> Table {
-    let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
     let recovered = format!("{:.0} % found, s", RECOVERED * 100.0);
-    table.set_header(["killed", "found before", "up, s", &recovered, "first pass, s", "from store", "from disk"]);
-    table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    let mut table =
+        labelled_table(["killed", "found before", "up, s", &recovered, "first pass, s", "from store", "from disk"], 1);
     for (side, restarts) in sides {
         let of = |figure: fn(&Restart) -> f64| median(restarts.iter().map(figure));
         let bytes =

@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::path::PathBuf;
 
 use clap::Args;
-use comfy_table::{CellAlignment, Table};
+use comfy_table::{CellAlignment, Row, Table};
 
 use crate::report::Report;
 
@@ -74,10 +74,15 @@ pub(crate) fn versions<'a>(sides: impl Iterator<Item = (&'a str, Option<&'a str>
 
 /// Returns an empty, right-aligned table for the terminal, with the given column headings.
 pub(crate) fn table(header: impl Iterator<Item = String>) -> Table {
+    labelled_table(header, 0)
+}
+
+/// Like [`table`], but the first `labels` columns are left-aligned.
+pub(crate) fn labelled_table(header: impl Into<Row>, labels: usize) -> Table {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
     table.set_header(header);
-    table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    table.column_iter_mut().skip(labels).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     table
 }
 

@@ -1,9 +1,10 @@
 //! Formats the results of a replay as terminal tables.
 
 use bytesize::ByteSize;
-use comfy_table::{CellAlignment, Table, TableComponent};
+use comfy_table::{Row, Table, TableComponent};
 
 use super::statistics::ratio;
+use crate::report::output::labelled_table;
 use crate::report::{Replay, Side};
 
 /// Returns a table with one row of statistics for each benchmarked system.
@@ -70,13 +71,10 @@ type MeanOfSide = fn(&Side) -> Option<f64>;
 
 const NONE: &str = "–";
 
-pub(super) fn table(header: impl IntoIterator<Item = impl Into<comfy_table::Cell>>) -> Table {
-    let mut table = Table::new();
+pub(super) fn table(header: impl Into<Row>) -> Table {
+    let mut table = labelled_table(header, 1);
     // Lines around the table and below its header only.
-    table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
     table.remove_style(TableComponent::HorizontalLines).remove_style(TableComponent::MiddleIntersections);
-    table.set_header(header.into_iter().map(Into::into).collect::<Vec<comfy_table::Cell>>());
-    table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     table
 }
 

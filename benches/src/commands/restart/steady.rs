@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bytesize::ByteSize;
-use comfy_table::{CellAlignment, Table};
+use comfy_table::Table;
 use flightcache_server::Settings;
 use flightcache_traces::{Access, Trace};
 
@@ -12,6 +12,7 @@ use super::side::{RestartSide, RunningSide};
 use super::{Options, WARM_UP, ratio_to_no_disk};
 use crate::commands::simulate::{DiskRule, SegmentedLru, TwoTiers};
 use crate::report::median;
+use crate::report::output::labelled_table;
 
 /// The duration of one replay of the request list, and the bytes that it read from the store.
 #[derive(Clone, Copy, Debug)]
@@ -40,10 +41,7 @@ pub(super) async fn measure(
     }
     let elapsed_s = |at: usize| median(passes[at].iter().map(|pass| pass.elapsed_s));
     let no_disk_s = sides.iter().position(|side| side.kind == RestartSide::NoDisk).map(elapsed_s);
-    let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
-    table.set_header(["running", "a pass, s", "ratio", "from store", "written / found on disk", "simulated"]);
-    table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    let mut table = labelled_table(["running", "a pass, s", "ratio", "from store", "written / found on disk", "simulated"], 1);
     for (at, side) in sides.iter().enumerate() {
         let written = side.metric("flightcache_disk_written_bytes_total").await?;
         let written_per_hit = written / side.metric("flightcache_disk_read_bytes_total").await?;

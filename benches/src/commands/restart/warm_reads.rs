@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytesize::ByteSize;
-use comfy_table::{CellAlignment, Table};
+use comfy_table::Table;
 use flightcache::Client;
 
 use super::server::ServerProcess;
@@ -15,6 +15,7 @@ use super::{Options, ratio_to_no_disk};
 use crate::commands::load::{Arrivals, Limits, open_loop, read};
 use crate::harness::place::{Distance, SOURCE};
 use crate::report::median;
+use crate::report::output::labelled_table;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -53,10 +54,8 @@ pub(super) async fn measure(options: &Options, data: &str, disk: &Path) -> Resul
             turns.push(one_turn(options, server, client).await?);
         }
     }
-    let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
-    table.set_header(["warm reads", "p99 alone, ms", "p99 beside loads, ms", "ratio", "loaded / s", "written / s"]);
-    table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    let mut table =
+        labelled_table(["warm reads", "p99 alone, ms", "p99 beside loads, ms", "ratio", "loaded / s", "written / s"], 1);
     let busy_p99_ms = |turns: &[Turn]| median(turns.iter().map(|turn| turn.busy_p99_ms));
     let no_disk_ms = servers.iter().find(|(kind, ..)| *kind == RestartSide::NoDisk).map(|(.., turns)| busy_p99_ms(turns));
     for (kind, _, _, turns) in &servers {

@@ -1,7 +1,8 @@
 //! Formats the results as terminal tables.
 
-use comfy_table::{CellAlignment, Table};
+use comfy_table::Table;
 
+use crate::report::output::labelled_table;
 use crate::report::{WirePoint, WireRate};
 
 pub(super) fn points(points: &[WirePoint]) -> Table {
@@ -16,7 +17,7 @@ pub(super) fn points(points: &[WirePoint]) -> Table {
         "/ pyarrow\n→ pyarrow",
     ];
     let ratio = |ratio: Option<f64>| ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}"));
-    let mut table = table(&header, 2);
+    let mut table = labelled_table(header, 2);
     for point in points {
         table.add_row([
             point.data.clone(),
@@ -33,7 +34,7 @@ pub(super) fn points(points: &[WirePoint]) -> Table {
 }
 
 pub(super) fn rates(rates: &[WireRate]) -> Table {
-    let mut table = table(&["1 KiB, server → client", "in flight", "requests/s", "server CPU, µs", "client CPU, µs"], 1);
+    let mut table = labelled_table(["1 KiB, server → client", "in flight", "requests/s", "server CPU, µs", "client CPU, µs"], 1);
     for rate in rates {
         table.add_row([
             rate.side.clone(),
@@ -43,13 +44,5 @@ pub(super) fn rates(rates: &[WireRate]) -> Table {
             format!("{:.1}", rate.client_cpu_us),
         ]);
     }
-    table
-}
-
-fn table(header: &[&str], names: usize) -> Table {
-    let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
-    table.set_header(header);
-    table.column_iter_mut().skip(names).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     table
 }
