@@ -117,13 +117,6 @@ impl DiskAdmission {
         Self { loads: vec![0; loads as usize].into(), clock: 0, capacity_bytes }
     }
 
-    /// Records a load, and returns whether to write the entry to disk. The entry is written if the disk `has_room`, or if the
-    /// data loaded since the entry's previous load would fit on the disk.
-    pub fn on_load(&mut self, key_hash: u64, bytes: u64, has_room: bool) -> bool {
-        let loaded_at = self.note_load(key_hash, bytes);
-        has_room || loaded_at.is_some_and(|loaded_at| self.clock - loaded_at <= Self::CAPACITY_TICKS)
-    }
-
     /// Records a load. Returns the logical time of the entry's previous load, if that load is still tracked.
     pub(crate) fn note_load(&mut self, key_hash: u64, bytes: u64) -> Option<u64> {
         let share = bytes as f64 / self.capacity_bytes.max(1) as f64;

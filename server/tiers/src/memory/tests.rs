@@ -1,7 +1,6 @@
 //! Shared test helpers. Each submodule tests one guarantee of the cache.
 
 mod budget;
-mod disk_admission;
 mod loops;
 mod model;
 mod pins;
