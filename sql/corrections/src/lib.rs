@@ -16,15 +16,15 @@ use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 
 pub use self::expressions::{
-    ChooseTypes, NumberDraws, OrientFilters, RoundCasts, SpellPaddedKeys, WidenDividends, simplify_filter, simplify_guarded,
+    ChooseTypes, NUMBER_DRAWS, OrientFilters, RoundCasts, SpellPaddedKeys, WidenDividends, simplify_filter, simplify_guarded,
     spell_padded_keys,
 };
 pub use self::operators::{
-    AvoidFaultyStreams, CheckWindows, ComputeSortKeys, CorrectCalls, GroupIntervalsByLength, HideDependencies,
-    HideFalseProperties, NameGroupingKeys, NameJoinKeys, ShiftDefaults, logical, physical,
+    AVOID_FAULTY_STREAMS, CHECK_WINDOWS, ComputeSortKeys, CorrectCalls, GroupIntervalsByLength, HIDE_FALSE_PROPERTIES,
+    HideDependencies, NAME_GROUPING_KEYS, NameJoinKeys, ShiftDefaults, logical, physical,
 };
 pub use self::repeated::{CorrectedPlanner, RepeatedExec, RepeatedPlanner, mark_repeated, prefix_repeated};
-pub use self::subqueries::UnnestSubqueries;
+pub use self::subqueries::UNNEST_SUBQUERIES;
 
 /// Replaces a session's faulty functions, and adds those that the rules call. Call it after the session has all its other
 /// functions.

@@ -65,7 +65,7 @@ pub mod aggregate {
 }
 /// Uses the keys of a hash join's build side to filter the scans below its probe side.
 pub mod join_filters {
-    pub use crate::rules::join_filters::{JoinFilters, add_join_filters, column_of, drops_unmatched_probe_rows, source_of};
+    pub use crate::rules::join_filters::{JOIN_FILTERS, add_join_filters, column_of, drops_unmatched_probe_rows, source_of};
 }
 pub mod barrier {
     pub use crate::{expressions::casts::cast_never_fails, rules::barrier::*};
@@ -80,5 +80,5 @@ pub mod output_size {
     };
 }
 pub mod top {
-    pub use crate::{rules::top::ScanTopRows, wire::top::*};
+    pub use crate::{rules::top::SCAN_TOP_ROWS, wire::top::*};
 }

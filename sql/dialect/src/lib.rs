@@ -16,6 +16,7 @@ mod inner_order;
 pub mod nodes;
 pub mod parameters;
 mod relations;
+mod rules;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ pub use self::headings::{HEADING, Headings};
 pub use self::inner_order::keep_inner_order;
 use self::relations::DeferredPlanner;
 pub use self::relations::{AGAIN, HiddenColumn, WithFileNames, repeated_name};
+pub use self::rules::{AnalyzerPass, PhysicalRule};
 use self::syntax::Rewritten;
 pub use self::syntax::{
     IF_VOLATILE, JSON_ROWS, ROW_COLUMN, is_own_table_function, json_table_function, series_function, unnest_json,

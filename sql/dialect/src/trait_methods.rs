@@ -1,19 +1,5 @@
 //! Macros for the methods of `DataFusion`'s traits that all our rules, nodes and operators implement in the same way.
 
-/// Gives a `PhysicalOptimizerRule` its name, and has `DataFusion` check that the rule keeps the plan's schema.
-#[macro_export]
-macro_rules! schema_preserving_rule {
-    ($name:literal) => {
-        fn name(&self) -> &'static str {
-            $name
-        }
-
-        fn schema_check(&self) -> bool {
-            true
-        }
-    };
-}
-
 /// Gives an `OptimizerRule` its name, and has `DataFusion` apply the rule to each node, from the leaves up.
 #[macro_export]
 macro_rules! bottom_up_rule {

@@ -49,13 +49,13 @@ use datafusion::logical_expr::scalar_doc_sections::{
 };
 use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
-pub use format::grain::CoarsenTimeKeys;
+pub use format::grain::COARSEN_TIME_KEYS;
 pub use mixed_numbers::{GuardMixedNumbers, guard_mixed_numbers};
 pub use time::frames::CalendarFrames;
-pub use time::series::StreamSeries;
+pub use time::series::STREAM_SERIES;
 pub use time::zone::{TimeZones, cast_in_zone, set_time_zone, table_as_of, zone_name};
 pub use type_names::type_name;
-pub use variant::{VariantPlanner, Variants, rewrite_variants};
+pub use variant::{VARIANTS, VariantPlanner, rewrite_variants};
 
 use self::function::Function;
 

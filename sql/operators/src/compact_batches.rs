@@ -13,11 +13,9 @@ use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions};
 use datafusion::physical_plan::filter_pushdown::{FilterDescription, FilterPushdownPhase};
 use datafusion::physical_plan::joins::{CrossJoinExec, NestedLoopJoinExec};
@@ -25,6 +23,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan};
+use flightcache_dialect::PhysicalRule;
 use flightcache_size::{compact, held_bytes};
 use futures::{StreamExt as _, TryStreamExt as _};
 
@@ -134,36 +133,25 @@ pub fn own(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
 
 /// An optimizer rule that inserts a [`CompactBatchesExec`] below sorts, windows and joins that buffer their input without
 /// accurate accounting.
-#[derive(Debug)]
-pub struct InsertCompactBatches;
-
-impl PhysicalOptimizerRule for InsertCompactBatches {
-    flightcache_dialect::schema_preserving_rule!("account_for_kept");
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|plan| {
-            // Only a sort without a limit needs compacted input. With a limit, it buffers just a few batches.
-            let keeps_input = plan.downcast_ref::<SortExec>().is_some_and(|sort| sort.fetch().is_none());
-            let keeps_left =
-                plan.downcast_ref::<CrossJoinExec>().is_some() || plan.downcast_ref::<NestedLoopJoinExec>().is_some();
-            let reserves = plan.downcast_ref::<WindowAggExec>().is_some();
-            if !(keeps_input || keeps_left || reserves) {
-                return Ok(Transformed::no(plan));
-            }
-            let has_columns = plan.children().first().is_some_and(|input| !input.schema().fields().is_empty());
-            if !has_columns {
-                return Ok(Transformed::no(plan));
-            }
-            let mut children: Vec<Arc<dyn ExecutionPlan>> = plan.children().into_iter().cloned().collect();
-            if let Some(first) = children.first_mut() {
-                *first = Arc::new(CompactBatchesExec { input: Arc::clone(first), reserves });
-            }
-            let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-            plan.replace_children(children, options).map(Transformed::yes)
-        })
-        .data()
+pub const INSERT_COMPACT_BATCHES: PhysicalRule = PhysicalRule::BottomUp("account_for_kept", |plan, _| {
+    // Only a sort without a limit needs compacted input. With a limit, it buffers just a few batches.
+    let keeps_input = plan.downcast_ref::<SortExec>().is_some_and(|sort| sort.fetch().is_none());
+    let keeps_left = plan.downcast_ref::<CrossJoinExec>().is_some() || plan.downcast_ref::<NestedLoopJoinExec>().is_some();
+    let reserves = plan.downcast_ref::<WindowAggExec>().is_some();
+    if !(keeps_input || keeps_left || reserves) {
+        return Ok(None);
     }
-}
+    let has_columns = plan.children().first().is_some_and(|input| !input.schema().fields().is_empty());
+    if !has_columns {
+        return Ok(None);
+    }
+    let mut children: Vec<Arc<dyn ExecutionPlan>> = plan.children().into_iter().cloned().collect();
+    if let Some(first) = children.first_mut() {
+        *first = Arc::new(CompactBatchesExec { input: Arc::clone(first), reserves });
+    }
+    let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
+    Arc::clone(plan).replace_children(children, options).map(Some)
+});
 
 #[cfg(test)]
 mod tests;

@@ -49,11 +49,11 @@ use futures::stream::BoxStream;
 
 pub use self::aggregate::merging_states;
 pub use self::codes::{group_by_codes, has_codes};
-pub use self::compact_batches::{CompactBatchesExec, InsertCompactBatches, own};
+pub use self::compact_batches::{CompactBatchesExec, INSERT_COMPACT_BATCHES, own};
 pub use self::sort::sort_once;
 pub use self::substitute::{hand_over_at_once, substitute};
 pub use self::top_groups::keep_top_groups;
-pub use self::top_rows::{KeepTopRows, TopRows, TopRowsExec};
+pub use self::top_rows::{KEEP_TOP_ROWS, TopRows, TopRowsExec};
 pub use self::window::has_private_options;
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;

@@ -101,7 +101,7 @@ fn options(profile: Profile, config: SessionConfig) -> SessionConfig {
         options.sql_parser.map_string_types_to_utf8view = false;
         // `JoinPlanner` chooses the build sides.
         options.optimizer.join_reordering = false;
-        // `JoinFilters` replaces `DataFusion`'s join filters.
+        // `JOIN_FILTERS` replaces `DataFusion`'s join filters.
         options.optimizer.enable_join_dynamic_filter_pushdown = false;
         options.optimizer.prefer_hash_join = !spills;
     }

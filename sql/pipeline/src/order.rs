@@ -82,32 +82,32 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         corrections::ChooseTypes,
     ];
     let rules = steps![
-        // File functions are volatile, so `NumberDraws` would number their calls like calls of `random()` if it ran first.
-        tables::rules::FileFunctions => is_statement,
-        corrections::NumberDraws,
+        // File functions are volatile, so `NUMBER_DRAWS` would number their calls like calls of `random()` if it ran first.
+        tables::rules::REPLACE_FILE_FUNCTIONS => is_statement,
+        corrections::NUMBER_DRAWS,
         functions::GuardMixedNumbers => is_statement,
         // This rule needs the grouping expressions as the user wrote them.
-        corrections::NameGroupingKeys,
+        corrections::NAME_GROUPING_KEYS,
         // This precedes the type coercion rules, so that they see the comparisons of `IN` and `ANY` as ordinary comparisons.
-        corrections::UnnestSubqueries,
-        corrections::CheckWindows,
-        functions::Variants,
+        corrections::UNNEST_SUBQUERIES,
+        corrections::CHECK_WINDOWS,
+        functions::VARIANTS,
         functions::TimeZones { is_coerced: false } => is_statement,
-        flightcache_frontend::literals::ExactLiterals => is_statement,
+        flightcache_frontend::literals::EXACT_LITERALS => is_statement,
         df::analyzer::resolve_grouping_function::ResolveGroupingFunction::new(),
         df::analyzer::type_coercion::TypeCoercion::new(),
         functions::TimeZones { is_coerced: true } => is_statement,
         ApplyFunctionRewrites::new(vec![Arc::new(corrections::RoundCasts::ToOthers)]) => is_statement,
         corrections::SpellPaddedKeys => is_statement,
-        checked::CheckArithmetic => is_statement,
+        checked::CHECK_ARITHMETIC => is_statement,
         // This rule evaluates constant arguments, so it follows all rules that change their meaning.
-        functions::StreamSeries,
+        functions::STREAM_SERIES,
     ];
     Analyzer { function_rewrites, rules }
 }
 
 /// Returns the logical optimizer rules, which run repeatedly until the plan stops changing. Three of `DataFusion`'s rules are
-/// omitted because `UnnestSubqueries` replaces them.
+/// omitted because `UNNEST_SUBQUERIES` replaces them.
 pub(crate) fn optimizer(profile: Profile, correct_calls: CorrectCalls) -> Vec<LogicalRule> {
     use logical::Around;
     let push_down_filter: LogicalRule = Arc::new(df::push_down_filter::PushDownFilter::new());
@@ -177,16 +177,16 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         Around(df_physical::aggregate_statistics::AggregateStatistics::new(), physical::answer_from_statistics),
         df_physical::join_selection::JoinSelection::new(),
         df_physical::limited_distinct_aggregation::LimitedDistinctAggregation::new(),
-        tables::rules::UnorderPercentiles,
-        functions::CoarsenTimeKeys,
-        tables::rules::EagerAggregation,
+        tables::rules::UNORDER_PERCENTILES,
+        functions::COARSEN_TIME_KEYS,
+        tables::rules::EAGER_AGGREGATION,
         Around(FilterPushdown::new(), physical::push_filters),
-        checked::GuardArithmetic,
-        fields::NumberParameters,
-        fields::MergeFields,
+        checked::GUARD_ARITHMETIC,
+        fields::NUMBER_PARAMETERS,
+        fields::MERGE_FIELDS,
         df_physical::window_topn::WindowTopN::new(),
         // The next rule places sorts according to plan properties, so the incorrect properties must be removed first.
-        corrections::HideFalseProperties,
+        corrections::HIDE_FALSE_PROPERTIES,
         Around(df_physical::ensure_requirements::EnsureRequirements::new(), physical::ensure_requirements),
         df_physical::combine_partial_final_agg::CombinePartialFinalAggregate::new(),
         df_physical::update_aggr_exprs::OptimizeAggregateOrder::new(),
@@ -201,22 +201,22 @@ pub(crate) fn physical_optimizer(profile: Profile) -> Vec<Arc<dyn PhysicalOptimi
         df_physical::pushdown_sort::PushdownSort::new(),
         df_physical::ensure_coop::EnsureCooperative::new(),
         Around(FilterPushdown::new_post_optimization(), physical::push_filters),
-        corrections::AvoidFaultyStreams,
+        corrections::AVOID_FAULTY_STREAMS,
         df_physical::sanity_checker::SanityCheckPlan::new(),
-        tables::rules::AggregatePushdown,
+        tables::rules::AGGREGATE_PUSHDOWN,
         // The security barriers of views stop expressions from being pushed down. No later rule moves an expression, so the
         // barriers can be removed here.
-        tables::barrier::RemoveBarriers => is_server,
-        tables::rules::SkipRowGroups,
-        rules::FullSorts => matches!(profile, Profile::Server { spills: true, .. }),
+        tables::barrier::REMOVE_BARRIERS => is_server,
+        tables::rules::SKIP_ROW_GROUPS,
+        rules::FULL_SORTS => matches!(profile, Profile::Server { spills: true, .. }),
         // A plan that is cut into stages gets these filters later, in each task (`task.rs`).
-        tables::join_filters::JoinFilters,
+        tables::join_filters::JOIN_FILTERS,
         // The server applies this rule later, when it combines a scan's files into multi-file requests.
-        tables::top::ScanTopRows => profile == Profile::Python,
-        operators::KeepTopRows => is_server,
-        operators::InsertCompactBatches => is_server,
-        rules::CoalesceNestedLoopInput => is_server,
-        rules::YieldInJoins,
-        rules::HideLimitsFromStages => is_server,
+        tables::top::SCAN_TOP_ROWS => profile == Profile::Python,
+        operators::KEEP_TOP_ROWS => is_server,
+        operators::INSERT_COMPACT_BATCHES => is_server,
+        rules::COALESCE_NESTED_LOOP_INPUT => is_server,
+        rules::YIELD_IN_JOINS,
+        rules::HIDE_LIMITS_FROM_STAGES => is_server,
     ]
 }

@@ -45,7 +45,7 @@ fn the_session_of_a_rust_user_gets_our_rules_in_the_same_order() {
     flightcache_datafusion::checked::register(&mut users).unwrap();
     assert_has(&ours(Profile::Python), steps(&users));
     // The server's session lacks this top-k rule, because the server applies it after the optimizer has run.
-    let top_rows = flightcache_datafusion::top::ScanTopRows.name();
+    let top_rows = flightcache_datafusion::top::SCAN_TOP_ROWS.name();
     assert_has(&ours(PROFILES[0]), steps(&users).into_iter().filter(|step| step != top_rows).collect());
 }
 

@@ -8,26 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
-use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, with_stack};
 
 /// An analyzer rule that numbers volatile calls such as `random()`, so that the optimizer cannot merge them. It must run before
 /// any rule copies an expression.
-#[derive(Debug)]
-pub struct NumberDraws;
-
-impl AnalyzerRule for NumberDraws {
-    fn name(&self) -> &'static str {
-        "number_draws"
-    }
-
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        if has_draws(&plan)? { Ok(numbered(plan)?.data) } else { Ok(plan) }
-    }
-}
+pub const NUMBER_DRAWS: AnalyzerPass =
+    AnalyzerPass("number_draws", |plan, _| if has_draws(&plan)? { Ok(numbered(plan)?.data) } else { Ok(plan) });
 
 /// Renumbers the volatile calls in an analysed plan, so that they are not equal to the calls in other copies of the plan.
 pub(crate) fn renumbered(plan: LogicalPlan) -> Result<LogicalPlan> {

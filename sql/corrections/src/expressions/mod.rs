@@ -30,7 +30,7 @@ use datafusion::logical_expr::ScalarUDF;
 use flightcache_frontend::markers::Marker;
 
 pub use self::division::WidenDividends;
-pub use self::draws::NumberDraws;
+pub use self::draws::NUMBER_DRAWS;
 pub(crate) use self::draws::renumbered;
 pub(crate) use self::floats::is_interval;
 pub use self::padded_keys::{SpellPaddedKeys, spell_padded_keys};

@@ -8,7 +8,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, ScalarValue, not_impl_err, plan_err};
 use datafusion::logical_expr::expr::{WindowFunction, WindowFunctionParams};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Window, WindowFrame, WindowFrameBound, WindowFrameUnits};
-use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::PlanWalks as _;
 
 use super::calls::rewrite_calls;
@@ -20,29 +20,20 @@ const MAX_OFFSET: u64 = 1 << 60;
 
 /// An analyzer rule that validates window calls and corrects their frames. It runs before type coercion, which fails on the keys
 /// of some `RANGE` frames.
-#[derive(Debug)]
-pub struct CheckWindows;
-
-impl AnalyzerRule for CheckWindows {
-    fn name(&self) -> &'static str {
-        "check_windows"
+pub const CHECK_WINDOWS: AnalyzerPass = AnalyzerPass("check_windows", |plan, config| {
+    if !exists_with_subqueries(&plan, |node| matches!(node, LogicalPlan::Window(_)))? {
+        return Ok(plan);
     }
-
-    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
-        if !exists_with_subqueries(&plan, |node| matches!(node, LogicalPlan::Window(_)))? {
-            return Ok(plan);
-        }
-        let checked = plan.transform_up_with_subqueries_dyn(|node| {
-            let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
-            let input = Arc::clone(&window.input);
-            rewrite_calls(node, &mut |expr| {
-                if let Expr::WindowFunction(call) = expr { check(call, &input, config) } else { Ok(false) }
-            })?
-            .map_data(separate_keys)
-        });
-        Ok(checked?.data)
-    }
-}
+    let checked = plan.transform_up_with_subqueries_dyn(|node| {
+        let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
+        let input = Arc::clone(&window.input);
+        rewrite_calls(node, &mut |expr| {
+            if let Expr::WindowFunction(call) = expr { check(call, &input, config) } else { Ok(false) }
+        })?
+        .map_data(separate_keys)
+    });
+    Ok(checked?.data)
+});
 
 /// Splits a window node into one node for each run of calls with the same sort key. The calls of a node must share their keys,
 /// but widening a `RANGE` key can make them differ.

@@ -33,15 +33,15 @@ use flightcache_datafusion::aggregate::extremes;
 
 pub use self::calls::CorrectCalls;
 pub use self::dependencies::HideDependencies;
-pub use self::frames::CheckWindows;
-pub use self::grouping_keys::NameGroupingKeys;
+pub use self::frames::CHECK_WINDOWS;
+pub use self::grouping_keys::NAME_GROUPING_KEYS;
 pub use self::interval_keys::GroupIntervalsByLength;
-pub use self::properties::HideFalseProperties;
+pub use self::properties::HIDE_FALSE_PROPERTIES;
 pub use self::rules::NameJoinKeys;
 pub use self::shift_defaults::ShiftDefaults;
 pub use self::sort_keys::ComputeSortKeys;
 pub(crate) use self::sort_keys::SORT_KEY;
-pub use self::streams::AvoidFaultyStreams;
+pub use self::streams::AVOID_FAULTY_STREAMS;
 
 /// Wrappers that correct `DataFusion`'s logical optimizer rules. [`Around`](logical::Around) pairs a rule with its wrapper.
 pub mod logical {

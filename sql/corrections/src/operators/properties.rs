@@ -27,7 +27,7 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::expressions::{Column, lit};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{AcrossPartitions, PhysicalExpr, ScalarFunctionExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_optimizer::PhysicalOptimizerRule as _;
 use datafusion::physical_optimizer::output_requirements::{OutputRequirementExec, OutputRequirements};
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateInputMode};
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
@@ -37,33 +37,27 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
+use flightcache_dialect::PhysicalRule;
 use flightcache_frontend::markers::HIDDEN_COLUMN;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-#[derive(Debug)]
-pub struct HideFalseProperties;
-
-impl PhysicalOptimizerRule for HideFalseProperties {
-    flightcache_dialect::schema_preserving_rule!("hide_false_properties");
-
-    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        let hide_below_sorts = |plan: Plan| {
-            let needs_order = !plan.is::<OutputRequirementExec>() && plan.required_input_ordering().iter().any(Option::is_some);
-            if needs_order || plan.is::<SortExec>() { hide_limits(plan, config) } else { Ok(Transformed::no(plan)) }
-        };
-        let plan = plan.transform_up(|plan| {
-            keep_order_below_offset(plan, config)?
-                .transform_data(|plan| hide_partition_keys(plan, config))?
-                .transform_data(hide_below_sorts)?
-                .transform_data(|plan| {
-                    let columns = false_columns(&plan);
-                    hide(plan, &columns, config)
-                })
-        });
-        Ok(plan?.data)
-    }
-}
+pub const HIDE_FALSE_PROPERTIES: PhysicalRule = PhysicalRule::Whole("hide_false_properties", |plan, config| {
+    let hide_below_sorts = |plan: Plan| {
+        let needs_order = !plan.is::<OutputRequirementExec>() && plan.required_input_ordering().iter().any(Option::is_some);
+        if needs_order || plan.is::<SortExec>() { hide_limits(plan, config) } else { Ok(Transformed::no(plan)) }
+    };
+    let plan = plan.transform_up(|plan| {
+        keep_order_below_offset(plan, config)?
+            .transform_data(|plan| hide_partition_keys(plan, config))?
+            .transform_data(hide_below_sorts)?
+            .transform_data(|plan| {
+                let columns = false_columns(&plan);
+                hide(plan, &columns, config)
+            })
+    });
+    Ok(plan?.data)
+});
 
 /// Keeps the optimizer from removing the sort below an `OFFSET` without `LIMIT`. `DataFusion` keeps an inner sort only if it has
 /// a limit, so this sort is marked as required, like the final sort of a query.

@@ -26,14 +26,14 @@ mod scalar;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, not_impl_err, plan_err};
 use datafusion::datasource::cte_worktable::CteWorkTable;
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::optimizer::AnalyzerRule;
+use datafusion::optimizer::AnalyzerRule as _;
 use datafusion::optimizer::analyzer::function_rewrite::ApplyFunctionRewrites;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::PlanWalks as _;
 
 use self::nodes::Unnester;
@@ -41,33 +41,24 @@ pub(crate) use self::scalar::single_row;
 use crate::expressions::ChooseTypes;
 
 /// Replaces correlated subqueries, and those of `IN`, `EXISTS` and `ANY`, by joins.
-#[derive(Debug)]
-pub struct UnnestSubqueries;
-
-impl AnalyzerRule for UnnestSubqueries {
-    fn name(&self) -> &'static str {
-        "unnest_subqueries"
+pub const UNNEST_SUBQUERIES: AnalyzerPass = AnalyzerPass("unnest_subqueries", |plan, config| {
+    let plan = repeatable::materialize(plan)?;
+    let found = plan.apply_with_subqueries_dyn(|node| {
+        Ok(if matches!(node, LogicalPlan::Subquery(_)) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    })?;
+    if found != TreeNodeRecursion::Stop {
+        return Ok(plan);
     }
-
-    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
-        let plan = repeatable::materialize(plan)?;
-        let found = plan.apply_with_subqueries_dyn(|node| {
-            Ok(if matches!(node, LogicalPlan::Subquery(_)) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-        })?;
-        if found != TreeNodeRecursion::Stop {
-            return Ok(plan);
-        }
-        refuse_recursion_in_subqueries(&plan)?;
-        let plan = Unnester::default().plan(plan, false)?;
-        match plans::outer_columns(&plan)?.first() {
-            Some(column) => plan_err!(
-                "a subquery cannot refer to {column} at this place. After GROUP BY or DISTINCT, it sees only the columns that those keep"
-            ),
-            // Run the function rewrites again, because the comparisons for `IN` and `ANY` did not exist when they first ran.
-            None => ApplyFunctionRewrites::new(vec![Arc::new(ChooseTypes)]).analyze(plan, config),
-        }
+    refuse_recursion_in_subqueries(&plan)?;
+    let plan = Unnester::default().plan(plan, false)?;
+    match plans::outer_columns(&plan)?.first() {
+        Some(column) => plan_err!(
+            "a subquery cannot refer to {column} at this place. After GROUP BY or DISTINCT, it sees only the columns that those keep"
+        ),
+        // Run the function rewrites again, because the comparisons for `IN` and `ANY` did not exist when they first ran.
+        None => ApplyFunctionRewrites::new(vec![Arc::new(ChooseTypes)]).analyze(plan, config),
     }
-}
+});
 
 /// Rejects a recursive query that refers to itself in a subquery. The planner overlooks such a reference, which would read rows
 /// that no iteration has produced.

@@ -8,17 +8,16 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{Result, Statistics, internal_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr, PhysicalSortExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::execution_plan::CardinalityEffect;
 use datafusion::physical_plan::filter_pushdown::{ChildFilterDescription, FilterDescription, FilterPushdownPhase};
 use datafusion::physical_plan::{
     ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SortOrderPushdownResult, StatisticsArgs,
 };
+use flightcache_dialect::PhysicalRule;
 use flightcache_frontend::markers::Marker;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -110,18 +109,7 @@ impl ExecutionPlan for BarrierExec {
 }
 
 /// Removes all barriers. This rule must run after the last rule that moves expressions,
-/// [`AggregatePushdown`](crate::rules::AggregatePushdown).
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RemoveBarriers;
-
-impl PhysicalOptimizerRule for RemoveBarriers {
-    flightcache_dialect::schema_preserving_rule!("flightcache_remove_barriers");
-
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        let remove = |node: Plan| match node.downcast_ref::<BarrierExec>() {
-            Some(barrier) => Ok(Transformed::yes(Arc::clone(&barrier.input))),
-            None => Ok(Transformed::no(node)),
-        };
-        plan.transform_up(remove).data()
-    }
-}
+/// [`AGGREGATE_PUSHDOWN`](crate::rules::AGGREGATE_PUSHDOWN).
+pub const REMOVE_BARRIERS: PhysicalRule = PhysicalRule::BottomUp("flightcache_remove_barriers", |node, _| {
+    Ok(node.downcast_ref::<BarrierExec>().map(|barrier| Arc::clone(&barrier.input)))
+});

@@ -9,13 +9,12 @@
 
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
 use datafusion::common::{Result, plan_datafusion_err};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{self, Expr, LogicalPlan, LogicalPlanBuilder};
-use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use flightcache_dialect::{IF_VOLATILE, MATERIALIZED_ALIAS};
 
@@ -24,18 +23,8 @@ use crate::table::{is_cached, with_function_columns};
 
 /// The analyzer rule that replaces calls of the file functions over cached tables. Calls over other tables are left to
 /// `DataFusion`.
-#[derive(Debug)]
-pub struct FileFunctions;
-
-impl AnalyzerRule for FileFunctions {
-    fn name(&self) -> &'static str {
-        "flightcache_file_functions"
-    }
-
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        plan.transform_up_with_subqueries_dyn(replace_calls).data()
-    }
-}
+pub const REPLACE_FILE_FUNCTIONS: AnalyzerPass =
+    AnalyzerPass("flightcache_file_functions", |plan, _| plan.transform_up_with_subqueries_dyn(replace_calls).data());
 
 /// If an expression calls a file function, returns the function's name and the name of its column.
 fn called(expr: &Expr) -> Option<(&'static str, &'static str)> {

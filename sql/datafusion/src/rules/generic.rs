@@ -23,7 +23,7 @@ use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 
-use super::offsets::SkipRowGroups;
+use super::offsets::SKIP_ROW_GROUPS;
 use crate::scan::order::ReadOrder;
 use crate::scan::source::{CachedSource, GenericScan, cached_scan};
 use crate::table::{CachedTable, file};
@@ -135,7 +135,7 @@ impl GenericPlan {
         let files = objects.iter().map(|&at| PartitionedFile { statistics: None, ..file(&now, at, 0) }).collect();
         let scan = if objects.is_empty() { Arc::clone(&self.no_rows) } else { self.scan(source, files, partitions) };
         let plan = operators.iter().try_fold(scan, |input, operator| with_input(operator, &input))?;
-        SkipRowGroups.optimize(plan, state.config_options()).map(Some)
+        SKIP_ROW_GROUPS.optimize(plan, state.config_options()).map(Some)
     }
 
     /// If `operator` is a sort, returns a copy with a fresh dynamic filter for a new execution. If the old filter was pushed

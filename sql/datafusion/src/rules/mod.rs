@@ -19,21 +19,21 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::prelude::SessionConfig;
 
-pub use aggregates::{AggregatePushdown, EagerAggregation, UnorderPercentiles};
-pub use file_functions::FileFunctions;
-pub use offsets::{SkipRowGroups, skip_sorted_row_groups};
+pub use aggregates::{AGGREGATE_PUSHDOWN, EAGER_AGGREGATION, UNORDER_PERCENTILES};
+pub use file_functions::REPLACE_FILE_FUNCTIONS;
+pub use offsets::{SKIP_ROW_GROUPS, skip_sorted_row_groups};
 pub use reroute::Reroute;
 pub use shared_scans::share_scans;
 
-use self::fields::{FieldsPlanner, MergeFields, NumberParameters};
-use self::join_filters::JoinFilters;
-use self::top::ScanTopRows;
-use crate::expressions::checked::GuardArithmetic;
+use self::fields::{FieldsPlanner, MERGE_FIELDS, NUMBER_PARAMETERS};
+use self::join_filters::JOIN_FILTERS;
+use self::top::SCAN_TOP_ROWS;
+use crate::expressions::checked::GUARD_ARITHMETIC;
 
 /// Adds the rules of this crate to a session, each at its required position.
 ///
-/// The rules are [`Reroute`], if given, [`UnorderPercentiles`], [`EagerAggregation`], [`GuardArithmetic`], [`AggregatePushdown`]
-/// and [`JoinFilters`]. A last rule makes a scan below `ORDER BY … LIMIT` read only the top rows.
+/// The rules are [`Reroute`], if given, [`UNORDER_PERCENTILES`], [`EAGER_AGGREGATION`], [`GUARD_ARITHMETIC`],
+/// [`AGGREGATE_PUSHDOWN`] and [`JOIN_FILTERS`]. A last rule makes a scan below `ORDER BY … LIMIT` read only the top rows.
 ///
 /// Also applies [`without_aggregate_dynamic_filters`] to the builder's configuration, so call it after `with_config`.
 /// It wraps the builder's query planner, so that scans read only the fields that are used. Call it after `with_query_planner`.
@@ -44,17 +44,17 @@ pub fn with_rules(mut builder: SessionStateBuilder, reroute: Option<Reroute>) ->
     let mut rules = rules.map_or_else(|| PhysicalOptimizer::new().rules, |optimizer| optimizer.rules);
     let first = rules.iter().position(|rule| rule.name() == "FilterPushdown").unwrap_or(0);
     let after_filters = (first + 1).min(rules.len());
-    rules.insert(after_filters, Arc::new(MergeFields));
-    rules.insert(after_filters, Arc::new(NumberParameters));
-    rules.insert(after_filters, Arc::new(GuardArithmetic));
-    rules.insert(first, Arc::new(EagerAggregation));
-    rules.insert(first, Arc::new(UnorderPercentiles));
+    rules.insert(after_filters, Arc::new(MERGE_FIELDS));
+    rules.insert(after_filters, Arc::new(NUMBER_PARAMETERS));
+    rules.insert(after_filters, Arc::new(GUARD_ARITHMETIC));
+    rules.insert(first, Arc::new(EAGER_AGGREGATION));
+    rules.insert(first, Arc::new(UNORDER_PERCENTILES));
     if let Some(reroute) = reroute {
         rules.insert(first, Arc::new(reroute));
     }
-    rules.push(Arc::new(AggregatePushdown));
-    rules.push(Arc::new(JoinFilters));
-    rules.push(Arc::new(ScanTopRows));
+    rules.push(Arc::new(AGGREGATE_PUSHDOWN));
+    rules.push(Arc::new(JOIN_FILTERS));
+    rules.push(Arc::new(SCAN_TOP_ROWS));
     let planner = FieldsPlanner(builder.query_planner().take());
     builder.with_physical_optimizer_rules(rules).with_query_planner(Arc::new(planner))
 }

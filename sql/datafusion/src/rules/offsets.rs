@@ -11,7 +11,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{AsArray as _, RecordBatch};
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, Statistics};
@@ -20,13 +19,13 @@ use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanC
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::limit::{GlobalLimitExec, LocalLimitExec};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, Partitioning, ReplaceChildrenOptions};
+use flightcache_dialect::PhysicalRule;
 use flightcache_proto::action::TableObject;
 
 pub use self::sorted::skip_sorted_row_groups;
@@ -45,22 +44,15 @@ const MAX_FIRST_PAGE_FILES: usize = 8;
 
 /// Makes a scan below a limit read only the row groups that hold the limit's rows. This rule must run after the rules that move
 /// anything into scans.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SkipRowGroups;
-
-impl PhysicalOptimizerRule for SkipRowGroups {
-    flightcache_dialect::schema_preserving_rule!("flightcache_skip_row_groups");
-
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_down(|plan| {
-            Ok(match narrowed(&plan)?.or_else(|| sorted::narrowed(&plan, &mut |_, _, _| None)) {
-                Some(narrowed) => Transformed::new(narrowed, true, TreeNodeRecursion::Jump),
-                None => Transformed::no(plan),
-            })
+pub const SKIP_ROW_GROUPS: PhysicalRule = PhysicalRule::Whole("flightcache_skip_row_groups", |plan, _| {
+    plan.transform_down(|plan| {
+        Ok(match narrowed(&plan)?.or_else(|| sorted::narrowed(&plan, &mut |_, _, _| None)) {
+            Some(narrowed) => Transformed::new(narrowed, true, TreeNodeRecursion::Jump),
+            None => Transformed::no(plan),
         })
-        .data()
-    }
-}
+    })
+    .data()
+});
 
 /// Rewrites a limit to read only the row groups that it needs.
 ///

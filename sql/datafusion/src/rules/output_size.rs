@@ -23,7 +23,7 @@ const DEFAULT_DISTINCT: usize = 10;
 const JOIN_SELECTIVITY: f64 = 0.1;
 
 /// Returns whether a scan in `plan` reads at least `min_bytes`, and is expected to return that many. Apply
-/// [`JoinFilters`](crate::join_filters::JoinFilters) to the plan first, because those filters often remove most rows.
+/// [`JOIN_FILTERS`](crate::join_filters::JOIN_FILTERS) to the plan first, because those filters often remove most rows.
 pub fn returns_much(plan: &Arc<dyn ExecutionPlan>, min_bytes: u64) -> bool {
     returns_much_below(plan, min_bytes, false)
 }

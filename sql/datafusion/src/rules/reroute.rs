@@ -90,7 +90,13 @@ fn asks_for_files(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
 }
 
 impl PhysicalOptimizerRule for Reroute {
-    flightcache_dialect::schema_preserving_rule!("flightcache_reroute");
+    fn name(&self) -> &'static str {
+        "flightcache_reroute"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
 
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         if asks_for_files(&plan)? {

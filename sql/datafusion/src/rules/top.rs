@@ -4,20 +4,18 @@ use std::sync::Arc;
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::DataType;
-use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
+use flightcache_dialect::PhysicalRule;
 use flightcache_frontend::markers::{Marker, unhidden};
 
 use crate::scan::order::ReadOrder;
@@ -28,16 +26,9 @@ use crate::wire::top::{MAX_TOP_ROWS, Top};
 type Plan = Arc<dyn ExecutionPlan>;
 
 /// The optimizer rule that makes a client's scans read only the top rows. It must run after all rules that change scans.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ScanTopRows;
-
-impl PhysicalOptimizerRule for ScanTopRows {
-    flightcache_dialect::schema_preserving_rule!("flightcache_scan_top_rows");
-
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_down(|plan| Ok(with_top_scan(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
-    }
-}
+pub const SCAN_TOP_ROWS: PhysicalRule = PhysicalRule::Whole("flightcache_scan_top_rows", |plan, _| {
+    plan.transform_down(|plan| Ok(with_top_scan(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
+});
 
 /// A sort key, identified by its column index in the output of an operator.
 #[derive(Clone, Copy)]

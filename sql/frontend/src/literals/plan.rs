@@ -11,7 +11,7 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Union};
-use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::Rewriter;
@@ -19,23 +19,14 @@ use super::units::{Need, common_timestamp, shows_unit};
 
 /// Makes a session compare constants exactly, and keep timestamps beyond 2262 from overflowing.
 pub fn with_exact_literals(mut session: SessionStateBuilder) -> SessionStateBuilder {
-    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(ExactLiterals));
+    session.analyzer().get_or_insert_default().rules.insert(0, Arc::new(EXACT_LITERALS));
     session
 }
 
-#[derive(Debug)]
-pub struct ExactLiterals;
-
-impl AnalyzerRule for ExactLiterals {
-    fn name(&self) -> &'static str {
-        "exact_literals"
-    }
-
-    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
-        let mut pass = Pass { config, keeps_units: depends_on_units(&plan)?, has_new_types: false, retyped: HashMap::new() };
-        Ok(pass.plan(plan)?.data)
-    }
-}
+pub const EXACT_LITERALS: AnalyzerPass = AnalyzerPass("exact_literals", |plan, config| {
+    let mut pass = Pass { config, keeps_units: depends_on_units(&plan)?, has_new_types: false, retyped: HashMap::new() };
+    Ok(pass.plan(plan)?.data)
+});
 
 /// Returns whether changing the unit of the plan's timestamps is unsafe. That is the case if the unit affects a result, as in a
 /// cast to a number, or if a recursive query has already fixed the types.

@@ -7,17 +7,16 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema, TimeUnit};
-use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::functions::datetime::date_part;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Literal, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
 use datafusion::physical_plan::projection::ProjectionExec;
+use flightcache_dialect::PhysicalRule;
 
 use super::{Item, Name, Number, Pattern, Style};
 
@@ -47,16 +46,8 @@ pub(super) fn clock_parts(style: Style, text: &str) -> Option<&'static [(&'stati
 /// Rewrites the formatted times in the keys of partial aggregates, and in a projection right below them.
 ///
 /// Filters keep the original call, from which ranges of times are derived. The rule must run before aggregates move.
-#[derive(Debug)]
-pub struct CoarsenTimeKeys;
-
-impl PhysicalOptimizerRule for CoarsenTimeKeys {
-    flightcache_dialect::schema_preserving_rule!("flightcache_coarsen_time_keys");
-
-    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|plan| Ok(coarser_aggregate(&plan, config).map_or(Transformed::no(plan), Transformed::yes))).data()
-    }
-}
+pub const COARSEN_TIME_KEYS: PhysicalRule =
+    PhysicalRule::BottomUp("flightcache_coarsen_time_keys", |plan, config| Ok(coarser_aggregate(plan, config)));
 
 fn coarser_aggregate(plan: &Plan, config: &ConfigOptions) -> Option<Plan> {
     let partial = plan.downcast_ref::<AggregateExec>()?;

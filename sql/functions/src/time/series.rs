@@ -1,7 +1,7 @@
 //! Implements `generate_series` and `range`, both as list functions and as table functions.
 //!
 //! Each timestamp of a series is the previous one plus the step, as `+` computes it. In `FROM`, a call is planned as the `UNNEST`
-//! of a list, so the arguments may be any expressions. [`StreamSeries`] then avoids building the list where `DataFusion`'s
+//! of a list, so the arguments may be any expressions. [`STREAM_SERIES`] then avoids building the list where `DataFusion`'s
 //! streaming generator gives the same rows.
 
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use datafusion::datasource::provider_as_source;
 use datafusion::functions_table::generate_series::{GenSeriesArgs, GenerateSeriesTable};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, col};
-use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_frontend::error::{Because as _, Cause};
 
@@ -178,26 +178,17 @@ impl<T: Into<i128> + TryFrom<i128>> Lists<T> {
 
 /// An analyzer rule that replaces a series with constant arguments in `FROM` by `DataFusion`'s streaming generator, which does
 /// not hold all rows in memory. It runs after type coercion, and after the session's time zone is applied.
-#[derive(Debug)]
-pub struct StreamSeries;
-
-impl AnalyzerRule for StreamSeries {
-    fn name(&self) -> &'static str {
-        "stream_series"
-    }
-
-    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
-        let streamed = plan.transform_up_with_subqueries_dyn(|node| {
-            let Some(series) = constant_series(&node, config) else { return Ok(Transformed::no(node)) };
-            let (table, field) = node.schema().qualified_field(0);
-            let schema = Arc::new(Schema::new(vec![Field::new("value", field.data_type().clone(), false)]));
-            let source = provider_as_source(Arc::new(GenerateSeriesTable::new(schema, series)));
-            let column = col("value").alias_qualified(table.cloned(), field.name());
-            LogicalPlanBuilder::scan("generate_series()", source, None)?.project([column])?.build().map(Transformed::yes)
-        });
-        Ok(streamed?.data)
-    }
-}
+pub const STREAM_SERIES: AnalyzerPass = AnalyzerPass("stream_series", |plan, config| {
+    let streamed = plan.transform_up_with_subqueries_dyn(|node| {
+        let Some(series) = constant_series(&node, config) else { return Ok(Transformed::no(node)) };
+        let (table, field) = node.schema().qualified_field(0);
+        let schema = Arc::new(Schema::new(vec![Field::new("value", field.data_type().clone(), false)]));
+        let source = provider_as_source(Arc::new(GenerateSeriesTable::new(schema, series)));
+        let column = col("value").alias_qualified(table.cloned(), field.name());
+        LogicalPlanBuilder::scan("generate_series()", source, None)?.project([column])?.build().map(Transformed::yes)
+    });
+    Ok(streamed?.data)
+});
 
 /// Returns the arguments of the series that `node` unnests, if they are constant and daylight saving cannot affect the series.
 fn constant_series(node: &LogicalPlan, config: &ConfigOptions) -> Option<GenSeriesArgs> {

@@ -26,7 +26,7 @@ pub(crate) use self::calls::{is_function, scalars_as_json};
 pub use self::expressions::rewrite_variants;
 pub(crate) use self::planner::AS_JSON;
 pub use self::planner::VariantPlanner;
-pub use self::plans::Variants;
+pub use self::plans::VARIANTS;
 
 pub(crate) fn register(state: &mut SessionState) -> Result<()> {
     calls::FUNCTIONS.iter().try_for_each(|function| state.register_udf(Arc::clone(function)).map(drop))

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
@@ -12,7 +11,7 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Aggregate, DescribeTable, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Union, Unnest, Values, lit,
 };
-use datafusion::optimizer::AnalyzerRule;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::PlanWalks as _;
 use flightcache_frontend::stand_in::stand_in;
 use flightcache_piece::map_children;
@@ -23,41 +22,32 @@ use super::expressions::{Rewriter, wrap_in_extraction};
 use super::marks::VariantTypes;
 use crate::json::{self, Mark};
 
-#[derive(Debug)]
-pub struct Variants;
-
-impl AnalyzerRule for Variants {
-    fn name(&self) -> &'static str {
-        "variants"
+pub const VARIANTS: AnalyzerPass = AnalyzerPass("variants", |plan, config| {
+    if let LogicalPlan::DescribeTable(table) = &plan {
+        return Ok(described(table).unwrap_or(plan));
     }
-
-    fn analyze(&self, plan: LogicalPlan, config: &ConfigOptions) -> Result<LogicalPlan> {
-        if let LogicalPlan::DescribeTable(table) = &plan {
-            return Ok(described(table).unwrap_or(plan));
+    let mut types = VariantTypes::default();
+    let mut is_called = false;
+    plan.apply_with_subqueries_dyn(|node| {
+        if node.inputs().is_empty() {
+            types.add(node.schema().fields());
         }
-        let mut types = VariantTypes::default();
-        let mut is_called = false;
-        plan.apply_with_subqueries_dyn(|node| {
-            if node.inputs().is_empty() {
-                types.add(node.schema().fields());
-            }
-            is_called |= node.schema().fields().iter().any(|field| Mark::of(field) == Some(Mark::Jsonb));
-            node.apply_expressions_dyn(|expr| {
-                is_called |= has_call(expr)?;
-                Ok(TreeNodeRecursion::Continue)
-            })
-        })?;
-        if !types.has_variants() && !is_called {
-            return Ok(plan);
-        }
-        let zone = config.execution.time_zone.as_deref().filter(|zone| *zone != "UTC");
-        let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
-            let schema = merge_schema(&node.inputs());
-            rewrite(node, &Rewriter { schema: &schema, types: &types, zone }).map(Transformed::yes)
-        });
-        Ok(rewritten?.data)
+        is_called |= node.schema().fields().iter().any(|field| Mark::of(field) == Some(Mark::Jsonb));
+        node.apply_expressions_dyn(|expr| {
+            is_called |= has_call(expr)?;
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    if !types.has_variants() && !is_called {
+        return Ok(plan);
     }
-}
+    let zone = config.execution.time_zone.as_deref().filter(|zone| *zone != "UTC");
+    let rewritten = plan.transform_up_with_subqueries_dyn(|node| {
+        let schema = merge_schema(&node.inputs());
+        rewrite(node, &Rewriter { schema: &schema, types: &types, zone }).map(Transformed::yes)
+    });
+    Ok(rewritten?.data)
+});
 
 fn rewrite(node: LogicalPlan, rewriter: &Rewriter<'_>) -> Result<LogicalPlan> {
     use LogicalPlan as P;

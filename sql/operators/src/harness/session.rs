@@ -19,7 +19,7 @@ use flightcache_datafusion::checked;
 
 use super::table::typed;
 use super::{Rows, StdRng, Table, pick, rounded};
-use crate::{InsertCompactBatches, KeepTopRows, Plan, group_by_codes, keep_top_groups, sort_once, substitute};
+use crate::{INSERT_COMPACT_BATCHES, KEEP_TOP_ROWS, Plan, group_by_codes, keep_top_groups, sort_once, substitute};
 
 pub(crate) struct Session {
     config: SessionConfig,
@@ -66,8 +66,8 @@ impl Session {
         let mut state = SessionStateBuilder::new_with_default_features()
             .with_config(self.config.clone())
             .with_runtime_env(RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc()?)
-            .with_physical_optimizer_rule(Arc::new(KeepTopRows))
-            .with_physical_optimizer_rule(Arc::new(InsertCompactBatches))
+            .with_physical_optimizer_rule(Arc::new(KEEP_TOP_ROWS))
+            .with_physical_optimizer_rule(Arc::new(INSERT_COMPACT_BATCHES))
             .build();
         checked::register(&mut state)?;
         let context = SessionContext::from(state);

@@ -26,7 +26,7 @@ use flightcache_grouping::arrays::has_words;
 use flightcache_grouping::keys::KeyTable;
 
 pub use self::exec::TopRowsExec;
-pub use self::rule::KeepTopRows;
+pub use self::rule::KEEP_TOP_ROWS;
 
 /// Maximum supported rank. The limit is small because inserting a sort key shifts all greater keys kept for its partition.
 const MAX_PLACES: usize = 128;

@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
 use datafusion::physical_expr::split_conjunction;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::filter::FilterExec;
@@ -16,30 +13,19 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use flightcache_dialect::PhysicalRule;
 
 use super::{TopRows, TopRowsExec};
 use crate::window::{sorted_calls, window_function};
 use crate::{Expr, Plan};
 
 /// An optimizer rule that inserts a [`TopRowsExec`] below each window whose rank has an upper bound in a filter.
-#[derive(Debug)]
-pub struct KeepTopRows;
-
-impl PhysicalOptimizerRule for KeepTopRows {
-    flightcache_dialect::schema_preserving_rule!("keep_top_rows");
-
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|plan| {
-            let Some(filter) = plan.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(plan)) };
-            let mut bounds = split_conjunction(filter.predicate()).into_iter().filter_map(upper_bound);
-            match bounds.find_map(|(column, places)| below_window(filter.input(), column, places)) {
-                Some(input) => replace_children_if_necessary(plan, vec![input]).map(Transformed::yes),
-                None => Ok(Transformed::no(plan)),
-            }
-        })
-        .data()
-    }
-}
+pub const KEEP_TOP_ROWS: PhysicalRule = PhysicalRule::BottomUp("keep_top_rows", |plan, _| {
+    let Some(filter) = plan.downcast_ref::<FilterExec>() else { return Ok(None) };
+    let mut bounds = split_conjunction(filter.predicate()).into_iter().filter_map(upper_bound);
+    let input = bounds.find_map(|(column, places)| below_window(filter.input(), column, places));
+    input.map(|input| replace_children_if_necessary(Arc::clone(plan), vec![input])).transpose()
+});
 
 fn column_of(expr: &Expr) -> Option<usize> {
     expr.downcast_ref::<Column>().map(Column::index)

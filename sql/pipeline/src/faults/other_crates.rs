@@ -192,10 +192,10 @@ async fn count_yields(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>) -
 async fn joins_do_not_yield() {
     const FEW_YIELDS: usize = 20;
     for (join, condition, workaround) in [
-        ("CrossJoinExec", "true", "YieldInJoins"),
-        ("NestedLoopJoinExec", "a.n + b.n >= 0", "YieldInJoins"),
-        ("HashJoinExec", "a.k = b.k", "YieldInJoins"),
-        ("SortMergeJoinExec", "a.k = b.k", "YieldInJoins"),
+        ("CrossJoinExec", "true", "YIELD_IN_JOINS"),
+        ("NestedLoopJoinExec", "a.n + b.n >= 0", "YIELD_IN_JOINS"),
+        ("HashJoinExec", "a.k = b.k", "YIELD_IN_JOINS"),
+        ("SortMergeJoinExec", "a.k = b.k", "YIELD_IN_JOINS"),
         ("NestedLoopJoinExec", "a.n + b.n < 0", "end_joins_with"),
         ("HashJoinExec", "a.k = b.k AND a.n + b.n < 0", "end_joins_with"),
         ("SortMergeJoinExec", "a.k = b.k AND a.n + b.n < 0", "end_joins_with"),
@@ -211,7 +211,7 @@ async fn joins_do_not_yield() {
         assert_eq!(plan.name(), join, "{}", displayable(&*plan).indent(false));
         let yields = count_yields(plan, session.task_ctx()).await;
         assert!(yields < FEW_YIELDS, "{join} yields {yields} times. Take it out of `{workaround}`.");
-        if workaround == "YieldInJoins" {
+        if workaround == "YIELD_IN_JOINS" {
             let cooperative = Arc::new(CooperativeExec::new(query.create_physical_plan().await.unwrap()));
             assert!(count_yields(cooperative, session.task_ctx()).await >= FEW_YIELDS, "this test would miss a fix of {join}");
         }
@@ -228,7 +228,7 @@ async fn a_nested_loop_join_that_spills_needs_one_right_partition() {
     };
     assert_eq!(count_rows("SELECT * FROM range(2)").await.unwrap(), 100);
     match count_rows("SELECT * FROM range(2) UNION ALL SELECT * FROM range(3)").await {
-        Ok(rows) => assert_ne!(rows, 100, "Delete `CoalesceNestedLoopInput` of rules/joins.rs."),
+        Ok(rows) => assert_ne!(rows, 100, "Delete `COALESCE_NESTED_LOOP_INPUT` of rules/joins.rs."),
         // If `DataFusion` refuses to spill this join and runs out of memory instead, the workaround is still needed.
         Err(error) => assert!(matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)), "{error}"),
     }
@@ -241,6 +241,6 @@ fn datafusion_distributed_is_the_version_with_known_faults() {
     assert!(
         include_str!("../../../../Cargo.lock").contains("name = \"datafusion-distributed\"\nversion = \"4.0.0\"\n"),
         "Run the server's tests of stages without each of these in server/statements/src, delete what they no longer need, and \
-         then name the new version here: stages/task_plans.rs, stages/drain.rs, `HideLimitsFromStages` of joins.rs."
+         then name the new version here: stages/task_plans.rs, stages/drain.rs, `HIDE_LIMITS_FROM_STAGES` of joins.rs."
     );
 }

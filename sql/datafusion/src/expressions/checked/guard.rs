@@ -5,17 +5,16 @@
 
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, Literal, case, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::joins::utils::JoinFilter;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
+use flightcache_dialect::PhysicalRule;
 use flightcache_variant::{EXTRACT_FUNCTION, Extraction};
 
 use super::Operation;
@@ -65,16 +64,7 @@ pub fn guarded(condition: &Expr) -> Result<Option<Expr>> {
 
 /// Applies [`guarded`] to the conditions of filters and joins. This rule must run right after `FilterPushdown`, which needs the
 /// conjuncts to be separate.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct GuardArithmetic;
-
-impl PhysicalOptimizerRule for GuardArithmetic {
-    flightcache_dialect::schema_preserving_rule!("flightcache_guard_arithmetic");
-
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|plan| Ok(with_guard(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
-    }
-}
+pub const GUARD_ARITHMETIC: PhysicalRule = PhysicalRule::BottomUp("flightcache_guard_arithmetic", |plan, _| with_guard(plan));
 
 fn with_guard(plan: &Plan) -> Result<Option<Plan>> {
     Ok(Some(if let Some(filter) = plan.downcast_ref::<FilterExec>() {

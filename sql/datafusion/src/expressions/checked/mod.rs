@@ -39,10 +39,10 @@ pub(crate) use self::aggregate::wire_name;
 pub use self::aggregate::{avg_udaf, built_in, sum_udaf};
 pub(crate) use self::bounds::never_fails;
 pub(crate) use self::guard::may_fail;
-pub use self::guard::{GuardArithmetic, guarded};
+pub use self::guard::{GUARD_ARITHMETIC, guarded};
 pub use self::operation::{Operation, as_binary, is_function};
 pub use self::rewrite::rewrite;
-pub use self::rewrite::{CheckArithmetic, CheckConstants};
+pub use self::rewrite::{CHECK_ARITHMETIC, CheckConstants};
 pub use flightcache_frontend::markers::QUOTIENT_PLACES;
 
 /// Makes overflow an error in a session's statements. Quotients and averages of decimals are rounded, and averages get more
@@ -52,7 +52,7 @@ pub use flightcache_frontend::markers::QUOTIENT_PLACES;
 pub fn register(state: &mut SessionState) -> Result<()> {
     register_functions(state)?;
     state.register_expr_planner(Arc::new(CheckConstants))?;
-    state.add_analyzer_rule(Arc::new(CheckArithmetic));
+    state.add_analyzer_rule(Arc::new(CHECK_ARITHMETIC));
     Ok(())
 }
 

@@ -4,7 +4,6 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
 use datafusion::common::{DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
@@ -12,9 +11,9 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, LogicalPlan, Operator, binary_expr};
-use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::ast::BinaryOperator;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use super::bounds::{Bounds, MAX_DEPTH};
@@ -33,45 +32,36 @@ pub fn rewrite(expr: Expr, schema: &DFSchema) -> Result<Expr> {
 }
 
 /// The analyzer rule that makes arithmetic checked. It must run after type coercion.
-#[derive(Debug)]
-pub struct CheckArithmetic;
-
-impl AnalyzerRule for CheckArithmetic {
-    fn name(&self) -> &'static str {
-        "check_arithmetic"
-    }
-
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        // A rewritten `CASE` may count as nullable where the original did not.
-        let mut are_schemas_stale = false;
-        plan.transform_up_with_subqueries_dyn(|node| {
-            let inputs: Vec<_> = node.inputs().into_iter().map(|input| Arc::clone(input.schema())).collect();
-            let schema = LazyCell::new(|| merged(&inputs));
-            let names = NamePreserver::new(&node);
-            let is_limit = matches!(node, LogicalPlan::Limit(_));
-            let node = node.map_expressions_dyn(|expr| {
-                if !expr.exists_dyn(|expr| Ok(is_operator(expr) || is_call(expr) || casts_variant(expr)))? {
-                    return Ok(Transformed::no(expr));
-                }
-                let name = names.save(&expr);
-                let mut expr = check_operators(expr, &schema)?.data;
-                if is_limit {
-                    report_failure(&expr)?;
-                }
-                // Skip grouping sets. Rewriting their keys would rename them, and an alias cannot be used there to preserve the
-                // names.
-                if !matches!(expr, Expr::GroupingSet(_)) {
-                    let lazy = expr.transform_up_dyn(|expr| Ok(keep_lazy(expr, &schema)))?;
-                    are_schemas_stale |= lazy.transformed;
-                    expr = lazy.data;
-                }
-                Ok(Transformed::yes(name.restore(expr)))
-            })?;
-            if are_schemas_stale { node.data.recompute_schema().map(Transformed::yes) } else { Ok(node) }
-        })
-        .data()
-    }
-}
+pub const CHECK_ARITHMETIC: AnalyzerPass = AnalyzerPass("check_arithmetic", |plan, _| {
+    // A rewritten `CASE` may count as nullable where the original did not.
+    let mut are_schemas_stale = false;
+    plan.transform_up_with_subqueries_dyn(|node| {
+        let inputs: Vec<_> = node.inputs().into_iter().map(|input| Arc::clone(input.schema())).collect();
+        let schema = LazyCell::new(|| merged(&inputs));
+        let names = NamePreserver::new(&node);
+        let is_limit = matches!(node, LogicalPlan::Limit(_));
+        let node = node.map_expressions_dyn(|expr| {
+            if !expr.exists_dyn(|expr| Ok(is_operator(expr) || is_call(expr) || casts_variant(expr)))? {
+                return Ok(Transformed::no(expr));
+            }
+            let name = names.save(&expr);
+            let mut expr = check_operators(expr, &schema)?.data;
+            if is_limit {
+                report_failure(&expr)?;
+            }
+            // Skip grouping sets. Rewriting their keys would rename them, and an alias cannot be used there to preserve the
+            // names.
+            if !matches!(expr, Expr::GroupingSet(_)) {
+                let lazy = expr.transform_up_dyn(|expr| Ok(keep_lazy(expr, &schema)))?;
+                are_schemas_stale |= lazy.transformed;
+                expr = lazy.data;
+            }
+            Ok(Transformed::yes(name.restore(expr)))
+        })?;
+        if are_schemas_stale { node.data.recompute_schema().map(Transformed::yes) } else { Ok(node) }
+    })
+    .data()
+});
 
 /// Fails if evaluating a constant expression fails. `DataFusion` leaves such a constant unfolded, and would then reject it in
 /// `LIMIT` as unsupported instead of reporting the cause.

@@ -7,7 +7,7 @@ use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache_proto::predicate::CHECKED_FUNCTIONS;
 
-use super::{GuardArithmetic, Operation};
+use super::{GUARD_ARITHMETIC, Operation};
 
 const MAX: i64 = i64::MAX;
 const MIN: i64 = i64::MIN;
@@ -21,7 +21,7 @@ fn session(partitions: usize) -> SessionContext {
         .set_u64("datafusion.execution.skip_partial_aggregation_probe_rows_threshold", 1)
         .set_str("datafusion.execution.skip_partial_aggregation_probe_ratio_threshold", "0.1");
     let builder = SessionStateBuilder::new().with_default_features().with_config(config);
-    let mut state = builder.with_physical_optimizer_rule(std::sync::Arc::new(GuardArithmetic)).build();
+    let mut state = builder.with_physical_optimizer_rule(std::sync::Arc::new(GUARD_ARITHMETIC)).build();
     super::register(&mut state).unwrap();
     state.into()
 }

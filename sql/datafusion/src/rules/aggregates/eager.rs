@@ -19,12 +19,9 @@
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
-use datafusion::common::{JoinSide, JoinType, Result};
+use datafusion::common::{JoinSide, JoinType};
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal, case, is_null, lit};
 use datafusion::physical_expr::utils::collect_columns;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::HashJoinExec;
@@ -32,6 +29,7 @@ use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter, build_joi
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::unnest::{ListUnnest, UnnestExec};
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan as _, ReplaceChildrenOptions};
+use flightcache_dialect::PhysicalRule;
 
 use super::cases::by_cases;
 use super::estimate::Estimator;
@@ -55,25 +53,12 @@ const MIN_ROWS: f64 = 1_000.0;
 ///
 /// This rule must run after the sides of joins are chosen, and before filters and repartitions are placed.
 /// [`with_rules`](crate::rules::with_rules) puts it there.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct EagerAggregation;
-
-impl PhysicalOptimizerRule for EagerAggregation {
-    flightcache_dialect::schema_preserving_rule!("flightcache_eager_aggregation");
-
-    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        let (partitions, in_stages) = (config.execution.target_partitions, InStages::of(config).is_some());
-        let ways = [false, true].map(|between_joins| Eager { partitions, in_stages, between_joins });
-        let rewrite = |node: Plan| match ways.iter().find_map(|eager| eager.input_of_final(&node)) {
-            Some(states) => {
-                let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-                node.replace_children(vec![states], options).map(Transformed::yes)
-            }
-            None => Ok(Transformed::no(node)),
-        };
-        plan.transform_up(rewrite).data()
-    }
-}
+pub const EAGER_AGGREGATION: PhysicalRule = PhysicalRule::BottomUp("flightcache_eager_aggregation", |node, config| {
+    let (partitions, in_stages) = (config.execution.target_partitions, InStages::of(config).is_some());
+    let ways = [false, true].map(|between_joins| Eager { partitions, in_stages, between_joins });
+    let Some(states) = ways.iter().find_map(|eager| eager.input_of_final(node)) else { return Ok(None) };
+    Arc::clone(node).replace_children(vec![states], ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute)).map(Some)
+});
 
 struct Eager {
     partitions: usize,

@@ -26,9 +26,9 @@ use std::sync::Arc;
 
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
-pub use eager::EagerAggregation;
-pub use percentiles::UnorderPercentiles;
-pub use pushdown::AggregatePushdown;
+pub use eager::EAGER_AGGREGATION;
+pub use percentiles::UNORDER_PERCENTILES;
+pub use pushdown::AGGREGATE_PUSHDOWN;
 
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::functions_aggregate::approx_percentile_cont::approx_percentile_cont_udaf;
 use datafusion::physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use datafusion::physical_expr::expressions::lit;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
+use flightcache_dialect::PhysicalRule;
 
 use super::expressions::number;
 use super::{Expr, Plan};
@@ -20,23 +18,13 @@ use super::{Expr, Plan};
 /// percentile `1 - p`, because the partial step's arguments are used if the two steps are later combined into one.
 ///
 /// This rule must run before sorts are planned. [`with_rules`](crate::rules::with_rules) puts it there.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct UnorderPercentiles;
-
-impl PhysicalOptimizerRule for UnorderPercentiles {
-    flightcache_dialect::schema_preserving_rule!("flightcache_unorder_percentiles");
-
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        let unorder = |node: Plan| {
-            let partial = node.downcast_ref::<AggregateExec>().filter(|aggregate| *aggregate.mode() == AggregateMode::Partial);
-            match partial.filter(|partial| partial.aggr_expr().iter().any(|aggregate| ascending_arguments(aggregate).is_some())) {
-                Some(partial) => Ok(Transformed::yes(Arc::new(unordered(partial)?) as Plan)),
-                None => Ok(Transformed::no(node)),
-            }
-        };
-        plan.transform_up(unorder).data()
+pub const UNORDER_PERCENTILES: PhysicalRule = PhysicalRule::BottomUp("flightcache_unorder_percentiles", |node, _| {
+    let partial = node.downcast_ref::<AggregateExec>().filter(|aggregate| *aggregate.mode() == AggregateMode::Partial);
+    match partial.filter(|partial| partial.aggr_expr().iter().any(|aggregate| ascending_arguments(aggregate).is_some())) {
+        Some(partial) => Ok(Some(Arc::new(unordered(partial)?) as Plan)),
+        None => Ok(None),
     }
-}
+});
 
 /// For an approximate percentile with an order, returns arguments that give the same result without the order.
 fn ascending_arguments(aggregate: &AggregateFunctionExpr) -> Option<Vec<Expr>> {

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema};
+use datafusion::common::Statistics;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
-use datafusion::common::{Result, Statistics};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder, FileSource as _};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
-use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
+use datafusion::physical_plan::{ExecutionPlan as _, ExecutionPlanProperties as _};
+use flightcache_dialect::PhysicalRule;
 use flightcache_frontend::markers::unhidden;
 
 use super::estimate::Estimator;
@@ -48,29 +48,22 @@ const MIN_SORTED_REDUCTION: f64 = 32.0;
 /// This rule must run after all other rules, which do not understand such scans.
 /// [`with_physical_optimizer_rule`](datafusion::execution::session_state::SessionStateBuilder::with_physical_optimizer_rule) puts
 /// it there.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct AggregatePushdown;
-
-impl PhysicalOptimizerRule for AggregatePushdown {
-    flightcache_dialect::schema_preserving_rule!("flightcache_aggregate_pushdown");
-
-    fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
-        let mut dropped_filters = Vec::new();
-        plan.apply(|node| {
-            if node.is::<SortExec>() || node.is::<AggregateExec>() {
-                dropped_filters.extend(node.dynamic_expressions_produced().iter().filter_map(|filter| filter.expression_id()));
-            }
-            Ok(TreeNodeRecursion::Continue)
-        })?;
-        let push = |node: Plan| {
-            Ok(match node.downcast_ref::<AggregateExec>().and_then(|aggregate| pushed(aggregate, &dropped_filters, config)) {
-                Some(pushed) => Transformed::yes(pushed),
-                None => Transformed::no(node),
-            })
-        };
-        plan.transform_up(push).data()
-    }
-}
+pub const AGGREGATE_PUSHDOWN: PhysicalRule = PhysicalRule::Whole("flightcache_aggregate_pushdown", |plan, config| {
+    let mut dropped_filters = Vec::new();
+    plan.apply(|node| {
+        if node.is::<SortExec>() || node.is::<AggregateExec>() {
+            dropped_filters.extend(node.dynamic_expressions_produced().iter().filter_map(|filter| filter.expression_id()));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    let push = |node: Plan| {
+        Ok(match node.downcast_ref::<AggregateExec>().and_then(|aggregate| pushed(aggregate, &dropped_filters, config)) {
+            Some(pushed) => Transformed::yes(pushed),
+            None => Transformed::no(node),
+        })
+    };
+    plan.transform_up(push).data()
+});
 
 /// Returns a replacement for `aggregate` in which the cache does the partial aggregation, or `None` if the cache cannot.
 fn pushed(aggregate: &AggregateExec, dropped_filters: &[u64], config: &ConfigOptions) -> Option<Plan> {

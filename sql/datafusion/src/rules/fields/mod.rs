@@ -2,7 +2,7 @@
 //!
 //! 1. `nodes.rs` walks the optimised plan from its root, and tells each input which parts of its columns are needed.
 //! 2. `expressions.rs` replaces the accesses in a node's expressions by columns, and adds those to what the node needs.
-//! 3. Where a part cannot be pushed down further, a projection extracts it. Above a scan, [`MergeFields`] then moves that
+//! 3. Where a part cannot be pushed down further, a projection extracts it. Above a scan, [`MERGE_FIELDS`] then moves that
 //!    projection into the scan.
 //!
 //! For `SELECT l[1].x FROM t ORDER BY id`, the projection needs the field `x` of the items of `l`, and the sort passes that on:
@@ -45,8 +45,8 @@ use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 use flightcache_macros::async_impl;
 use flightcache_variant::is_variant;
 
-pub use self::parameters::NumberParameters;
-pub use self::scans::MergeFields;
+pub use self::parameters::NUMBER_PARAMETERS;
+pub use self::scans::MERGE_FIELDS;
 use crate::expressions::fields::fields_within;
 use crate::table::is_cached;
 

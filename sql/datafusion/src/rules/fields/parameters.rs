@@ -6,15 +6,14 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::LambdaVariable;
 use datafusion::physical_expr::projection::ProjectionExpr;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::projection::ProjectionExec;
+use flightcache_dialect::PhysicalRule;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -23,16 +22,7 @@ type Plan = Arc<dyn ExecutionPlan>;
 const FIRST_PARAMETER: usize = 1 << 30;
 
 /// Renumbers lambda parameters to indices beyond all columns. This rule must run before the first rule that moves projections.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct NumberParameters;
-
-impl PhysicalOptimizerRule for NumberParameters {
-    flightcache_dialect::schema_preserving_rule!("flightcache_number_parameters");
-
-    fn optimize(&self, plan: Plan, _: &ConfigOptions) -> Result<Plan> {
-        plan.transform_up(|node| Ok(renumbered(&node)?.map_or(Transformed::no(node), Transformed::yes))).data()
-    }
-}
+pub const NUMBER_PARAMETERS: PhysicalRule = PhysicalRule::BottomUp("flightcache_number_parameters", |node, _| renumbered(node));
 
 fn renumbered(node: &Plan) -> Result<Option<Plan>> {
     let is_stale = |variable: &&LambdaVariable| variable.index() < FIRST_PARAMETER;

@@ -6,8 +6,6 @@
 
 use std::sync::Arc;
 
-use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::execution_props::ExecutionProps;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
@@ -15,9 +13,9 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, lit};
 use datafusion::physical_expr::create_physical_expr;
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
+use flightcache_dialect::PhysicalRule;
 use flightcache_proto::predicate::VERSION;
 
 use super::expressions::Rewriter;
@@ -66,16 +64,7 @@ fn leading_sayable(conjuncts: &[Expr], scanned: &DFSchema) -> usize {
 ///
 /// `DataFusion`'s projection pushdown runs too late: by then a repartition of whole structs may lie between the projection and
 /// the scan.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct MergeFields;
-
-impl PhysicalOptimizerRule for MergeFields {
-    flightcache_dialect::schema_preserving_rule!("flightcache_merge_fields");
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        plan.transform_up(|node| Ok(merged(&*node)?.map_or(Transformed::no(node), Transformed::yes))).data()
-    }
-}
+pub const MERGE_FIELDS: PhysicalRule = PhysicalRule::BottomUp("flightcache_merge_fields", |node, _| merged(&**node));
 
 fn merged(node: &dyn ExecutionPlan) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let projection = node.downcast_ref::<ProjectionExec>().filter(|projection| cached_scan(&**projection.input()).is_some());

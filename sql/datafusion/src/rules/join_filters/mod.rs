@@ -19,4 +19,4 @@ mod route;
 mod tests;
 
 pub use self::columns::{column_of, source_of};
-pub use self::route::{JoinFilters, add_join_filters, drops_unmatched_probe_rows};
+pub use self::route::{JOIN_FILTERS, add_join_filters, drops_unmatched_probe_rows};

@@ -10,10 +10,10 @@ use datafusion::common::{JoinType, NullEquality, Result};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr_common::physical_expr::is_volatile;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
+use flightcache_dialect::PhysicalRule;
 use flightcache_proto::predicate;
 
 use super::collect::{BuildKey, CollectKeysExec};
@@ -29,21 +29,15 @@ use crate::scan::spread::{InStages, with_source};
 /// follows equal keys to the other side. In each scan that it reaches, it replaces the join's own dynamic filter, which holds
 /// only the bounds if there are more than 150 keys.
 ///
-/// This rule must run after all rules that move joins or scans, including [`AggregatePushdown`](crate::rules::AggregatePushdown).
-/// The resulting plan must run in one process, because the operator that collects the keys cannot be serialised.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct JoinFilters;
+/// This rule must run after all rules that move joins or scans, including
+/// [`AGGREGATE_PUSHDOWN`](crate::rules::AGGREGATE_PUSHDOWN). The resulting plan must run in one process, because the operator
+/// that collects the keys cannot be serialised.
+pub const JOIN_FILTERS: PhysicalRule = PhysicalRule::Whole("flightcache_join_filters", |plan, config| {
+    let filtered = add_join_filters(Arc::clone(&plan), config)?;
+    if InStages::of(config).is_some() { with_joined_columns(plan, &filtered) } else { Ok(filtered) }
+});
 
-impl PhysicalOptimizerRule for JoinFilters {
-    flightcache_dialect::schema_preserving_rule!("flightcache_join_filters");
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let filtered = add_join_filters(Arc::clone(&plan), config)?;
-        if InStages::of(config).is_some() { with_joined_columns(plan, &filtered) } else { Ok(filtered) }
-    }
-}
-
-/// Applies [`JoinFilters`] to a plan that runs in one process. Joins that already have their filters stay as they are.
+/// Applies [`JOIN_FILTERS`] to a plan that runs in one process. Joins that already have their filters stay as they are.
 pub fn add_join_filters(plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
     if config.optimizer.enable_dynamic_filter_pushdown { route(plan, &[], config) } else { Ok(plan) }
 }

@@ -15,7 +15,7 @@ use flightcache_proto::predicate::{FIRST_VERSION, HintKind, Keys};
 use futures::{FutureExt as _, StreamExt as _};
 
 use self::cache::{TABLES, TestCache, row_groups};
-use super::JoinFilters;
+use super::JOIN_FILTERS;
 use crate::table::CachedTable;
 
 /// Returns a configuration in which the left side of each join is the build side. With more than two partitions, each partition
@@ -33,7 +33,7 @@ fn config(partitions: usize) -> SessionConfig {
 
 async fn session(cache: &Arc<TestCache>, partitions: usize) -> SessionContext {
     let state = SessionStateBuilder::new().with_config(config(partitions)).with_default_features();
-    let context = SessionContext::new_with_state(state.with_physical_optimizer_rule(Arc::new(JoinFilters)).build());
+    let context = SessionContext::new_with_state(state.with_physical_optimizer_rule(Arc::new(JOIN_FILTERS)).build());
     for (name, _) in TABLES {
         let table = CachedTable::open(Arc::clone(cache) as _, name).await.unwrap();
         context.register_table(name, Arc::new(table)).unwrap();
