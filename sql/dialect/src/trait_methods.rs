@@ -1,4 +1,4 @@
-//! Macros for the methods of `DataFusion`'s traits that all our rules, nodes and operators implement in the same way.
+//! Macros for the methods of `DataFusion`'s traits that all our rules, nodes, functions and operators implement in the same way.
 
 /// Gives an `OptimizerRule` its name, and has `DataFusion` apply the rule to each node, from the leaves up.
 #[macro_export]
@@ -93,6 +93,30 @@ macro_rules! single_input_operator {
 
         fn properties(&self) -> &Arc<datafusion::physical_plan::PlanProperties> {
             self.input.properties()
+        }
+    };
+}
+
+/// Implements `PartialEq`, `Eq` and `Hash` through a key, which the closure borrows from a value.
+#[macro_export]
+macro_rules! identified_by {
+    ($type:ty, |$value:ident| $key:expr) => {
+        impl PartialEq for $type {
+            fn eq(&self, other: &Self) -> bool {
+                let $value = self;
+                let own = $key;
+                let $value = other;
+                PartialEq::eq(&own, &$key)
+            }
+        }
+
+        impl Eq for $type {}
+
+        impl std::hash::Hash for $type {
+            fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+                let $value = self;
+                std::hash::Hash::hash(&$key, state);
+            }
         }
     };
 }

@@ -4,7 +4,6 @@
 //! A rewrite is preferred, because scans can evaluate `DataFusion`'s functions. For example, `year(at) = 2024` is rewritten to
 //! `date_part`, and so is pushed down and prunes row groups.
 
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
@@ -151,19 +150,7 @@ struct Registered {
     documentation: Documentation,
 }
 
-impl PartialEq for Registered {
-    fn eq(&self, other: &Self) -> bool {
-        self.name() == other.name()
-    }
-}
-
-impl Eq for Registered {}
-
-impl Hash for Registered {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name().hash(state);
-    }
-}
+flightcache_dialect::identified_by!(Registered, |function| function.name());
 
 impl Registered {
     /// Returns the coerced argument types and the return type, or an error if no signature accepts `types`.

@@ -2,7 +2,6 @@
 //! registered on every node.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{ArrayRef, AsArray as _, IntervalMonthDayNanoArray, ListBuilder, StringArray, StringBuilder, new_empty_array};
@@ -176,19 +175,7 @@ impl fmt::Debug for Kernel {
     }
 }
 
-impl PartialEq for Kernel {
-    fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
-    }
-}
-
-impl Eq for Kernel {}
-
-impl Hash for Kernel {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.name.hash(state);
-    }
-}
+flightcache_dialect::identified_by!(Kernel, |kernel| kernel.name);
 
 impl ScalarUDFImpl for Kernel {
     fn name(&self) -> &str {

@@ -5,7 +5,6 @@
 //! from a scan.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
@@ -213,19 +212,7 @@ impl PhysicalExpr for ByValue {
     }
 }
 
-impl Eq for ByValue {}
-
-impl PartialEq for ByValue {
-    fn eq(&self, other: &Self) -> bool {
-        self.operand.eq(&other.operand) && self.function.eq(&other.function)
-    }
-}
-
-impl Hash for ByValue {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.operand, &self.function).hash(state);
-    }
-}
+flightcache_dialect::identified_by!(ByValue, |expr| (&expr.operand, &expr.function));
 
 impl fmt::Debug for ByValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

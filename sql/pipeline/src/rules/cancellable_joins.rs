@@ -2,7 +2,6 @@
 //! `faults/other_crates.rs` says when to delete it.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -60,19 +59,7 @@ struct UntilEnded {
     ended: CancellationToken,
 }
 
-impl PartialEq for UntilEnded {
-    fn eq(&self, other: &Self) -> bool {
-        self.condition.eq(&other.condition)
-    }
-}
-
-impl Eq for UntilEnded {}
-
-impl Hash for UntilEnded {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.condition.hash(state);
-    }
-}
+flightcache_dialect::identified_by!(UntilEnded, |expr| &expr.condition);
 
 impl fmt::Display for UntilEnded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

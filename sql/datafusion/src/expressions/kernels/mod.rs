@@ -19,7 +19,6 @@ mod text;
 mod times;
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
@@ -214,20 +213,8 @@ impl PhysicalExpr for KernelExpr {
     }
 }
 
-impl Eq for KernelExpr {}
-
 // The expression determines the kernel, so comparing the expressions is enough.
-impl PartialEq for KernelExpr {
-    fn eq(&self, other: &Self) -> bool {
-        self.original.eq(&other.original)
-    }
-}
-
-impl Hash for KernelExpr {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.original.hash(state);
-    }
-}
+flightcache_dialect::identified_by!(KernelExpr, |expr| &expr.original);
 
 impl fmt::Debug for KernelExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

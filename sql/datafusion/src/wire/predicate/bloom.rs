@@ -1,6 +1,5 @@
 //! Sets of many values as Bloom filters.
 
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray as _, BooleanArray, BooleanBuilder};
@@ -93,19 +92,7 @@ impl std::fmt::Debug for InBloom {
     }
 }
 
-impl PartialEq for InBloom {
-    fn eq(&self, other: &Self) -> bool {
-        self.bytes == other.bytes
-    }
-}
-
-impl Eq for InBloom {}
-
-impl Hash for InBloom {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.bytes.hash(state);
-    }
-}
+flightcache_dialect::identified_by!(InBloom, |filter| &filter.bytes);
 
 impl ScalarUDFImpl for InBloom {
     flightcache_dialect::fixed_type_function!("in_bloom_filter", self.signature, DataType::Boolean);
