@@ -9,10 +9,10 @@ use datafusion::common::Result;
 use datafusion::execution::SessionStateDefaults;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
-    FunctionArguments, Ident, LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value, VisitorMut,
+    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    LambdaFunction, LambdaFunctionParameter, LambdaSyntax, OneOrManyWithParens, Value, VisitorMut,
 };
-use flightcache_dialect::nodes;
+use flightcache_dialect::nodes::{call, take_expr};
 use flightcache_dialect::walk::visit_mut;
 
 use crate::variant::AS_JSON;
@@ -50,14 +50,16 @@ impl VisitorMut for Arrows {
         crate::time::intervals::multiply_unit(expr);
         crate::time::intervals::cast_text(expr);
         match expr {
-            Expr::BinaryOp { left, op: BinaryOperator::BitwiseXor, right } => *expr = call("power", [take(left), take(right)]),
+            Expr::BinaryOp { left, op: BinaryOperator::BitwiseXor, right } => {
+                *expr = call("power", [take_expr(left), take_expr(right)]);
+            }
             // The planner would use a cast, which only changes the zone in the timestamp's type.
-            Expr::AtTimeZone { timestamp, time_zone } => *expr = call("timezone", [take(time_zone), take(timestamp)]),
+            Expr::AtTimeZone { timestamp, time_zone } => *expr = call("timezone", [take_expr(time_zone), take_expr(timestamp)]),
             Expr::Cast { expr: value, data_type: data_type @ (DataType::JSON | DataType::JSONB), .. } => {
                 *data_type = DataType::Text;
                 if !matches!(**value, Expr::Value(_)) {
                     let op = BinaryOperator::Custom(AS_JSON.to_owned());
-                    **value = Expr::BinaryOp { left: Box::new(take(value)), op, right: Box::new(Expr::value(Value::Null)) };
+                    **value = Expr::BinaryOp { left: Box::new(take_expr(value)), op, right: Box::new(Expr::value(Value::Null)) };
                 }
             }
             Expr::Cast {
@@ -65,15 +67,11 @@ impl VisitorMut for Arrows {
                 expr: value,
                 data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(item, None)),
                 ..
-            } if **item == DataType::JSON => *expr = nodes::call("_json_list", [take(value)]),
+            } if **item == DataType::JSON => *expr = call("_json_list", [take_expr(value)]),
             other => crate::corrections::respell(other),
         }
         ControlFlow::Continue(())
     }
-}
-
-fn take(expr: &mut Expr) -> Expr {
-    std::mem::replace(expr, Expr::value(Value::Null))
 }
 
 fn first_operand(expr: &mut Expr) -> Option<&mut Expr> {
@@ -102,20 +100,6 @@ fn first_operand(expr: &mut Expr) -> Option<&mut Expr> {
     }
 }
 
-pub(crate) fn call(name: &str, args: [Expr; 2]) -> Expr {
-    let args = args.map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).into();
-    Expr::Function(Function {
-        name: vec![Ident::new(name)].into(),
-        uses_odbc_syntax: false,
-        parameters: FunctionArguments::None,
-        args: FunctionArguments::List(FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() }),
-        filter: None,
-        null_treatment: None,
-        over: None,
-        within_group: Vec::new(),
-    })
-}
-
 /// Rewrites arguments of the form `x -> …` to lambdas, if `call` calls a higher-order function such as `list_transform`. The
 /// first argument is skipped: it is the list, so an arrow in it is the JSON operator.
 pub fn make_lambdas(call: &mut Function) {
@@ -132,7 +116,7 @@ pub fn make_lambdas(call: &mut Function) {
             && let Some(names) = take_parameters(expr)
         {
             let params = names.into_iter().map(|name| LambdaFunctionParameter { name, data_type: None }).collect();
-            let body = Box::new(take(expr));
+            let body = Box::new(take_expr(expr));
             *expr = Expr::Lambda(LambdaFunction { params: OneOrManyWithParens::Many(params), body, syntax: LambdaSyntax::Arrow });
         }
     }
@@ -152,6 +136,6 @@ fn take_parameters(expr: &mut Expr) -> Option<Vec<Ident>> {
     };
     let name = |parameter: &Expr| if let Expr::Identifier(name) = parameter { Some(name.clone()) } else { None };
     let names = parameters.iter().map(name).collect::<Option<_>>()?;
-    *start = take(right);
+    *start = take_expr(right);
     Some(names)
 }

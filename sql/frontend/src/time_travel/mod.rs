@@ -26,7 +26,7 @@ use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDia
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Span, TokenWithSpan};
 use flightcache_dialect::Grammar;
-use flightcache_dialect::nodes::is_named;
+use flightcache_dialect::nodes::{is_named, normalized};
 use flightcache_dialect::walk::visit_mut;
 use flightcache_proto::Error;
 use flightcache_proto::table::{at_timestamp, at_version};
@@ -215,9 +215,4 @@ fn listed_table(arguments: &[FunctionArg]) -> Option<ObjectName> {
     let table = normalized(&parts.pop()?);
     parts.push(Ident::with_quote('"', format!("{table}{VERSION}{ALL_VERSIONS}'")));
     Some(parts.into())
-}
-
-/// Normalizes an identifier as the planner does: it is converted to lower case unless it is quoted.
-fn normalized(name: &Ident) -> String {
-    if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
