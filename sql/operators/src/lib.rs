@@ -43,7 +43,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use datafusion::common::Result;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use flightcache_grouping::{MAX_ROWS, NONE};
 use futures::stream::BoxStream;
 
@@ -59,6 +59,11 @@ pub use self::window::has_private_options;
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 type Expr = Arc<dyn PhysicalExpr>;
 type Plan = Arc<dyn ExecutionPlan>;
+
+/// Copies an operator that has one input onto another input.
+fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
+    replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
+}
 
 #[cfg(test)]
 mod harness;

@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Field, Float64Type, TimeUnit};
 use arrow::error::ArrowError;
 use flightcache_datafusion::castable;
 use flightcache_datafusion::schema::UUID;
+use flightcache_dialect::parameters::decimal;
 use flightcache_functions::cast_in_zone;
 use flightcache_piece::children;
 use flightcache_proto::{Error, Result};
@@ -142,18 +143,6 @@ fn check_digits(values: &ArrayRef, scale: i8) -> Result<(), ArrowError> {
     };
     let floats = cast(values, &DataType::Float64)?;
     if floats.as_primitive::<Float64Type>().iter().flatten().any(shows_rounding) { Err(inexact()) } else { Ok(()) }
-}
-
-/// Returns the precision and scale of a decimal type.
-fn decimal(data_type: &DataType) -> Option<(u8, i8)> {
-    use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
-    match *data_type {
-        Decimal32(precision, scale)
-        | Decimal64(precision, scale)
-        | Decimal128(precision, scale)
-        | Decimal256(precision, scale) => Some((precision, scale)),
-        _ => None,
-    }
 }
 
 fn inexact() -> ArrowError {

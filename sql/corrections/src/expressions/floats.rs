@@ -10,9 +10,9 @@ use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, ExprSchemable as _, JoinConstraint, LogicalPlan, Operator, SortExpr};
+use flightcache_frontend::literals::is_comparison;
 use flightcache_frontend::markers::{Marker, has_floats};
 
-use super::simplifier::is_comparison;
 use crate::operators::SORT_KEY;
 
 /// Aggregates that compare the values of their first argument, so that floats must be normalized first. `min` and `max` are not

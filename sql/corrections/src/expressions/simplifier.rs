@@ -6,10 +6,11 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, DFSchemaRef, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_frontend::literals::is_comparison;
 use flightcache_frontend::markers::Marker;
 
 use super::{casts, floats, operands, shields, volatile};
@@ -144,11 +145,6 @@ fn oriented(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         Ok(Transformed::new_transformed(part, is_changed))
     };
     plan.transform_data(|plan| plan.map_expressions_dyn(|predicate| predicate.transform_up_dyn(orient)))
-}
-
-pub(super) fn is_comparison(op: Operator) -> bool {
-    use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
-    matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
 
 pub(super) fn contains(expr: &Expr, mut is_it: impl FnMut(&Expr) -> bool) -> bool {

@@ -22,7 +22,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
 pub use self::operands::OperandPlanner;
-pub use self::parameter::CONVERTED;
+pub use self::parameter::{CONVERTED, decimal};
 
 /// A plan whose parameters have been replaced by values, with the types of those parameters.
 #[derive(Debug)]

@@ -156,7 +156,7 @@ pub(super) fn item_type(data_type: &DataType) -> Option<&DataType> {
 }
 
 /// Returns a decimal's precision and scale.
-fn decimal(data_type: &DataType) -> Option<(u8, i8)> {
+pub fn decimal(data_type: &DataType) -> Option<(u8, i8)> {
     use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
     match *data_type {
         Decimal32(precision, scale)

@@ -98,7 +98,8 @@ impl Rewriter<'_> {
     }
 }
 
-fn is_comparison(op: Operator) -> bool {
+/// Returns whether `op` compares two values, as `=`, `<` and `IS DISTINCT FROM` do.
+pub fn is_comparison(op: Operator) -> bool {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
     matches!(op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::physical_plan::ExecutionPlanProperties as _;
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
-use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
@@ -15,7 +14,7 @@ use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMerge
 use super::{MIN_LIMIT, Sort};
 use crate::substitute::{Algorithm, SubstituteExec};
 use crate::task::Task;
-use crate::{Batches, Plan};
+use crate::{Batches, Plan, with_input};
 
 #[derive(Debug)]
 pub(crate) struct Page {
@@ -51,7 +50,6 @@ impl Algorithm for Page {
 /// Moves a limit with a deep offset directly above a single sort of all partitions. Returns `None` for any other plan.
 pub(super) fn above_one_sort(limit: &Plan) -> Option<Plan> {
     fn moved(limit: &Plan, end: usize, plan: &Plan) -> Option<Plan> {
-        let with_input = |plan: &Plan, input| replace_children_if_necessary(Arc::clone(plan), vec![input]).ok();
         let input = *plan.children().first().filter(|_| plan.fetch().is_none_or(|fetch| fetch >= end))?;
         if plan.is::<ProjectionExec>() {
             return with_input(plan, moved(limit, end, input)?);

@@ -24,7 +24,6 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalSortExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode, aggregate_expressions};
-use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
@@ -38,7 +37,7 @@ use self::bounds::{Measure, Ranking};
 use self::exec::TopGroupsExec;
 use self::failures::{Checks, may_fail};
 use crate::codes::{as_partial, column, is_exchange, result_before_decoding};
-use crate::{Expr, Plan, TopRows, TopRowsExec};
+use crate::{Expr, Plan, TopRows, TopRowsExec, with_input};
 
 /// Largest `LIMIT` for which groups outside the top k are pruned before aggregation.
 const MAX_PLACES: usize = 1 << 10;
@@ -60,10 +59,6 @@ pub fn keep_top_groups(plan: Plan) -> Result<Plan> {
         Ok(rewritten.map_or(Transformed::no(plan), Transformed::yes))
     })
     .data()
-}
-
-fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
-    replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
 }
 
 /// Returns `plan` with the top-k pruning operator inserted, if the sort `key` is the result of an aggregate at the top of the

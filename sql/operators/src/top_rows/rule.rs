@@ -17,7 +17,7 @@ use flightcache_dialect::PhysicalRule;
 
 use super::{TopRows, TopRowsExec};
 use crate::window::{sorted_calls, window_function};
-use crate::{Expr, Plan};
+use crate::{Expr, Plan, with_input};
 
 /// An optimizer rule that inserts a [`TopRowsExec`] below each window whose rank has an upper bound in a filter.
 pub const KEEP_TOP_ROWS: PhysicalRule = PhysicalRule::BottomUp("keep_top_rows", |plan, _| {
@@ -42,10 +42,6 @@ fn upper_bound(condition: &Expr) -> Option<(usize, usize)> {
         _ => return None,
     };
     Some((column_of(comparison.left())?, greatest.try_into().ok()?))
-}
-
-fn with_input(plan: &Plan, input: Plan) -> Option<Plan> {
-    replace_children_if_necessary(Arc::clone(plan), vec![input]).ok()
 }
 
 /// Returns `plan` with a [`TopRowsExec`] inserted, if `column` is a rank computed by a window at the top of the plan.

@@ -9,6 +9,7 @@ use arrow::datatypes::{
 };
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Accumulator, BinaryExpr, EmitTo, Expr, ExprSchemable as _, GroupsAccumulator, Operator, cast};
+use flightcache_dialect::parameters::decimal;
 use flightcache_frontend::markers::{ADDED_PLACES, Marker, QUOTIENT_PLACES};
 use flightcache_grouping::states::{Adapter, state_arrays};
 
@@ -16,14 +17,7 @@ use super::{Operation, overflow};
 
 /// Returns the number of digits before and after the point of a decimal type.
 fn digits(data_type: &DataType) -> Option<(i16, i16)> {
-    use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
-    match *data_type {
-        Decimal32(precision, scale)
-        | Decimal64(precision, scale)
-        | Decimal128(precision, scale)
-        | Decimal256(precision, scale) => Some((i16::from(precision) - i16::from(scale), scale.into())),
-        _ => None,
-    }
+    decimal(data_type).map(|(precision, scale)| (i16::from(precision) - i16::from(scale), scale.into()))
 }
 
 /// Rewrites a division of decimals to compute one more place, and to round by a cast to the result type. The new expression uses
