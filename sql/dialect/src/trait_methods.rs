@@ -97,6 +97,22 @@ macro_rules! single_input_operator {
     };
 }
 
+/// Has `EXPLAIN` show an `ExecutionPlan` by its name alone.
+#[macro_export]
+macro_rules! shown_by_name {
+    ($operator:ty) => {
+        impl datafusion::physical_plan::DisplayAs for $operator {
+            fn fmt_as(
+                &self,
+                _: datafusion::physical_plan::DisplayFormatType,
+                f: &mut std::fmt::Formatter<'_>,
+            ) -> std::fmt::Result {
+                f.write_str(datafusion::physical_plan::ExecutionPlan::name(self))
+            }
+        }
+    };
+}
+
 /// Implements `PartialEq`, `Eq` and `Hash` through a key, which the closure borrows from a value.
 #[macro_export]
 macro_rules! identified_by {

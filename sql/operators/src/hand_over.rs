@@ -25,7 +25,7 @@ use datafusion::physical_plan::metrics::{MetricValue, MetricsSet};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowAggExec;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _, PlanProperties};
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _, PlanProperties};
 use flightcache_size::copied_bytes;
 use futures::channel::oneshot;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -218,11 +218,7 @@ impl fmt::Debug for RemainingRows {
     }
 }
 
-impl DisplayAs for RemainingRows {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+flightcache_dialect::shown_by_name!(RemainingRows);
 
 impl ExecutionPlan for RemainingRows {
     fn name(&self) -> &'static str {

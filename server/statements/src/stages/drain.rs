@@ -10,7 +10,6 @@
 //! A test in `sql/pipeline/src/faults/other_crates.rs` fails with a new version of the library: try that version without this
 //! module.
 
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -21,7 +20,7 @@ use datafusion::common::runtime::SpawnedTask;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties as _};
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties as _};
 use datafusion_distributed::NetworkShuffleExec;
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
@@ -59,11 +58,7 @@ impl DrainExec {
     }
 }
 
-impl DisplayAs for DrainExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+flightcache_dialect::shown_by_name!(DrainExec);
 
 impl ExecutionPlan for DrainExec {
     flightcache_dialect::single_input_operator!("DrainExec", |_, input| Arc::new(Self::new(input)));

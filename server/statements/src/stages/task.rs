@@ -2,14 +2,13 @@
 //!
 //! The rewrites wait until the task runs. By then its scans hold only its own row groups, and the stages below it are leaves.
 
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::metrics::MetricsSet;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan};
 use datafusion_distributed::{DistributedExec, NetworkBoundaryExt as _};
 use flightcache_pipeline::{Memory, rewrite_task};
 
@@ -47,11 +46,7 @@ impl TaskExec {
     }
 }
 
-impl DisplayAs for TaskExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+flightcache_dialect::shown_by_name!(TaskExec);
 
 impl ExecutionPlan for TaskExec {
     flightcache_dialect::single_input_operator!("TaskExec", |old, input| Self::plan(input, old.memory, old.analysis.clone()));

@@ -5,7 +5,6 @@
 //! filters on that column. Other filters pass.
 
 use std::collections::{HashMap, HashSet};
-use std::fmt;
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
@@ -16,11 +15,11 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::filter_pushdown::{ChildFilterDescription, FilterDescription, FilterPushdownPhase};
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::union::UnionExec;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -79,11 +78,7 @@ struct Gate {
     open: HashSet<usize>,
 }
 
-impl DisplayAs for Gate {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+flightcache_dialect::shown_by_name!(Gate);
 
 impl ExecutionPlan for Gate {
     flightcache_dialect::single_input_operator!("Gate", |gate, input| Arc::new(Self { input, open: gate.open.clone() }));

@@ -4,7 +4,6 @@
 //! filters, projections and sorts, and reports neither column bounds nor orderings. Limits pass through it, and so do the dynamic
 //! filters of joins and top-k operators on plain columns.
 
-use std::fmt;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
@@ -14,9 +13,7 @@ use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::execution_plan::CardinalityEffect;
 use datafusion::physical_plan::filter_pushdown::{ChildFilterDescription, FilterDescription, FilterPushdownPhase};
-use datafusion::physical_plan::{
-    ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SortOrderPushdownResult, StatisticsArgs,
-};
+use datafusion::physical_plan::{ChildStats, ExecutionPlan, PlanProperties, SortOrderPushdownResult, StatisticsArgs};
 use flightcache_dialect::PhysicalRule;
 use flightcache_frontend::markers::Marker;
 
@@ -40,11 +37,7 @@ fn is_plain(key: &Arc<dyn PhysicalExpr>) -> bool {
     key.is::<Column>() || matches!(Marker::of_physical(key), Some((Marker::Opaque | Marker::Canonical, inner)) if is_plain(inner))
 }
 
-impl DisplayAs for BarrierExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+flightcache_dialect::shown_by_name!(BarrierExec);
 
 impl ExecutionPlan for BarrierExec {
     flightcache_dialect::single_input_operator!(|_, input| Self::over(input));

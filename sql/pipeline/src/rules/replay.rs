@@ -14,7 +14,7 @@ use datafusion::common::{Result, resources_err};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::joins::NestedLoopJoinExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, replace_children_if_necessary};
+use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 
@@ -59,11 +59,7 @@ impl fmt::Debug for ReplayExec {
     }
 }
 
-impl DisplayAs for ReplayExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+flightcache_dialect::shown_by_name!(ReplayExec);
 
 impl ExecutionPlan for ReplayExec {
     flightcache_dialect::single_input_operator!("ReplayExec", |_, input| Self::plan(input));

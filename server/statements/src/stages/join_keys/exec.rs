@@ -120,11 +120,7 @@ pub(crate) struct KeptKeysExec {
     pub(crate) keys: Arc<Keys>,
 }
 
-impl DisplayAs for KeptKeysExec {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
+flightcache_dialect::shown_by_name!(KeptKeysExec);
 
 impl ExecutionPlan for KeptKeysExec {
     flightcache_dialect::single_input_operator!("KeptKeysExec", |old, input| Arc::new(Self {
