@@ -5,18 +5,16 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
 use flightcache_base::caller::Caller;
-use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_cluster::Cluster;
 use flightcache_object::{Freshness, SourceRegistry};
-use flightcache_proto::{Node, Result, ScanRequest, SlotMap, Ticket};
+use flightcache_proto::{Result, ScanRequest, Ticket};
 use flightcache_table::{DataFile, DeletedRows, DeletedRowsSource, Snapshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
 use object_store::{ObjectStoreExt as _, PutPayload};
-use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 
+use super::outage_tests::{parquet_file, single_node};
 use super::{Engine, EngineConfig};
 use crate::describe::{Files, FooterReads};
 use crate::plan::{Purpose, ScanPlan};
@@ -43,13 +41,10 @@ impl DeletedRowsSource for Deletes {
 async fn engine() -> (Arc<Engine>, RecordBatch) {
     let rows = RecordBatch::try_from_iter([("id", Arc::new((0..ROWS).collect::<Int64Array>()) as ArrayRef)]).unwrap();
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(GROUP_ROWS as usize)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
-    writer.write(&rows).unwrap();
     let store = InMemory::new();
-    store.put(&"t.parquet".into(), PutPayload::from(writer.into_inner().unwrap())).await.unwrap();
+    store.put(&"t.parquet".into(), PutPayload::from(parquet_file(&rows, Some(properties)))).await.unwrap();
     let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
-    let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
-    (Engine::new(&EngineConfig::default(), sources, Arc::new(Metrics::new().unwrap()), &cluster, None).unwrap(), rows)
+    (single_node(&EngineConfig::default(), sources), rows)
 }
 
 fn file(engine: &Engine, url: &str) -> DataFile {

@@ -5,15 +5,13 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use datafusion::common::stats::Precision;
 use flightcache_base::caller::Caller;
-use flightcache_base::telemetry::metrics::Metrics;
-use flightcache_cluster::Cluster;
 use flightcache_object::{Freshness, SourceRegistry};
-use flightcache_proto::{Node, ScanRequest, SlotMap};
+use flightcache_proto::ScanRequest;
 use object_store::memory::InMemory;
 use object_store::{ObjectStoreExt as _, PutPayload};
-use parquet::arrow::ArrowWriter;
 use tokio::time::Instant;
 
+use super::outage_tests::{parquet_file, single_node};
 use super::{Engine, EngineConfig};
 use crate::describe::Described;
 use crate::footers::PARSED;
@@ -31,9 +29,8 @@ impl Lake {
     async fn new(files: i64, columns: i64) -> Self {
         let store = Arc::new(InMemory::new());
         let sources = SourceRegistry::default().with_store("s3://lake/", Arc::clone(&store) as _, Freshness::Always).unwrap();
-        let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
         let config = EngineConfig { capacity_bytes: 8 << 20, ..EngineConfig::default() };
-        let engine = Engine::new(&config, sources, Arc::new(Metrics::new().unwrap()), &cluster, None).unwrap();
+        let engine = single_node(&config, sources);
         let lake = Self { store, engine, columns };
         for file in 0..files {
             lake.put(file, file).await;
@@ -45,10 +42,8 @@ impl Lake {
     async fn put(&self, file: i64, value: i64) {
         let column = |column| (format!("c{column}"), Arc::new(Int64Array::from(vec![value + column])) as ArrayRef);
         let rows = RecordBatch::try_from_iter((0..self.columns).map(column)).unwrap();
-        let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), None).unwrap();
-        writer.write(&rows).unwrap();
         let path = format!("t/{file:04}.parquet").into();
-        self.store.put(&path, PutPayload::from(writer.into_inner().unwrap())).await.unwrap();
+        self.store.put(&path, PutPayload::from(parquet_file(&rows, None))).await.unwrap();
     }
 
     /// Acts like a statement that filters by a column and reads the last file. Returns the column's maximum in each file, and

@@ -181,16 +181,24 @@ impl ObjectStore for Flaky {
     }
 }
 
+pub(super) fn parquet_file(batch: &RecordBatch, properties: Option<WriterProperties>) -> Vec<u8> {
+    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), properties).unwrap();
+    writer.write(batch).unwrap();
+    writer.into_inner().unwrap()
+}
+
+/// Returns the engine of a node that has no peers.
+pub(super) fn single_node(config: &EngineConfig, sources: SourceRegistry) -> Arc<Engine> {
+    let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
+    Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), &cluster, None).unwrap()
+}
+
 /// A file of the columns `a` and `b`, with a row group for each value.
 pub(super) fn file(values: &[i64]) -> Vec<u8> {
     let column: ArrayRef = Arc::new(Int64Array::from(values.to_vec()));
     let batch = RecordBatch::try_from_iter([("a", Arc::clone(&column)), ("b", column)]).unwrap();
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(1)).build();
-    let mut file = Vec::new();
-    let mut writer = ArrowWriter::try_new(&mut file, batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.close().unwrap();
-    file
+    parquet_file(&batch, Some(properties))
 }
 
 /// Returns the first commit of a Delta table whose only file is `a.parquet`, with one row.
@@ -226,8 +234,7 @@ impl Lake {
     pub(super) async fn cold(store: Flaky, freshness: Freshness, window: Duration, config: &EngineConfig) -> Self {
         let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store.clone()), freshness).unwrap();
         let sources = sources.with_stale_if_error(window);
-        let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
-        let engine = Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), &cluster, None).unwrap();
+        let engine = single_node(config, sources);
         engine.parts.store.disk().restored().await;
         Self { store, engine }
     }

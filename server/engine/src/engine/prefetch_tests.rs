@@ -5,11 +5,10 @@ use flightcache_object::Freshness;
 use flightcache_proto::action::{self, PrefetchStats};
 use flightcache_proto::{Populate, ScanRequest};
 use futures::TryStreamExt as _;
-use parquet::arrow::ArrowWriter;
 use tokio::time::{advance, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::outage_tests::{Flaky, Lake, Mode, Network, file};
+use super::outage_tests::{Flaky, Lake, Mode, Network, file, parquet_file};
 use super::*;
 use crate::scan::ReadAt;
 use crate::warm::WarmLimits;
@@ -26,9 +25,7 @@ struct Served {
 fn large_file() -> Vec<u8> {
     let noise = (0..40_000_u64).map(|row| xxhash_rust::xxh3::xxh3_64(&row.to_le_bytes()).cast_signed());
     let batch = RecordBatch::try_from_iter([("a", Arc::new(Int64Array::from_iter_values(noise)) as ArrayRef)]).unwrap();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
-    writer.write(&batch).unwrap();
-    writer.into_inner().unwrap()
+    parquet_file(&batch, None)
 }
 
 fn scan(url: &str, column: &str) -> ScanRequest {

@@ -4,10 +4,9 @@
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use flightcache_object::Freshness;
 use flightcache_proto::{ErrorKind, ScanRequest};
-use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 
-use super::outage_tests::{Lake, file};
+use super::outage_tests::{Lake, file, parquet_file};
 use super::*;
 
 const TABLE: &str = "s3://lake/t/";
@@ -21,9 +20,7 @@ fn version(number: i64, groups: usize) -> Vec<u8> {
     let ids: ArrayRef = Arc::new(Int64Array::from_iter_values(0..rows as i64));
     let batch = RecordBatch::try_from_iter([("version", versions), ("id", ids)]).unwrap();
     let properties = WriterProperties::builder().set_dictionary_enabled(false).set_max_row_group_row_count(Some(GROUP_ROWS));
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties.build())).unwrap();
-    writer.write(&batch).unwrap();
-    writer.into_inner().unwrap()
+    parquet_file(&batch, Some(properties.build()))
 }
 
 async fn select(lake: &Lake, column: &str, filter: Option<&str>) -> Result<Vec<i64>> {

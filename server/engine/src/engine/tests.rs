@@ -7,17 +7,17 @@ use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
 use bytesize::ByteSize;
 use flightcache_object::Freshness;
-use flightcache_proto::{ErrorKind, Node, Populate, ScanRequest};
+use flightcache_proto::{ErrorKind, Populate, ScanRequest};
 use flightcache_tiers::disk::{DiskConfig, RecordKey, RecordPart};
 use futures::{FutureExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt as _, PutPayload};
 use parking_lot::Mutex;
-use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
 
+use super::outage_tests::{parquet_file, single_node};
 use super::*;
 use crate::chunks::{PinnedChunk, RowGroupRef};
 use crate::footers::PackedFooter;
@@ -44,18 +44,13 @@ fn file_of_groups(rows: i64, group_rows: usize) -> PutPayload {
     let batch = RecordBatch::try_from_iter([("c0", column)]).unwrap();
     let properties =
         WriterProperties::builder().set_dictionary_enabled(false).set_max_row_group_row_count(Some(group_rows)).build();
-    let mut file = Vec::new();
-    let mut writer = ArrowWriter::try_new(&mut file, batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.close().unwrap();
-    file.into()
+    parquet_file(&batch, Some(properties)).into()
 }
 
 /// An engine over a store at `s3://lake/`.
 fn engine_over(store: InMemory, config: &EngineConfig) -> Arc<Engine> {
     let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
-    let cluster = Arc::new(Cluster::fixed(SlotMap::single(1, Node::default())));
-    Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), &cluster, None).unwrap()
+    single_node(config, sources)
 }
 
 impl TieredEngine {
