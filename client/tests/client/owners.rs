@@ -14,12 +14,17 @@ use crate::fake::{
     Fake, HIGH, Step, URL, endpoint, failure, gone, halves, nodes, plan, rows, shared, stop_clock, then, values, versioned, whole,
 };
 
-/// Starts two servers that both own the slot `HIGH`, and connects a client to the first. Every scan consists of a single
-/// request for that slot.
-async fn two() -> (Fake, Fake, Client) {
+/// Starts two servers, of which the first has the slot map `map`. Every scan consists of a single request for the slot `HIGH`.
+async fn pair(map: fn(u64, Option<String>, Option<String>) -> SlotMap) -> (Fake, Fake) {
     let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&shared(1, Some(low.uri()), Some(high.uri())));
+    low.answer_map(&map(1, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+    (low, high)
+}
+
+/// Starts two servers that both own the slot `HIGH`, and connects a client to the first.
+async fn two() -> (Fake, Fake, Client) {
+    let (low, high) = pair(shared).await;
     let client = low.connect().await;
     (low, high, client)
 }
@@ -71,9 +76,7 @@ async fn where_one_owner_cannot_reach_the_store_another_may() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn where_the_only_owner_cannot_reach_the_store_somebody_else_may() {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+    let (low, high) = pair(halves).await;
     high.answer_get("a", then(versioned(7, [1]), without_store()));
     low.answer_get("a", versioned(7, [1, 2]));
     assert_eq!(read(&low.connect().await).await, (vec![1, 2], None));
@@ -88,10 +91,7 @@ async fn where_the_only_owner_cannot_reach_the_store_somebody_else_may() {
 async fn a_store_that_is_gone_is_not_waited_for() {
     for both_own in [false, true] {
         let _clock = stop_clock();
-        let (low, high) = (Fake::start().await, Fake::start().await);
-        let map = if both_own { shared } else { halves };
-        low.answer_map(&map(1, Some(low.uri()), Some(high.uri())));
-        low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+        let (low, high) = pair(if both_own { shared } else { halves }).await;
         for fake in [&low, &high] {
             fake.answer_get("a", vec![without_store()]);
         }
@@ -189,9 +189,7 @@ async fn where_the_only_owner_is_gone_who_comes_next_is_asked_at_once() {
     assert_eq!(fakes[asked].counts().epochs, [Some(NO_EPOCH); 2], "it is told that no slot is meant");
 
     // The owner fails in the middle of a response.
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+    let (low, high) = pair(halves).await;
     high.answer_get("a", then(versioned(7, [1]), broken()));
     low.answer_get("a", versioned(7, [1, 2]));
     let client = low.connect().await;
@@ -217,9 +215,7 @@ async fn a_server_that_is_gone_costs_one_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_answers_again_is_asked_again() {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+    let (low, high) = pair(halves).await;
     low.answer_get("a", rows([1]));
     high.answer_get("a", vec![broken()]);
     high.answer_get("a", rows([2]));
@@ -235,9 +231,7 @@ async fn an_owner_that_answers_again_is_asked_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn where_nobody_answers_it_is_asked_again() {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+    let (low, high) = pair(halves).await;
     low.answer_get("a", vec![broken()]);
     // Fail five times, which would exhaust the retries for a single server. With a cluster, the client keeps retrying, to give
     // the other nodes time to notice the failure.
@@ -292,9 +286,7 @@ async fn a_slow_owner_does_not_keep_a_share() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_says_nothing_is_left_once_the_others_have_lost_it() {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+    let (low, high) = pair(halves).await;
     high.answer_get("a", then(versioned(7, [1, 2]), Step::Hang));
     low.answer_get("a", versioned(7, [1, 2, 3]));
     let client = low.connect().await;
@@ -311,9 +303,7 @@ async fn an_owner_that_says_nothing_is_left_once_the_others_have_lost_it() {
 /// Runs a scan whose response pauses for a long time before the frame at index `pauses_at`. Asserts that the slot map is
 /// fetched only when the client connects.
 async fn read_slowly(map: fn(u64, Option<String>, Option<String>) -> SlotMap, pauses_at: usize) {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&map(1, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+    let (low, high) = pair(map).await;
     let goes_on = [Arc::new(Notify::new()), Arc::new(Notify::new())];
     for (fake, goes_on) in [&low, &high].into_iter().zip(&goes_on) {
         let mut steps = versioned(7, [1, 2]);
@@ -423,9 +413,7 @@ async fn the_map_is_fetched_once_for_all_shares_that_moved() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_map_of_a_part_that_is_lost_is_left() {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+    let (low, high) = pair(halves).await;
     // Simulate a network partition: `high` believes that it is the only node left, and sends a slot map with a far higher
     // version than the other nodes have.
     high.answer_map(&whole(1_000, &high));
