@@ -349,11 +349,6 @@ impl ScanMeter {
         }
     }
 
-    /// Returns the same statistics as [`Self::snapshot`].
-    pub fn shown(&self) -> ScanStats {
-        self.snapshot()
-    }
-
     /// Marks the response as based on stale data. Returns `true` if the caller should increment the metric of stale responses,
     /// which happens at most once per request.
     pub fn mark_stale(&self) -> bool {

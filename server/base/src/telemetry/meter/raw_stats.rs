@@ -57,10 +57,7 @@ mod tests {
             part.add_to_request(&mut added);
         }
         assert_eq!(meter.raw().0.row_groups, 3);
-        assert_eq!(
-            [meter.snapshot(), meter.shown(), meter.for_response().stats],
-            [ScanStats { rows: 2, ..ScanStats::default() }; 3]
-        );
+        assert_eq!([meter.snapshot(), meter.for_response().stats], [ScanStats { rows: 2, ..ScanStats::default() }; 2]);
         assert_eq!(part.snapshot(), ScanStats::default());
     }
 }
