@@ -12,8 +12,9 @@ use chrono::{NaiveTime, Offset as _, TimeZone as _, Timelike as _};
 use flightcache::{Error, Result};
 
 use super::date::{DateOrder, Moment, time_of_day};
+use super::form::Form;
 use super::{Place, at_line, quoted};
-use flightcache_text::number::{DecimalMark, Number, after_digits, is_digits, is_non_finite};
+use flightcache_text::number::{DecimalMark, Number, is_non_finite};
 
 /// The options for parsing the numbers and dates of one column.
 #[derive(Clone, Copy)]
@@ -45,27 +46,15 @@ pub(super) fn convert(texts: &StringArray, lines: &[Place], field: &Field, spell
     if is_text(data_type) {
         return cast(texts, data_type).map_err(failed);
     }
-    let refuse = |row: usize| misfit(lines[row], &quoted(texts.value(row)), field);
-    let mut respelled = StringBuilder::with_capacity(texts.len(), texts.value_data().len());
-    for (row, text) in texts.iter().enumerate() {
-        match text.map(str::trim).filter(|text| !is_null_word(text)) {
-            Some(text) => {
-                if let Some(loss) = spelling.loss(text, field) {
-                    return Err(at_line(lines[row], format!("{} in the column {:?} {loss}", quoted(text), field.name())));
-                }
-                respelled.append_value(spelling.respell(text, data_type).ok_or_else(|| refuse(row))?);
-            }
-            None => respelled.append_null(),
-        }
-    }
-    let respelled = respelled.finish();
+    let is_plain = !spelling.is_strict && texts.iter().flatten().all(|text| spelling.is_plain(text, data_type));
+    let respelled = if is_plain { texts.clone() } else { spelling.respell_all(texts, lines, field)? };
     if respelled.null_count() == texts.len() {
         return Ok(new_null_array(data_type, texts.len()));
     }
     // The cast turns an out-of-range value into NULL, which is reported as an error below.
     let array = cast(&respelled, data_type).map_err(failed)?;
     match (0..texts.len()).find(|&row| array.is_null(row) && respelled.is_valid(row)) {
-        Some(row) => Err(refuse(row)),
+        Some(row) => Err(misfit(lines[row], &quoted(texts.value(row)), field)),
         None => Ok(array),
     }
 }
@@ -83,6 +72,37 @@ pub(super) fn check_nulls(array: ArrayRef, lines: &[Place], field: &Field) -> Re
 }
 
 impl Spelling {
+    /// Returns whether Arrow's cast reads `text` exactly as it is written.
+    fn is_plain(self, text: &str, data_type: &DataType) -> bool {
+        match (Form::of(text), data_type) {
+            (Some(Form::Number { scale: 1.., .. }), _) if self.mark != DecimalMark::Point => false,
+            (Some(Form::Number { .. }), DataType::Float32 | DataType::Float64) => true,
+            (Some(Form::Number { scale, .. }), DataType::Decimal128(_, most)) => i16::from(scale) <= i16::from(*most),
+            (Some(Form::Number { scale, .. }), _) => scale == 0 && data_type.is_integer(),
+            (Some(Form::Moment { has_time, .. }), DataType::Date32) => !has_time,
+            (Some(Form::Moment { has_offset, .. }), DataType::Timestamp(TimeUnit::Microsecond | TimeUnit::Nanosecond, zone)) => {
+                has_offset == zone.is_some()
+            }
+            _ => false,
+        }
+    }
+
+    fn respell_all(self, texts: &StringArray, lines: &[Place], field: &Field) -> Result<StringArray> {
+        let mut respelled = StringBuilder::with_capacity(texts.len(), texts.value_data().len());
+        for (written, line) in texts.iter().zip(lines) {
+            let Some(text) = written.map(str::trim).filter(|text| !is_null_word(text)) else {
+                respelled.append_null();
+                continue;
+            };
+            if let Some(loss) = self.loss(text, field) {
+                return Err(at_line(*line, format!("{} in the column {:?} {loss}", quoted(text), field.name())));
+            }
+            let refuse = || misfit(*line, &quoted(written.unwrap_or(text)), field);
+            respelled.append_value(self.respell(text, field.data_type()).ok_or_else(refuse)?);
+        }
+        Ok(respelled.finish())
+    }
+
     /// Returns an error message if storing `text` in the target table's column would lose information or need a guess. The
     /// message says how to proceed.
     fn loss(self, text: &str, field: &Field) -> Option<String> {
@@ -118,17 +138,10 @@ impl Spelling {
         use DataType::{Boolean, Date32, Date64, Decimal32, Decimal64, Decimal128, Decimal256, Float32, Float64, Time32, Time64};
 
         let number = || Number::parse(text, self.mark);
-        // Most files already have the form of the cast, so their text is not copied.
-        let has_at_most =
-            |scale: i8| plain_scale(text).is_some_and(|own| own <= scale && (own == 0 || self.mark == DecimalMark::Point));
         let respelled = match data_type {
+            _ if self.is_plain(text, data_type) => return Some(text.into()),
             Boolean => return Some(text.into()),
-            Float32 | Float64 if has_at_most(i8::MAX) || is_non_finite(text) => return Some(text.into()),
-            Decimal128(_, scale) if has_at_most(*scale) => return Some(text.into()),
-            _ if data_type.is_integer() && has_at_most(0) => return Some(text.into()),
-            Date32 if matches!(text.as_bytes(), [_, _, _, _, b'-', _, _, b'-', _, _]) => {
-                return self.moment(text).map(|_| text.into());
-            }
+            Float32 | Float64 if is_non_finite(text) => return Some(text.into()),
             _ if data_type.is_integer() => number()?.fixed(0)?,
             Decimal32(_, scale) | Decimal64(_, scale) | Decimal128(_, scale) | Decimal256(_, scale) => {
                 number()?.fixed(usize::try_from(*scale).ok()?)?
@@ -164,14 +177,6 @@ impl Spelling {
             [one, other] => one.or(other),
         }
     }
-}
-
-/// Returns the number of fractional digits of a short number such as `-12.50`, which has no exponent and no thousands separator.
-fn plain_scale(text: &str) -> Option<i8> {
-    let (whole, rest) = after_digits(text.strip_prefix('-').unwrap_or(text));
-    let fraction = rest.strip_prefix('.').filter(|fraction| !fraction.is_empty() && is_digits(fraction));
-    let scale = if rest.is_empty() { 0 } else { fraction?.len() };
-    (!whole.is_empty() && text.len() <= f32::MAX_10_EXP as usize).then_some(scale as i8)
 }
 
 fn holds(unit: TimeUnit, nanoseconds: u32) -> bool {

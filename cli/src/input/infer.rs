@@ -14,6 +14,7 @@ use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, TimeUnit};
 
 use super::convert::is_null_word;
 use super::date::{DateOrder, Moment};
+use super::form::Form;
 use super::quoted;
 use flightcache_text::number::{DecimalMark, Number, is_digits, is_non_finite};
 
@@ -21,6 +22,8 @@ pub(super) const MARKS: [DecimalMark; 2] = [DecimalMark::Point, DecimalMark::Com
 pub(super) const ORDERS: [DateOrder; 2] = [DateOrder::Dmy, DateOrder::InferredMdy];
 /// Maximum number of distinct values per column that are tracked to detect version numbers, such as 1.1 and 1.10.
 const MAX_VERSIONS: usize = 256;
+/// Maximum number of forms per column whose values are counted without parsing.
+const MAX_FORMS: usize = 64;
 
 /// The line number and quoted text of the first value that met some condition, for use in a warning or an error.
 #[derive(Default)]
@@ -190,6 +193,8 @@ pub(super) struct Evidence {
     offsets: u64,
     /// The first timestamp that shows that the column mixes values with and without a UTC offset.
     pub(super) mixed_offset: Example,
+    /// The forms that have occurred, each with what one of its values adds to [`Self::counts`].
+    forms: Vec<(Form, [u64; 6])>,
 }
 
 impl Evidence {
@@ -202,6 +207,31 @@ impl Evidence {
             }
             return self.null_word.note(!text.is_empty(), line, text);
         }
+        let form = Form::of(text).filter(|form| !self.needs_digits(*form));
+        if let Some(&(_, added)) = self.forms.iter().find(|(known, _)| Some(*known) == form) {
+            return self.counts().into_iter().zip(added).for_each(|(count, added)| *count += added);
+        }
+        let before = self.counts().map(|count| *count);
+        self.parse(line, text, order);
+        let added = self.counts().map(|count| *count);
+        let added = std::array::from_fn(|at| added[at] - before[at]);
+        self.forms.extend(form.filter(|_| self.forms.len() < MAX_FORMS).map(|form| (form, added)));
+    }
+
+    /// Returns the counters that a value of a known form can change. All else was noted for the first value of that form.
+    fn counts(&mut self) -> [&mut u64; 6] {
+        let [with_point, with_comma] = &mut self.numbers.fitting;
+        let [day_first, month_first] = &mut self.dates.fitting;
+        [&mut self.values, with_point, with_comma, day_first, month_first, &mut self.offsets]
+    }
+
+    /// Returns whether values of a form can differ in what they show: a float may round them, or they may be version numbers.
+    fn needs_digits(&self, form: Form) -> bool {
+        let Form::Number { whole, scale, .. } = form else { return false };
+        u32::from(whole + scale) > f64::DIGITS || ((1..=4).contains(&scale) && self.zeros[0].lengths.len() < MAX_VERSIONS)
+    }
+
+    fn parse(&mut self, line: u64, text: &str, order: Option<DateOrder>) {
         if self.values == 0 {
             self.character_pattern = character_pattern(text);
         }
@@ -266,5 +296,26 @@ impl Evidence {
         } else {
             DataType::Utf8
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_of_a_known_form_are_counted_as_parsing_would_count_them() {
+        let texts = |row: u32| {
+            let day = format!("20{:02}-02-{:02}", row % 100, row % 30 + 1);
+            [row.to_string(), format!("{row}.{:03}", row % 1000), format!("x{row}"), format!("{day}T01:02:03Z"), day]
+        };
+        let mut counted = Evidence::default();
+        let mut parsed = Evidence::default();
+        for text in (0..2000).flat_map(texts) {
+            counted.observe(1, &text, None);
+            parsed.parse(1, &text, None);
+        }
+        assert_eq!(counted.counts(), parsed.counts());
+        assert!((10..MAX_FORMS).contains(&counted.forms.len()), "{}", counted.forms.len());
     }
 }

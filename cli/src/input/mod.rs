@@ -11,8 +11,10 @@
 
 mod args;
 mod convert;
+mod cores;
 mod csv;
 mod date;
+mod form;
 mod infer;
 mod ipc;
 mod json;

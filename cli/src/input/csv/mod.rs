@@ -14,11 +14,11 @@ use arrow::array::{RecordBatch, StringArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use flightcache::Result;
 use flightcache_text::{Records, stated_delimiter};
-use parking_lot::Mutex;
 
 use self::columns::Column;
 use self::rows::{Cells, Rows};
 use super::convert::{check_nulls, convert};
+use super::cores::on_all_cores;
 use super::infer::Evidence;
 use super::lines;
 use super::{InputArgs, Progress, Table, unreadable};
@@ -70,19 +70,4 @@ fn batch(cells: &Cells, columns: &[Column], schema: &SchemaRef, meanwhile: impl 
     };
     on_all_cores(arrays.iter_mut().zip(columns), fill, meanwhile);
     RecordBatch::try_new(Arc::clone(schema), arrays.into_iter().flatten().collect::<Result<_>>()?).map_err(unreadable)
-}
-
-/// Calls `work` for each item on all cores. This thread first runs `meanwhile`, whose result is returned.
-fn on_all_cores<T, R>(items: impl Iterator<Item = T> + Send, work: impl Fn(T) + Sync, meanwhile: impl FnOnce() -> R) -> R {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(items.size_hint().0 + 1);
-    let items = Mutex::new(items);
-    let work_off = || std::iter::from_fn(|| items.lock().next()).for_each(&work);
-    std::thread::scope(|scope| {
-        for _ in 1..threads {
-            scope.spawn(work_off);
-        }
-        let result = meanwhile();
-        work_off();
-        result
-    })
 }

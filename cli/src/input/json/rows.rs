@@ -1,13 +1,18 @@
-//! Reads one object at a time from newline-delimited JSON or from a JSON array.
+//! Reads the objects of newline-delimited JSON or of a JSON array. One thread splits the input, and all cores parse it.
+
+use std::collections::VecDeque;
 
 use flightcache::Result;
 use flightcache_text::Lines;
 
 use super::inferred_type::described;
 use super::value::Value;
+use crate::input::cores::on_all_cores;
 use crate::input::lines::{MAX_LINE_BYTES, failed};
-use crate::input::{Place, at_line, quoted};
+use crate::input::{BATCH_BYTES, Place, at_line, quoted};
 
+/// Number of objects that a core parses at a time.
+const TASK_ROWS: usize = 256;
 const FORMS: &str = "JSON has to be an array of objects, or one object a line: \
                      `jq -c .` makes such lines, and `jq .KEY` takes an array out of an object";
 
@@ -21,6 +26,7 @@ pub(super) struct Rows {
     lines: Lines<'static>,
     /// The state for splitting a top-level JSON array, or `None` if the input is newline-delimited.
     array: Option<Array>,
+    parsed: VecDeque<Result<Row>>,
 }
 
 /// Splits a top-level JSON array into its items, without validating them. The input may contain several arrays in a row.
@@ -51,11 +57,38 @@ fn is_blank(c: char) -> bool {
 
 impl Rows {
     pub(super) fn new(lines: Lines<'static>, is_array: bool) -> Self {
-        Self { lines, array: is_array.then(Array::default) }
+        Self { lines, array: is_array.then(Array::default), parsed: VecDeque::new() }
     }
 
     /// Returns the next JSON object, skipping blank lines. Returns `None` at the end of the input.
     pub(super) fn next(&mut self) -> Result<Option<Row>> {
+        if self.parsed.is_empty() {
+            let mut texts = Vec::new();
+            let mut bytes = 0;
+            let failure = loop {
+                match self.next_text() {
+                    Ok(Some((text, place))) => {
+                        bytes += text.len() + size_of::<Row>();
+                        texts.push((text, place));
+                    }
+                    ended => break ended.err(),
+                }
+                if bytes >= BATCH_BYTES {
+                    break None;
+                }
+            };
+            let mut tasks: Vec<_> = texts.chunks(TASK_ROWS).map(|texts| (texts, Vec::new())).collect();
+            on_all_cores(
+                tasks.iter_mut(),
+                |(texts, rows)| rows.extend(texts.iter().map(|(text, place)| parse(text, *place))),
+                || (),
+            );
+            self.parsed.extend(tasks.into_iter().flat_map(|(_, rows)| rows).chain(failure.map(Err)));
+        }
+        self.parsed.pop_front().transpose()
+    }
+
+    fn next_text(&mut self) -> Result<Option<(String, Place)>> {
         if let Some(array) = &mut self.array {
             return array.next(&mut self.lines);
         }
@@ -63,14 +96,14 @@ impl Rows {
             let place = (self.lines.number + 1).into();
             let Some(line) = self.lines.read().map_err(failed)? else { return Ok(None) };
             if !line.chars().all(is_blank) {
-                return parse(line.trim_start_matches('\u{feff}').trim_end(), place).map(Some);
+                return Ok(Some((line.trim_start_matches('\u{feff}').trim_end().to_owned(), place)));
             }
         }
     }
 }
 
 impl Array {
-    fn next(&mut self, lines: &mut Lines<'_>) -> Result<Option<Row>> {
+    fn next(&mut self, lines: &mut Lines<'_>) -> Result<Option<(String, Place)>> {
         let Some(place) = self.skip_to_item(lines)? else { return Ok(None) };
         let mut text = String::new();
         let mut depth = 0_usize;
@@ -100,7 +133,7 @@ impl Array {
         if text.len() > MAX_LINE_BYTES && Value::parse(&text).err().is_none_or(|error| error.is_eof()) {
             return Err(at_line(place, format!("it is longer than {} MiB", MAX_LINE_BYTES >> 20)));
         }
-        parse(&text, place).map(Some)
+        Ok(Some((text, place)))
     }
 
     /// Advances to the start of the array's next item, and returns its position. Returns `None` at the end of the input.
