@@ -14,16 +14,25 @@ use arrow::record_batch::RecordBatchWriter;
 use flightcache::text::HEADING_METADATA;
 use flightcache::{Error, Result};
 use flightcache_server::export::{RowWriter, TextFormat};
-use futures::StreamExt as _;
+use futures::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_writer::ArrowWriterOptions;
+use parquet::arrow::arrow_writer::{ArrowWriterOptions, compute_leaves};
 use parquet::basic::Compression;
+use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 
 use crate::parquet_types;
 use crate::rows::Rows;
 use crate::terminal::print_note;
 use crate::variants;
+
+/// Number of rows, and of bytes in memory, at which a row group of Parquet is complete.
+const GROUP_ROWS: usize = 128 << 10;
+const GROUP_BYTES: usize = 64 << 20;
+/// Maximum number of groups of rows that are encoded at a time, which bounds the memory on a host with many cores.
+const MAX_GROUPS: usize = 16;
+/// Size at which a column stops using a dictionary. A larger limit wastes time on hashing columns of unique values.
+const MAX_DICTIONARY_BYTES: usize = 128 << 10;
 
 pub(crate) async fn write_csv(rows: &mut Rows, out: impl Write + Send, guards_formulas: bool) -> Result<()> {
     let schema = rows.schema();
@@ -48,14 +57,15 @@ async fn write_text(rows: &mut Rows, schema: SchemaRef, format: TextFormat, mut 
     let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
     let writer = RowWriter::new(format, Arc::clone(&schema), &names, &mut out).map_err(failed)?;
     let mut guarded_cells = 0;
-    let batches = futures::stream::try_unfold(rows, async |rows| Ok(rows.next().await?.map(|batch| (batch, rows))));
-    let format = |batch: Result<RecordBatch>| {
-        let (mut writer, mut text) = (writer.clone(), Vec::new());
-        tokio::task::spawn_blocking(move || writer.write(&batch?, &mut text).map_err(failed).map(|()| (text, writer)))
+    let empty = writer.clone();
+    let format = move |batches: Vec<RecordBatch>| {
+        let mut writer = empty.clone();
+        let mut text = Vec::new();
+        batches.iter().try_for_each(|batch| writer.write(batch, &mut text)).map_err(failed)?;
+        Ok((text, writer))
     };
-    let mut texts = pin!(batches.map(format).buffered(std::thread::available_parallelism().map_or(1, usize::from)));
-    while let Some(formatted) = texts.next().await {
-        let (text, own) = formatted.map_err(Error::internal_from)??;
+    let mut texts = pin!(encode_on_all_cores(rows, 1, format));
+    while let Some((text, own)) = texts.try_next().await? {
         guarded_cells += own.guarded_cells() - writer.guarded_cells();
         out.write_all(&text).map_err(|error| failed(error.into()))?;
     }
@@ -72,15 +82,61 @@ pub(crate) async fn write_arrow(rows: &mut Rows, out: impl Write + Send, is_file
 }
 
 pub(crate) async fn write_parquet(rows: &mut Rows, out: impl Write + Send) -> Result<()> {
-    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
+    let unwritten = |error: ParquetError| failed(error.into());
+    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY);
+    let properties = properties.set_dictionary_page_size_limit(MAX_DICTIONARY_BYTES).build();
     let schema = parquet_types::writable_schema(&with_distinct_names(&without_headings(&rows.schema())));
-    let annotated = variants::parquet_schema(&schema).map_err(|e| failed(e.into()))?;
+    let annotated = variants::parquet_schema(&schema).map_err(unwritten)?;
     let options = ArrowWriterOptions::new().with_properties(properties).with_parquet_schema(annotated);
-    let mut writer = ArrowWriter::try_new_with_options(out, Arc::clone(&schema), options).map_err(|e| failed(e.into()))?;
-    while let Some(batch) = rows.next().await? {
-        writer.write(&parquet_types::writable(&batch, &schema)?).map_err(|e| failed(e.into()))?;
+    let writer = ArrowWriter::try_new_with_options(out, Arc::clone(&schema), options);
+    let (mut file, factory) = writer.and_then(ArrowWriter::into_serialized_writer).map_err(unwritten)?;
+    let encode = move |batches: Vec<RecordBatch>| {
+        let mut writers = factory.create_column_writers(0).map_err(unwritten)?;
+        for batch in batches {
+            let mut writers = writers.iter_mut();
+            for (field, column) in schema.fields().iter().zip(parquet_types::writable(&batch, &schema)?.columns()) {
+                for (leaf, writer) in compute_leaves(field, column).map_err(unwritten)?.iter().zip(&mut writers) {
+                    writer.write(leaf).map_err(unwritten)?;
+                }
+            }
+        }
+        writers.into_iter().map(|writer| writer.close().map_err(unwritten)).collect::<Result<Vec<_>>>()
+    };
+    let mut groups = pin!(encode_on_all_cores(rows, GROUP_ROWS, encode));
+    while let Some(chunks) = groups.try_next().await? {
+        let mut group = file.next_row_group().map_err(unwritten)?;
+        chunks.into_iter().try_for_each(|chunk| chunk.append_to_row_group(&mut group)).map_err(unwritten)?;
+        group.close().map_err(unwritten)?;
     }
-    writer.close().map(drop).map_err(|e| failed(e.into()))
+    file.close().map(drop).map_err(unwritten)
+}
+
+/// Gathers the batches into groups of `min_rows` rows or [`GROUP_BYTES`], encodes each group on a core of its own, and returns
+/// the results in order.
+fn encode_on_all_cores<T: Send + 'static>(
+    rows: &mut Rows,
+    min_rows: usize,
+    encode: impl Fn(Vec<RecordBatch>) -> Result<T> + Send + Sync + 'static,
+) -> impl Stream<Item = Result<T>> {
+    let groups = futures::stream::try_unfold(Some(rows), move |rows| async move {
+        let Some(rows) = rows else { return Ok(None) };
+        let mut group = Vec::new();
+        let mut count = 0;
+        let mut bytes = 0;
+        while count < min_rows && bytes < GROUP_BYTES {
+            let Some(batch) = rows.next().await? else { return Ok((count > 0).then_some((group, None))) };
+            count += batch.num_rows();
+            bytes += flightcache_piece::held_bytes(batch.columns());
+            group.push(batch);
+        }
+        Ok(Some((group, Some(rows))))
+    });
+    let encode = Arc::new(encode);
+    let spawn = move |group: Result<Vec<RecordBatch>>| {
+        let encode = Arc::clone(&encode);
+        tokio::task::spawn_blocking(move || encode(group?)).map(|joined| joined.map_err(Error::internal_from)?)
+    };
+    groups.map(spawn).buffered(std::thread::available_parallelism().map_or(1, usize::from).min(MAX_GROUPS))
 }
 
 async fn write_batches(rows: &mut Rows, schema: &SchemaRef, mut writer: impl RecordBatchWriter) -> Result<()> {

@@ -80,8 +80,6 @@ pub(crate) struct Offer {
 #[derive(Default)]
 pub(super) struct Offers(Mutex<HashMap<Offer, Weak<Spool>>>);
 
-impl Offers {}
-
 impl Change {
     pub(super) fn new(url: &str, version: Option<String>) -> Self {
         Self { url: url.to_owned(), version, spool: None }
