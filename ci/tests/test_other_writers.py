@@ -3,17 +3,19 @@
 import io
 import struct
 from datetime import date, datetime
+from decimal import Decimal
 
 import pyarrow as pa
 import pytest
 from doors import write
 from tenants import team
-from writers import BINARY, CREATED_BY, I32, I64, LIST, NULL_COUNT, STATISTICS, STRUCT, by_pyarrow, edited, like_spark, read_thrift
+from writers import BINARY, CREATED_BY, I32, I64, LIST, MAX_VALUE, MIN_VALUE, NULL_COUNT, STATISTICS, STRUCT, TRUE, by_pyarrow, edited, like_spark, read_thrift
 
 # Field ids and values of parquet.thrift.
 SCHEMA, KEY_VALUES = 2, 5
 REPETITION, NAME, CONVERTED_TYPE = 3, 4, 6
 REPEATED, ENUM = 2, 4
+IS_EXACT = 7, 8
 
 
 @pytest.fixture(scope="module", params=[1, pytest.param(3, marks=pytest.mark.slow)])
@@ -52,6 +54,39 @@ def test_false_counts_of_nulls(table, writer, nulls):
     user, url = table(f"nulls{nulls}", edited(by_pyarrow({"id": [0, 1], "p": [5, None]}), footer, statistics))
     assert user.rows(f"SELECT count(p) FROM {url}") == user.rows(f"SELECT id FROM {url} WHERE p IS NULL") == [(1,)]
     assert user.rows(f"SELECT id FROM {url} WHERE p > 4") == [(0,)]
+
+
+def bounded(column, least, greatest, writer):
+    """A file whose footer states no NULLs, and these bounds as exact."""
+    statistics = {NULL_COUNT: (I64, 0), MAX_VALUE: (BINARY, greatest), MIN_VALUE: (BINARY, least)}
+    statistics |= dict.fromkeys(IS_EXACT, (TRUE, b""))
+    return edited(by_pyarrow({"x": column}), {CREATED_BY: (BINARY, writer.encode())}, {STATISTICS: (STRUCT, statistics)})
+
+
+WIDE = Decimal(10**30)
+FALSE_BOUNDS = {
+    "dictionary": (pa.array(["b", "z"]), b"b", b"c", "parquet-cpp-arrow version 10.0.1"),
+    "uncounted": (pa.array(["b", None, "z"]), b"b", b"z", "parquet-cpp-arrow version 5.0.0"),
+    "enum": (pa.array(["b"]), b"a", b"c", "DuckDB version v1.5.2 (build 8a58)"),
+    "cut": (pa.array([WIDE], pa.decimal128(38, 0)), *[(10**30).to_bytes(16)[:8]] * 2, "parquet-rs version 48.0.0"),
+    "overflow": (pa.array([Decimal("123.45")], pa.decimal128(6, 2)), *[b"\x7f\x00\x00"] * 2, "hyparquet"),
+}
+
+
+@pytest.mark.parametrize("name", FALSE_BOUNDS)
+def test_false_bounds(table, name):
+    user, url = table(name, bounded(*FALSE_BOUNDS[name]))
+    values = FALSE_BOUNDS[name][0].drop_null().to_pylist()
+    assert user.rows(f"SELECT min(x), max(x), count(x) FROM {url}") == [(min(values), max(values), len(values))]
+    assert user.rows(f"SELECT count(*) FROM {url} WHERE x = '{max(values)}'") == [(1,)]
+
+
+def test_deltas_that_may_span_pages_are_refused(table):
+    file = by_pyarrow({"x": ["aa1", "aa2"]}, use_dictionary=False, column_encoding="DELTA_BYTE_ARRAY")
+    user, old = table("deltas7", edited(file, {CREATED_BY: (BINARY, b"parquet-mr version 1.7.0 (build 0)")}))
+    assert "parquet-mr before 1.8" in user.refusal(f"FROM {old}")
+    user, new = table("deltas8", edited(file, {CREATED_BY: (BINARY, b"parquet-mr version 1.8.0 (build 0)")}))
+    assert user.rows(f"FROM {new}") == [("aa1",), ("aa2",)]
 
 
 def by_spark(writer, **entries):

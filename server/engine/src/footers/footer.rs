@@ -21,6 +21,7 @@ use super::footer_repairs::{decode, decode_schema};
 use super::nan_counts::{NanFreeChunks, with_float_orders};
 use super::schema::{FileSchema, announced_schema};
 use super::unsupported_columns::arrow_schema;
+use super::writer_faults::has_broken_deltas;
 
 /// Metadata larger than this is refused.
 pub(super) const MAX_METADATA_BYTES: u64 = 256 << 20;
@@ -396,6 +397,12 @@ fn check(metadata: &ParquetMetaData, size: u64, url: &str) -> Result<()> {
             let inside = start >= 0 && chunk.compressed_size() >= 0 && end.is_some_and(|end| end.unsigned_abs() <= size);
             if !inside || chunk.num_values() < 0 || chunk.uncompressed_size() < 0 {
                 return corrupt(format!("row group {index}, column {}: pages outside the file", chunk.column_path()));
+            }
+            if has_broken_deltas(metadata.file_metadata().created_by(), chunk) {
+                let column = chunk.column_path();
+                return corrupt(format!(
+                    "column {column}: parquet-mr before 1.8 wrote invalid DELTA_BYTE_ARRAY; rewrite the file with Spark"
+                ));
             }
             // A valid chunk has at least one value per row, counting NULLs. This must be checked, because readers size their
             // allocations by the number of values.

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, BooleanArray, UInt64Array, make_comparator};
+use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, Float64Array, UInt64Array, make_comparator};
 use arrow::compute::{SortOptions, nullif};
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::{DataType, Decimal128Type, TimeUnit};
 use datafusion::common::ScalarValue;
 use flightcache_piece::leaf_types;
 use flightcache_table::{ColumnSource, Conversion, FileHead, TimestampNeed};
@@ -38,8 +38,17 @@ fn are_bounds_trusted(file: &FileMetaData, leaf: usize, statistics: &Statistics)
     // Those statistics are therefore reliable only for booleans and signed numbers.
     let is_signed_number =
         column.physical_type() == PhysicalType::BOOLEAN || !is_bytes && column.sort_order() == SortOrder::SIGNED;
+    // A decimal's bound that is cut short is another number.
+    let is_cut = column.physical_type() == PhysicalType::FIXED_LEN_BYTE_ARRAY
+        && column.sort_order() == SortOrder::SIGNED
+        && [statistics.min_bytes_opt(), statistics.max_bytes_opt()]
+            .iter()
+            .flatten()
+            .any(|bound| bound.len() as i32 != column.type_length());
     match file.column_orders().map_or(Some(&ColumnOrder::UNDEFINED), |orders| orders.get(leaf)) {
-        _ if column.sort_order() == SortOrder::UNDEFINED || WriterFaults::of(file.created_by(), &column).bounds => false,
+        _ if is_cut || column.sort_order() == SortOrder::UNDEFINED || WriterFaults::of(file.created_by(), &column).bounds => {
+            false
+        }
         Some(ColumnOrder::TYPE_DEFINED_ORDER(_)) if !statistics.is_min_max_deprecated() => true,
         Some(ColumnOrder::TYPE_DEFINED_ORDER(_) | ColumnOrder::UNDEFINED) => is_signed_number,
         Some(ColumnOrder::UNKNOWN) | None => false,
@@ -132,6 +141,11 @@ fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> 
         least = float_bounds(&least, -0.0)?;
         greatest = float_bounds(&greatest, 0.0)?;
     }
+    if let DataType::Decimal128(digits, _) = data_type {
+        [&least, &greatest]
+            .iter()
+            .try_for_each(|bounds| bounds.as_primitive_opt::<Decimal128Type>()?.validate_decimal_precision(*digits).ok())?;
+    }
     let compare = make_comparator(&least, &greatest, SortOptions::default()).ok()?;
     // If either bound is NaN, discard both bounds, because the writer's comparisons with NaN make the other bound unreliable
     // too.
@@ -142,9 +156,11 @@ fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> 
     let greatest = nullif(&greatest, &is_unknown).ok()?;
     // Writers may truncate the bounds of long text, and flag whether they did.
     let is_text = data_type.is_string() || data_type.is_binary() || matches!(data_type, DataType::FixedSizeBinary(_));
+    let is_flag_trusted = !WriterFaults::of(file.created_by(), &file.schema_descr().column(leaf)).exactness;
     let is_exact = |values: &ArrayRef, is_said: fn(&Statistics) -> bool| {
         !data_type.is_floating()
-            && (!is_text || (0..groups.len()).all(|at| values.is_null(at) || statistics(at).is_some_and(is_said)))
+            && (!is_text
+                || is_flag_trusted && (0..groups.len()).all(|at| values.is_null(at) || statistics(at).is_some_and(is_said)))
     };
     Some(ColumnBounds {
         is_least_exact: is_exact(&least, Statistics::min_is_exact),
@@ -156,7 +172,6 @@ fn file_bounds(footer: &Footer, column: usize, groups: &[&RowGroupMetaData]) -> 
 
 /// Replaces NaN bounds with NULL, and either zero with `zero`. Writers treat 0.0 and -0.0 as equal, but comparisons here may not.
 fn float_bounds(bounds: &ArrayRef, zero: f64) -> Option<ArrayRef> {
-    use arrow::array::{AsArray as _, Float64Array};
     let doubles = arrow::compute::cast(bounds, &DataType::Float64).ok()?;
     let doubles = doubles.as_primitive::<arrow::datatypes::Float64Type>().iter();
     let widened: Float64Array =

@@ -1,4 +1,4 @@
-//! The statistics that known writers get wrong, although their footers look valid.
+//! What known writers get wrong, although their footers look valid.
 //!
 //! - **polars before 2.1** leaves a page with a NaN out of the bounds, and merges the pages' bounds of unsigned integers, wide
 //!   decimals and nested text in a wrong order. It takes a NULL for `false`, and counts each NULL once for every page. Source:
@@ -9,10 +9,15 @@
 //! - **parquet-cpp before Arrow 4** compares decimals as unsigned bytes (PARQUET-1655).
 //! - **xitongsys/parquet-go**, whose version is `latest`, and **arrow-go before 18.5** count NULLs wrongly. Sources: issues 515
 //!   and 523 of the first, and pull request 489 of the second.
+//! - **Arrow C++, and so pyarrow,** writes too narrow bounds for text from a dictionary array before 11 (Arrow's issue 15042).
+//!   Before 6, it also counts no NULLs in such text (ARROW-12513).
+//! - **`DuckDB` 1.5** can give an `ENUM` the bounds of its type, and flag them as exact (its issue 22548).
+//! - **parquet-mr before 1.8** lets a page in `DELTA_BYTE_ARRAY` depend on the page before it (PARQUET-246).
 //!
 //! `DuckDB` distrusts no writer by name.
 
-use parquet::basic::{ConvertedType, SortOrder, Type as PhysicalType};
+use parquet::basic::{ConvertedType, Encoding, SortOrder, Type as PhysicalType};
+use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::schema::types::ColumnDescriptor;
 
 /// Which statistics of a column may be wrong, in the footer and in the page index.
@@ -20,6 +25,8 @@ use parquet::schema::types::ColumnDescriptor;
 pub(super) struct WriterFaults {
     pub(super) bounds: bool,
     pub(super) null_counts: bool,
+    /// Whether bounds that are flagged as exact may be no values of the column.
+    pub(super) exactness: bool,
 }
 
 impl WriterFaults {
@@ -30,13 +37,14 @@ impl WriterFaults {
         let physical = column.physical_type();
         let is_bytes = matches!(physical, PhysicalType::BYTE_ARRAY | PhysicalType::FIXED_LEN_BYTE_ARRAY);
         let is_signed = column.sort_order() == SortOrder::SIGNED;
-        let of_bounds = |bounds| Self { bounds, null_counts: false };
+        let of_bounds = |bounds| Self { bounds, ..Self::default() };
+        let is_text = physical == PhysicalType::BYTE_ARRAY && !is_signed;
         match created_by.split(' ').next().unwrap_or_default() {
             // Early releases of polars identify themselves as `Arrow2`, whose writer they used.
             "Polars" | "Arrow2" if version(created_by) < (2, 1) => {
                 let is_signed_integer = is_signed && matches!(physical, PhysicalType::INT32 | PhysicalType::INT64);
-                let is_flat_text = physical == PhysicalType::BYTE_ARRAY && !is_signed && column.path().parts().len() == 1;
-                Self { bounds: !is_signed_integer && !is_flat_text, null_counts: true }
+                let is_flat_text = is_text && column.path().parts().len() == 1;
+                Self { bounds: !is_signed_integer && !is_flat_text, null_counts: true, exactness: false }
             }
             "parquet-mr" if version(created_by) < (1, 10) => {
                 of_bounds(is_bytes || !is_signed && physical != PhysicalType::BOOLEAN)
@@ -45,16 +53,26 @@ impl WriterFaults {
                 of_bounds(is_bytes || !is_signed && physical != PhysicalType::BOOLEAN)
             }
             // Since Arrow 4, this writer is named `parquet-cpp-arrow`.
+            "parquet-cpp" | "parquet-cpp-arrow" if is_text && version(created_by) < (11, 0) => {
+                Self { bounds: true, null_counts: version(created_by) < (6, 0), exactness: false }
+            }
             "parquet-cpp" => of_bounds(is_bytes && column.converted_type() == ConvertedType::DECIMAL),
-            "parquet-go" if version(created_by) < (18, 5) => Self { bounds: false, null_counts: true },
+            "parquet-go" if version(created_by) < (18, 5) => Self { null_counts: true, ..Self::default() },
+            "DuckDB" => Self { exactness: version(created_by) == (1, 5), ..Self::default() },
             _ => Self::default(),
         }
     }
 }
 
+/// Returns whether a chunk's pages may decode to wrong values.
+pub(super) fn has_broken_deltas(created_by: Option<&str>, chunk: &ColumnChunkMetaData) -> bool {
+    chunk.encodings().any(|encoding| encoding == Encoding::DELTA_BYTE_ARRAY)
+        && created_by.is_some_and(|writer| writer.starts_with("parquet-mr") && version(writer) < (1, 8))
+}
+
 /// Returns the writer's major and minor version. A writer without a version counts as the oldest.
 fn version(created_by: &str) -> (u32, u32) {
-    let text = created_by.split_once(" version ").map_or("", |(_, text)| text);
+    let text = created_by.split_once(" version ").map_or("", |(_, text)| text.trim_start_matches('v'));
     let mut numbers = text.split(|character: char| !character.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
@@ -109,7 +127,8 @@ mod tests {
         ] {
             assert_eq!(distrusted(Some(writer)), ("unsigned wide text struct.text".to_owned(), false), "{writer}");
         }
-        assert_eq!(distrusted(Some("parquet-cpp version 1.5.1-SNAPSHOT")), ("wide".to_owned(), false));
+        assert_eq!(distrusted(Some("parquet-cpp version 1.5.1-SNAPSHOT")), ("wide text struct.text".to_owned(), true));
+        assert_eq!(distrusted(Some("parquet-cpp-arrow version 10.0.1")), ("text struct.text".to_owned(), false));
     }
 
     #[test]
@@ -118,7 +137,7 @@ mod tests {
             "Polars (python) version 2.1.0 (build 7f90)",
             "Polars version 10.0.0",
             "parquet-mr version 1.10.0 (build 031a)",
-            "parquet-cpp-arrow version 4.0.0",
+            "parquet-cpp-arrow version 11.0.0",
             "DuckDB version v1.1.3 (build 1986)",
             "",
         ] {

@@ -224,7 +224,8 @@ impl Stated {
             Some(nulls) if u64::try_from(nulls) == Ok(rows) && self.least.is_none() => Nulls::All,
             _ => Nulls::Unknown,
         };
-        if data_type.is_floating() && self.has_nan {
+        // `DuckDB` 1.5 merges the bounds of a file's row groups wrongly for decimals above 18 digits (its issue 23504).
+        if data_type.is_floating() && self.has_nan || matches!(data_type, DataType::Decimal128(19.., _)) {
             return ValueRange { nulls, ..ValueRange::default() };
         }
         let greatest = self.greatest.and_then(|text| if text.len() < MAYBE_CUT_BYTES { Some(text) } else { above_prefix(&text) });
@@ -252,6 +253,7 @@ mod tests {
         assert_eq!(range(None, Some(4), false, &DataType::Utf8), ValueRange::default());
         assert_eq!(range(None, Some(5), false, &DataType::Utf8).nulls, Nulls::All);
         assert_eq!(range(Some("1.5"), Some(1), true, &DataType::Float64), ValueRange::default());
+        assert_eq!(range(Some("256"), None, false, &DataType::Decimal128(19, 0)), ValueRange::default());
         let zeros = range(Some("0.0"), None, false, &DataType::Float64);
         assert_eq!([zeros.least, zeros.greatest], [Some((-0.0_f64).into()), Some(0.0_f64.into())]);
         let cut = "a".repeat(256);
