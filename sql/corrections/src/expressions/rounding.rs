@@ -37,7 +37,7 @@ impl FunctionRewrite for RoundCasts {
         let to = field.data_type();
         let is_own = match self {
             Self::ToTimestamps => matches!(to, DataType::Timestamp(..)),
-            Self::ToOthers => to.is_integer() || to.is_decimal() || to.is_nested(),
+            Self::ToOthers => to.is_integer() || to.is_decimal() || to.is_nested() || matches!(to, DataType::Date32),
         };
         let Some(Ok(from)) = (is_own && !is_prepared(value, to)).then(|| value.get_type(schema)) else {
             return Ok(Transformed::no(expr));
@@ -45,7 +45,10 @@ impl FunctionRewrite for RoundCasts {
         **value = match to {
             DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, zone) if plain(&from).is_string() => {
                 let parse = if is_try { try_cast } else { cast };
-                castable::call(parse(std::mem::take(value), DataType::Timestamp(TimeUnit::Microsecond, zone.clone())), to)?
+                let precise = DataType::Timestamp(TimeUnit::Microsecond, zone.clone());
+                let text = std::mem::take(&mut **value);
+                let text = if zone.is_some() || is_prepared(&text, &precise) { text } else { castable::call(text, &precise)? };
+                castable::call(parse(text, precise), to)?
             }
             _ if !castable::is_needed(&from, to) => return Ok(Transformed::no(expr)),
             // Servers of any release can evaluate `round`.
@@ -65,7 +68,10 @@ fn is_prepared(value: &Expr, to: &DataType) -> bool {
             (castable::NAME, [_, Expr::Literal(target, _)]) => target.data_type() == *to,
             _ => false,
         },
-        Expr::Literal(text, _) => to.is_decimal() && text.try_as_str().flatten().is_some_and(|text| !text.contains(['e', 'E'])),
+        Expr::Literal(text, _) => {
+            let is_rounded = matches!(to, DataType::Timestamp(TimeUnit::Second | TimeUnit::Millisecond, _)) || to.is_nested();
+            !is_rounded && text.try_as_str().flatten().is_some_and(|text| castable::respelled(text, to).is_none())
+        }
         _ => false,
     }
 }

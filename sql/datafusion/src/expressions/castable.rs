@@ -6,11 +6,13 @@
 //! | a decimal to an integer | truncates | rounds, with ties away from zero |
 //! | a timestamp to a coarser unit | truncates | rounds, with ties away from 1970 |
 //! | text to a decimal | refuses an exponent | moves the decimal point instead |
+//! | text with a zone to a date or a local time | converts the time to UTC | drops the zone |
 //!
 //! The cast itself keeps Arrow's meaning, which clients and other releases rely on in predicates.
 
 use std::sync::{Arc, LazyLock};
 
+use arrow::array::timezone::Tz;
 use arrow::array::{Array as _, ArrayRef, AsArray as _, StringViewArray, make_array};
 use arrow::compute::cast;
 use arrow::datatypes::{DECIMAL256_MAX_PRECISION, DataType, FieldRef, Float64Type, Int64Type};
@@ -50,8 +52,24 @@ pub fn is_needed(from: &DataType, to: &DataType) -> bool {
             _,
         ) => *scale > 0 && to.is_integer(),
         _ if from.is_nested() => targets(from, to).any(|(from, to)| is_needed(from, to)),
-        _ => from.is_floating() && to.is_integer() || from.is_string() && to.is_decimal(),
+        _ => from.is_floating() && to.is_integer() || from.is_string() && (to.is_decimal() || is_local(to)),
     }
+}
+
+fn is_local(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Date32 | DataType::Date64 | DataType::Timestamp(_, None))
+}
+
+/// Returns the text that a cast to `to` must read in place of `text`, or `None` if `text` needs no change.
+pub fn respelled(text: &str, to: &DataType) -> Option<String> {
+    if to.is_decimal() { without_exponent(text) } else { without_zone(text).map(str::to_owned) }
+}
+
+/// Returns the local time of a text such as `2024-01-01 01:00:00+02`. Returns `None` if the text does not end in a zone.
+fn without_zone(text: &str) -> Option<&str> {
+    let time = text.get("2024-01-01".len()..)?.strip_prefix([' ', 'T', 't'])?;
+    let zone = time.trim_start_matches(|next| matches!(next, '0'..='9' | ':' | '.'));
+    (!zone.is_empty() && zone != "Z" && zone.trim().parse::<Tz>().is_ok()).then(|| &text[..text.len() - zone.len()])
 }
 
 /// Pairs the type of each child of `from` with the type to which it is cast. Fields match by name, or else by position.
@@ -91,10 +109,10 @@ pub fn prepared(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         _ => {
             let texts = cast(values, &DataType::Utf8View)?;
             let texts = texts.as_string_view();
-            if !texts.iter().flatten().any(|text| text.contains(['e', 'E'])) {
+            if !texts.iter().flatten().any(|text| respelled(text, to).is_some()) {
                 return Ok(Arc::clone(values));
             }
-            let plain = |text: &str| without_exponent(text).unwrap_or_else(|| text.to_owned());
+            let plain = |text: &str| respelled(text, to).unwrap_or_else(|| text.to_owned());
             Arc::new(texts.iter().map(|text| text.map(plain)).collect::<StringViewArray>())
         }
     };
