@@ -59,6 +59,16 @@ def test_a_mistake_in_views_does_not_keep_a_revoked_token(tmp_path):
         until(lambda: lake.user("acme").http("/api/sql", "SELECT 1")[0] == 401, "the token is revoked")
 
 
+def test_a_syntax_error_in_views_does_not_keep_a_revoked_right(tmp_path):
+    with team(tmp_path) as lake:
+        lake.roles["admin"]["read"] = [f"{lake.lake}orders/"]
+        lake.write_config()
+        with (tmp_path / "server.toml").open("a") as file:
+            file.write('\n[views]\nv = "SELECT 1\n')
+        lake.nodes[0].process.send_signal(signal.SIGHUP)
+        until(lambda: lake.user("admin").command("dump")[0] != 0, "the right is revoked")
+
+
 def test_a_partial_dump_fails(tmp_path):
     with team(tmp_path) as lake:
         lake.roles["admin"]["read"] = [f"{lake.lake}orders/"]
@@ -73,7 +83,7 @@ def test_the_log_has_no_constants(tmp_path):
     env = {name: value for name, value in os.environ.items() if name != "FLIGHTCACHE_LOG"}
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=env) as server:
         uri = server.stdout.readline().split()[2].removeprefix("flight=")
-        for sql in ("SELECT 'hush', 4711471147", "SELECT 'hush'::INT", "SELEC 'hush'"):
+        for sql in ("SELECT 'hush', 4711471147", "SELECT 'O''Brien hush'::INT", "SELEC 'hush'", "SELECT regexp_matches('a', '(hush')"):
             subprocess.run([BIN / "flightcache", "--server", uri, "sql", sql], capture_output=True)
         subprocess.run([BIN / "flightcache", "--server", uri, "get", f"file://{tmp_path}/", "--filter", "id = 'hush'"], capture_output=True)
         server.terminate()

@@ -112,18 +112,30 @@ pub(crate) fn settings_in(file: &Path) -> Result<Settings> {
 /// Returns the `[access]` sections to try while a file has an error: the file's own, if it can be read, and then
 /// `current` without the tokens whose digests have left the file.
 pub(crate) fn access_despite_errors(path: &Path, mut current: AccessSettings) -> [Option<AccessSettings>; 2] {
-    let own = ConfigFile::read(path).ok().and_then(|file| {
-        let mut access = AccessSettings::deserialize(file.root.get("access")?).ok()?;
-        file.base.resolve_access(&mut access);
+    let Ok(bytes) = ConfigFile::bytes(path) else { return [None, Some(current)] };
+    // A digest is ASCII, which has zero bytes in UTF-16.
+    let text = String::from_utf8_lossy(&bytes).replace('\0', "");
+    let root = Node::parse(&bytes).or_else(|_| Node::parse(without_other_sections(&text).as_bytes()));
+    let own = root.ok().and_then(|root| {
+        let mut access = AccessSettings::deserialize(root.get("access")?).ok()?;
+        BaseDirectory::of(path).resolve_access(&mut access);
         Some(access)
     });
-    if let Ok(bytes) = ConfigFile::bytes(path) {
-        // A digest is ASCII, which has zero bytes in UTF-16.
-        let text = String::from_utf8_lossy(&bytes).replace('\0', "");
-        let has = |digest: &String| text.lines().filter_map(|line| line.split('#').next()).any(|line| line.contains(digest));
-        current.roles.iter_mut().for_each(|role| role.tokens.retain(|_, digest| has(digest)));
-    }
+    let has = |digest: &String| text.lines().filter_map(|line| line.split('#').next()).any(|line| line.contains(digest));
+    current.roles.iter_mut().for_each(|role| role.tokens.retain(|_, digest| has(digest)));
     [own, Some(current)]
+}
+
+/// Removes the sections of tables, views and warm rules from a TOML text, because their syntax errors must not delay `[access]`.
+fn without_other_sections(text: &str) -> String {
+    let mut is_kept = true;
+    let is_kept = |line: &&str| {
+        if let Some(header) = line.trim_start().strip_prefix('[') {
+            is_kept = !["tables", "views", "[warm"].iter().any(|name| header.starts_with(name));
+        }
+        is_kept
+    };
+    text.split_inclusive('\n').filter(is_kept).collect()
 }
 
 fn failed(path: &Path, cause: impl Display) -> Error {

@@ -139,9 +139,18 @@ pub(super) fn without_secrets(text: &str) -> Cow<'_, str> {
 
 /// Like [`without_constants`], for an error's message, which may also show a value in double quotes.
 pub fn without_values(message: &str) -> String {
-    let quoted = message.find('"').zip(message.rfind('"')).filter(|_| !tracing::enabled!(tracing::Level::DEBUG));
-    let message =
-        quoted.map_or_else(|| message.to_owned(), |(first, last)| [&message[..first], "?", &message[last + 1..]].concat());
+    if tracing::enabled!(tracing::Level::DEBUG) {
+        return excerpt(message).to_owned();
+    }
+    // A value may contain quotes that are not escaped. Further lines repeat the input, as the error of a regular expression does.
+    let line = message.lines().next().unwrap_or_default();
+    let message = match (line.find(['"', '\'']), line.rfind(['"', '\''])) {
+        (Some(first), Some(last)) if first < last && line.len() == message.len() => {
+            [&line[..first], "?", &line[last + 1..]].concat()
+        }
+        (Some(first), _) => [&line[..first], "?"].concat(),
+        _ => line.to_owned(),
+    };
     without_constants(&message).into_owned()
 }
 
