@@ -1,4 +1,4 @@
-//! Recognises Parquet files by the extensions of their names.
+//! Recognises Parquet files by their names.
 
 const PARQUET_EXTENSIONS: [&str; 3] = ["parquet", "parq", "pq"];
 const CODEC_SUFFIXES: [&str; 11] = ["br", "brotli", "gz", "gzip", "lz4", "lz4_raw", "lzo", "snappy", "sz", "zst", "zstd"];
@@ -43,4 +43,10 @@ pub(super) fn file_extension(url: &str) -> Option<&str> {
 /// Returns whether a URL is a glob that ends in `*.parquet`, and so asks for the files of a table format without its metadata.
 pub(super) fn names_raw_files(url: &str) -> bool {
     url.contains(['*', '?', '[', '{']) && has_parquet_extension(url)
+}
+
+/// Returns whether a file is named as Iceberg's libraries name data files: `00000-7-<uuid>.parquet`.
+pub(super) fn is_named_by_iceberg(url: &str) -> bool {
+    let mut parts = url.rsplit('/').next().unwrap_or_default().split(['-', '.']);
+    parts.by_ref().take(2).all(|number| number.parse::<u64>().is_ok()) && parts.take(5).map(str::len).eq([8, 4, 4, 4, 12])
 }

@@ -8,8 +8,9 @@ use flightcache_object::MAX_OBJECTS;
 use flightcache_proto::{ErrorKind, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 
-use super::extensions::{has_parquet_extension, names_raw_files};
+use super::extensions::{has_parquet_extension, is_named_by_iceberg, names_raw_files};
 use super::foreign::{has_no_rows, is_other_format, refusal};
 use super::keys;
 use super::merge::OpenedFile;
@@ -116,8 +117,11 @@ pub(crate) async fn read_file(
     }
     let table = &listed.target.table;
     let head = footers.head(&file, is_of_many).await.and_then(|head| {
-        // Iceberg marks its data files, whose folder may lie anywhere.
-        if head.schema.metadata().contains_key(ICEBERG_SCHEMA) && !listed.facts.are_named && !names_raw_files(table.url()) {
+        // Iceberg's data folder may lie anywhere. Its Java library marks the files, and PyIceberg's files have field ids.
+        let has_ids = || head.schema.fields().iter().all(|field| field.metadata().contains_key(PARQUET_FIELD_ID_META_KEY));
+        let is_of_iceberg =
+            head.schema.metadata().contains_key(ICEBERG_SCHEMA) || is_named_by_iceberg(file.object.url()) && has_ids();
+        if is_of_iceberg && !listed.facts.are_named && !names_raw_files(table.url()) {
             let advice = "which has to be read through its catalog or its metadata file";
             return Err(keys::refusal(table.scope(), "the data folder of an Iceberg", advice));
         }

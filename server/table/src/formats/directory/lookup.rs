@@ -84,35 +84,40 @@ impl Directory {
 
 /// Fails if `pattern` names partitions or the data folder of an Iceberg, Delta or Hudi table, whose files include deleted rows.
 async fn refuse_part_of_table(pattern: &Pattern, listings: &ListingCache, bound: Bound, meter: &Arc<ScanMeter>) -> Result<()> {
-    let Some(root) = table_around(pattern.path_in_source()) else { return Ok(()) };
-    let table = pattern.folder(root);
-    let target = Listable { table: table.clone(), part: table.clone(), extent: Extent::Format };
-    let kind = match listings.list_part(target, bound, meter).await {
-        Ok(listed) => listed.and_then(|listed| listed.facts.format),
-        // The server's credentials may reach only the partition.
-        Err(error) if error.kind == ErrorKind::Denied => None,
-        Err(error) => return Err(error),
+    let check = |root| async move {
+        let table = pattern.folder(root);
+        let target = Listable { table: table.clone(), part: table.clone(), extent: Extent::Format };
+        let kind = match listings.list_part(target, bound, meter).await {
+            Ok(listed) => listed.and_then(|listed| listed.facts.format),
+            // The server's credentials may reach only the partition.
+            Err(error) if error.kind == ErrorKind::Denied => None,
+            Err(error) => return Err(error),
+        };
+        let advice = "which has to be read by its own URL, with a filter for the partitions";
+        kind.map_or(Ok(()), |kind| {
+            Err(refusal(table.url(), if kind == Format::Delta { "a Delta" } else { "an Iceberg" }, advice))
+        })
     };
-    let advice = "which has to be read by its own URL, with a filter for the partitions";
-    kind.map_or(Ok(()), |kind| Err(refusal(table.url(), if kind == Format::Delta { "a Delta" } else { "an Iceberg" }, advice)))
+    futures::future::try_join_all(tables_around(pattern.path_in_source()).into_iter().map(check)).await.map(drop)
 }
 
-/// Returns the folder that would be a table if `path` named its partitions or its data folder.
-fn table_around(path: &str) -> Option<&str> {
+/// Returns the folders that would be tables if `path` named their partitions or their data folder. A table's own folder may
+/// be named like a partition.
+fn tables_around(path: &str) -> Vec<&str> {
     let mut root = path.trim_end_matches('/');
-    let mut is_part = false;
+    let mut tables = Vec::new();
     while !root.is_empty() && !names_raw_files(path) {
         let name = root.rsplit('/').next().unwrap_or_default();
         if !(name.contains('=') || name.contains(['*', '?', '[', '{']) || name == "data") {
             break;
         }
         root = root[..root.len() - name.len()].trim_end_matches('/');
-        is_part = true;
+        tables.extend((fixed_folder(root) == root).then(|| &path[..root.len() + usize::from(!root.is_empty())]));
         if name == "data" {
             break;
         }
     }
-    (is_part && fixed_folder(root) == root).then(|| &path[..root.len() + usize::from(!root.is_empty())])
+    tables
 }
 
 impl Directories {
@@ -251,14 +256,14 @@ impl Lookup {
 
 #[cfg(test)]
 mod tests {
-    use super::table_around;
+    use super::tables_around;
 
     #[test]
     fn partitions_and_data_folders_may_belong_to_a_table() {
         for path in ["t/day=1/", "t/day=1/h=2", "t/day=*/", "t/data/", "t/data/day=1/", "t/*", "t/2026-*", "t/data/**"] {
-            assert_eq!(table_around(path), Some("t/"), "{path}");
+            assert_eq!(tables_around(path).last(), Some(&"t/"), "{path}");
         }
-        assert_eq!(table_around("day=1/"), Some(""));
-        assert!(["t/", "t/day=*/*.parquet", "t/**/*.parquet", "t*/a/day=1/"].iter().all(|it| table_around(it).is_none()));
+        assert_eq!(tables_around("x=1/day=1/"), ["x=1/", ""]);
+        assert!(["t/", "t/day=*/*.parquet", "t/**/*.parquet", "t*/a/day=1/"].iter().all(|it| tables_around(it).is_empty()));
     }
 }
