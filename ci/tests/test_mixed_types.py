@@ -1,6 +1,7 @@
 """A row has one value, whichever files a statement opens."""
 
 import json
+import uuid
 from datetime import UTC, datetime
 from decimal import Decimal
 
@@ -14,7 +15,18 @@ from writers import by_pyarrow
 
 PAID = datetime(2026, 1, 1, 21, tzinfo=UTC)
 
-CHOSEN_TIMES = [("hour(coalesce(paid, now()))", "time zones"), ("hour(CASE WHEN id < 0 THEN now() ELSE paid END)", "time zones")]
+LOCAL = "TIMESTAMP '2026-01-02 06:00:00'"
+CHOSEN_TIMES = [
+    (value, "time zones")
+    for value in (
+        "hour(max(coalesce(paid, now())) OVER ())",
+        "hour(CASE WHEN id < 0 THEN now() ELSE paid END)",
+        f"CASE paid WHEN {LOCAL} THEN 1 END",
+        f"if(id < 0, paid, {LOCAL})",
+        f"list_contains([paid], {LOCAL})",
+        "[paid]::DATE[]",
+    )
+]
 
 
 def day(number):
@@ -58,9 +70,12 @@ def test_integers_beside_floats_compute_as_integers_or_fail(lake):
         assert "Cast it to DOUBLE" in user.refusal(f"SELECT {value} FROM (FROM t) WHERE day IN (2, 4)")
     assert user.rows("SELECT sum(n * 3 + 1), sum(n * 0.5), sum(n::BIGINT * 0.07), sum(-n * n) FROM t") == [(42, 6, Decimal("0.84"), -24)]
 
-    for value in ("max(n)", "sum(ifnull(n, 0))", "min(CASE WHEN id > 0 THEN n END)", "max([n][1])", "max(n % 1000)"):
+    for value in ("max(n)", "sum(ifnull(n, 0))", "min(CASE WHEN id > 0 THEN n END)", "max([n][1])", "max(n % 1000)", "max(list_sum([n]))", "max({'a': n}.a)"):
         assert "Cast it to DOUBLE" in user.refusal(f"SELECT m * 0.07 FROM (SELECT {value} AS m FROM t)"), value
     assert user.rows("SELECT max(m * 0.07) FROM (SELECT n::DOUBLE AS m FROM t WHERE day IN (2, 4))") == [(2 * 0.07,)]
+
+    for value in ("greatest(n, 9007199254740993)", "9007199254740993 % n"):
+        assert "Cast it to DOUBLE" in user.refusal(f"SELECT {value} FROM t WHERE day IN (2, 4)"), value
 
     with user.postgres() as connection:
         assert connection.execute("SELECT max(n::float8 * 0.07) FROM t WHERE day IN (2, 4)").fetchall() == [(2 * 0.07,)]
@@ -99,6 +114,9 @@ def test_data_files_of_iceberg_are_refused_without_their_metadata(lake):
     assert [admin.rows(f"SELECT sum(n) FROM '{url}{files}'") for files in ("**/*.parquet", "a.parquet")] == [[(2,)], [(1,)]]
     assert b"iceberg.schema" not in (admin.table(f"FROM '{url}a.parquet'").schema.metadata or {})
     assert b"iceberg.schema" not in (admin.table({"url": f"{url}a.parquet"}).schema.metadata or {})
+    ids = by_pyarrow(pa.table([[1]], pa.schema([pa.field("n", pa.int64(), metadata={"PARQUET:field_id": "1"})])))
+    by_pyiceberg = write(lake.directory / "lake/pyiceberg", {f"00000-0-{uuid.UUID(int=7)}.parquet": ids})
+    assert "data folder of an Iceberg" in admin.refusal(f"FROM '{by_pyiceberg}'")
     etl = lake.user("etl")
     assert etl.command("put", lake.directory / "lake/elsewhere/a.parquet", "scratch://etl/copy/")[0] == 0
     assert etl.rows("SELECT sum(n) FROM 'scratch://etl/copy/'") == [(1,)]
@@ -115,6 +133,15 @@ def test_a_padded_key_keeps_its_spelling_in_text(lake):
     months = "(SELECT array_agg(m ORDER BY m) AS ms FROM padded)"
     assert admin.rows(f"SELECT array_to_string(ms, ','), ms[1] || '' FROM {months}") == [("01,11", "01")]
     assert admin.rows(f"SELECT min(m::VARCHAR) FROM (SELECT unnest(ms) AS m FROM {months})") == [("01",)]
+    assert admin.rows("SELECT [m]::VARCHAR[], array_to_string([m, day], '') FROM padded WHERE m = 1") == [(["01"], "0111")]
+    assert admin.rows("SELECT min(m || '') FROM (SELECT m FROM padded UNION ALL SELECT NULL)") == [("01",)]
+    for rows in ("SELECT m FROM padded UNION ALL SELECT id FROM t", "SELECT {'m': m}.m AS m FROM padded", "SELECT [m, m + 1] AS m FROM padded"):
+        assert "month=05" in admin.refusal(f"SELECT m::VARCHAR FROM ({rows})"), rows
+
+
+def test_a_delta_table_may_be_named_like_a_partition(lake):
+    url = write(lake.directory / "lake/par", {"x=1/day=1/old.parquet": by_pyarrow({"n": [1]}), f"x=1/_delta_log/{0:020}.json": b"{}"})
+    assert "a Delta table" in lake.user("admin").refusal(f"FROM '{url.rstrip('/')}/x=1/day=1/'")
 
 
 def test_a_literal_beside_a_parameter_is_exact(lake):

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::partition;
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use arrow::util::display::array_value_to_string;
+use flightcache_datafusion::schema::PADDED_KEY;
 use flightcache_object::{hive_directories, hive_directory};
 use flightcache_proto::write::{PutMode, Written};
 use flightcache_proto::{Error, Result};
@@ -201,7 +202,9 @@ impl TableWriter {
         }
         for (key, name) in keys.iter_mut().zip(&table.partitions[stated.len()..]) {
             key.name.clone_from(name);
-            let data_type = table.schema.field_with_name(name).ok().map(|field| values_of(field.data_type()));
+            let field = table.schema.field_with_name(name).ok();
+            let data_type = field.map(|field| values_of(field.data_type()));
+            key.is_padded = field.is_some_and(|field| is_padded(field) || key.is_padded && field.data_type().is_string());
             key.table_type = data_type.filter(|data_type| !data_type.is_string() && !data_type.is_null()).cloned();
         }
         layout.appended_to(&table).map_err(|error| about(directory, &error))
@@ -216,6 +219,12 @@ struct Key {
     /// The type of this partition column in the existing table, if any. New values must convert to it losslessly, so that the
     /// column's type does not change.
     table_type: Option<DataType>,
+    /// Whether the values are integers whose folders have two digits, as in `month=05`.
+    is_padded: bool,
+}
+
+fn is_padded(field: &Field) -> bool {
+    field.metadata().contains_key(PADDED_KEY) && *field.data_type() == DataType::Int64
 }
 
 fn values_of(data_type: &DataType) -> &DataType {
@@ -234,7 +243,7 @@ fn key_column(schema: &Schema, name: &str) -> Result<Key> {
         || is_time
         || matches!(values, DataType::Boolean | DataType::Null)
     {
-        return Ok(Key { input, name: field.name().clone(), table_type: None });
+        return Ok(Key { input, name: field.name().clone(), table_type: None, is_padded: is_padded(field) });
     }
     Err(Error::invalid(format!(
         "column {name:?} is {values}, which no directory can name; cast it to text, an integer or a date"
@@ -253,10 +262,11 @@ async fn split(mut batches: Batches, keys: &[Key], mut partitions: mpsc::Sender<
         let columns = keys.iter().map(column).collect::<Result<Vec<ArrayRef>, _>>().map_err(failed)?;
         for run in partition(&columns).map_err(failed)?.ranges() {
             let mut path = String::new();
-            for (column, Key { name, .. }) in columns.iter().zip(keys) {
+            for (column, Key { name, is_padded, .. }) in columns.iter().zip(keys) {
                 let first = column.slice(run.start, 1);
                 let value =
                     (first.logical_null_count() == 0).then(|| array_value_to_string(&first, 0)).transpose().map_err(failed)?;
+                let value = value.map(|text| if *is_padded { format!("{text:0>2}") } else { text });
                 _ = write!(path, "{}/", hive_directory(name, value.as_deref()));
             }
             if let Some((_, mut rows)) = current.take_if(|(open, _)| *open != path) {

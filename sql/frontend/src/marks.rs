@@ -14,7 +14,7 @@ use flightcache_piece::{children, leaf_types};
 
 /// Functions that return values of their first argument, by themselves or in a list.
 const OF_FIRST: &str = "min max any_value first_value last_value nth_value arg_min arg_max mode lag lead nullif corrected array_agg \
-    array_element array_sort array_distinct array_slice array_min array_max";
+    array_element array_sort array_distinct array_slice array_min array_max array_reverse quantile_disc";
 /// Functions that return values of any argument.
 const OF_ANY: &str = "coalesce nvl ifnull greatest least make_array";
 
@@ -27,8 +27,25 @@ pub struct Mark {
     pub also_through: &'static str,
     /// A function whose result always has the mark.
     pub made_by: Option<&'static str>,
-    /// Whether a choice between values has the mark only if all of them have it, apart from literals.
-    pub needs_all: bool,
+}
+
+/// How many of an expression's values come from marked columns. Literals beside them do not count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Share {
+    None,
+    /// Some of the values, or an unknown share.
+    Part,
+    All,
+}
+
+impl Share {
+    fn of_all(has_mark: bool) -> Self {
+        if has_mark { Self::All } else { Self::None }
+    }
+
+    fn of_choice(shares: impl Iterator<Item = Self>) -> Self {
+        shares.reduce(|one, other| if one == other { one } else { Self::Part }).unwrap_or(Self::None)
+    }
 }
 
 /// The columns that an expression can refer to: those of some plans, or else those of a table.
@@ -84,11 +101,12 @@ impl Mark {
     }
 
     /// Traces a column of a plan back to its table.
-    fn is_on_column(&self, plan: &LogicalPlan, at: usize) -> bool {
-        let Some(field) = plan.schema().fields().get(at).filter(|it| self.may_be_on(it)) else { return false };
-        let computed = |expr: Option<&Expr>| expr.is_some_and(|expr| self.over(plan.inputs()).has(expr));
+    fn of_column(&self, plan: &LogicalPlan, at: usize) -> Share {
+        let Some(field) = plan.schema().fields().get(at).filter(|it| self.may_be_on(it)) else { return Share::None };
+        let computed = |expr: Option<&Expr>| expr.map_or(Share::None, |expr| self.over(plan.inputs()).share(expr));
+        let is_constant = |input: &LogicalPlan| matches!(input, LogicalPlan::Projection(projection) if projection.expr.get(at).and_then(literal).is_some());
         with_stack(|| match plan {
-            LogicalPlan::TableScan(_) => self.is_on(field),
+            LogicalPlan::TableScan(_) => Share::of_all(self.is_on(field)),
             LogicalPlan::Projection(projection) => computed(projection.expr.get(at)),
             LogicalPlan::Distinct(Distinct::On(on)) => computed(on.select_expr.get(at)),
             LogicalPlan::Aggregate(all) => match (at + all.aggr_expr.len()).checked_sub(plan.schema().fields().len()) {
@@ -98,59 +116,77 @@ impl Mark {
             LogicalPlan::Window(window) if at >= window.input.schema().fields().len() => {
                 computed(window.window_expr.get(at - window.input.schema().fields().len()))
             }
-            LogicalPlan::Unnest(unnest) => self.is_on_column(&unnest.input, unnest.dependency_indices[at]),
-            LogicalPlan::Union(_) | LogicalPlan::SubqueryAlias(_) => plan.inputs().iter().any(|it| self.is_on_column(it, at)),
-            _ => self.is_on_input(&Column::from(plan.schema().qualified_field(at)), &plan.inputs()),
+            LogicalPlan::Unnest(unnest) => self.of_column(&unnest.input, unnest.dependency_indices[at]),
+            LogicalPlan::Union(_) | LogicalPlan::SubqueryAlias(_) => {
+                Share::of_choice(plan.inputs().into_iter().filter(|it| !is_constant(it)).map(|it| self.of_column(it, at)))
+            }
+            _ => self.of_input(&Column::from(plan.schema().qualified_field(at)), &plan.inputs()),
         })
     }
 
-    fn is_on_input(&self, column: &Column, inputs: &[&LogicalPlan]) -> bool {
-        inputs.iter().any(|input| input.schema().maybe_index_of_column(column).is_some_and(|at| self.is_on_column(input, at)))
+    fn of_input(&self, column: &Column, inputs: &[&LogicalPlan]) -> Share {
+        Share::of_choice(
+            inputs.iter().filter_map(|input| Some(self.of_column(input, input.schema().maybe_index_of_column(column)?))),
+        )
     }
 }
 
 impl Marked<'_> {
-    /// Returns whether an expression returns the values of a marked column.
+    /// Returns whether an expression may return values of a marked column.
     pub fn has(&self, expr: &Expr) -> bool {
+        self.share(expr) != Share::None
+    }
+
+    pub fn share(&self, expr: &Expr) -> Share {
         let mark = self.mark;
+        let field = |expr: &Expr| expr.to_field(&*self.schema).ok().map(|(_, field)| field);
+        let is_stated = |expr: &Expr| field(expr).is_some_and(|field| mark.is_on(&field));
+        let is_nested = |expr: &Expr| field(expr).is_some_and(|field| field.data_type().is_nested());
         let (name, arguments) = match expr {
-            Expr::Column(column) if self.inputs.is_empty() => {
-                return self.schema.qualified_field_from_column(column).is_ok_and(|it| mark.is_on(it.1));
-            }
-            Expr::Column(column) => return mark.is_on_input(column, &self.inputs),
-            Expr::OuterReferenceColumn(field, _) => return mark.is_on(field) && mark.may_be_on(field),
-            Expr::Alias(alias) => return self.has(&alias.expr),
+            Expr::Column(_) if self.inputs.is_empty() => return Share::of_all(is_stated(expr)),
+            Expr::Column(column) => return mark.of_input(column, &self.inputs),
+            Expr::OuterReferenceColumn(field, _) => return Share::of_all(mark.is_on(field) && mark.may_be_on(field)),
+            Expr::Alias(alias) => return self.share(&alias.expr),
             Expr::Negative(value) => ("-", std::slice::from_ref(&**value)),
-            Expr::ScalarSubquery(query) => return mark.is_on_column(&query.subquery, 0),
+            Expr::ScalarSubquery(query) => return mark.of_column(&query.subquery, 0),
             Expr::Case(case) => {
                 return self
-                    .has_choice(case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).map(AsRef::as_ref));
+                    .of_choice(case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).map(AsRef::as_ref));
             }
             Expr::ScalarFunction(call) => (call.name(), &call.args[..]),
             Expr::AggregateFunction(call) => (call.func.name(), &call.params.args[..]),
             Expr::WindowFunction(call) => (call.fun.name(), &call.params.args[..]),
-            _ => return false,
+            _ => return Share::None,
         };
         let is_among = |names: &str| names.split(' ').any(|known| known == name);
         match name {
-            _ if mark.made_by == Some(name) => true,
-            "if" => self.has_choice(arguments.iter().skip(1)),
-            "get_field" => expr.to_field(&*self.schema).is_ok_and(|it| mark.is_on(&it.1)) && self.has(&arguments[0]),
-            _ if is_among(OF_ANY) => self.has_choice(arguments.iter()),
-            _ => (is_among(OF_FIRST) || is_among(mark.also_through)) && arguments.first().is_some_and(|first| self.has(first)),
+            _ if mark.made_by == Some(name) => Share::All,
+            "if" => self.of_choice(arguments.iter().skip(1)),
+            "get_field" if is_stated(&arguments[0]) && !is_stated(expr) => Share::None,
+            _ if is_among(OF_ANY) => self.of_choice(arguments.iter()),
+            _ if name == "get_field" || is_among(OF_FIRST) || is_among(mark.also_through) => {
+                self.of_choice(arguments.iter().take(1))
+            }
+            // Any other call that builds or reads a list, a struct or a map may return the values in it.
+            _ if arguments.iter().any(|it| (is_nested(it) || is_nested(expr)) && self.has(it))
+                && field(expr).is_some_and(|field| mark.may_be_on(&field)) =>
+            {
+                Share::Part
+            }
+            _ => Share::None,
         }
     }
 
-    fn has_choice<'a>(&self, values: impl Iterator<Item = &'a Expr>) -> bool {
-        let mut marks = values.filter(|value| literal(value).is_none()).map(|value| self.has(value)).peekable();
-        if self.mark.needs_all { marks.peek().is_some() && marks.all(|has| has) } else { marks.any(|has| has) }
+    fn of_choice<'a>(&self, values: impl Iterator<Item = &'a Expr>) -> Share {
+        Share::of_choice(values.filter(|value| literal(value).is_none()).map(|value| self.share(value)))
     }
 }
 
-/// Returns the value of a literal, below any casts and signs.
+/// Returns the value of a literal, below any aliases, casts and signs.
 pub fn literal(expr: &Expr) -> Option<&ScalarValue> {
     match expr {
         Expr::Cast(cast) => literal(&cast.expr),
+        Expr::Alias(alias) => literal(&alias.expr),
         Expr::Negative(value) => literal(value),
         other => other.as_literal(),
     }

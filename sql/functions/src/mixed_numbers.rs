@@ -31,7 +31,6 @@ const MIXED: Mark = Mark {
     fits: DataType::is_floating,
     also_through: "- abs round floor ceil trunc sum",
     made_by: Some("_exact"),
-    needs_all: false,
 };
 
 /// This rule precedes type coercion, which turns all operands of such a column into doubles.
@@ -57,7 +56,10 @@ fn operands<'a>(BinaryExpr { left, right, .. }: &'a BinaryExpr, columns: &Marked
 fn guarded(expr: Expr, columns: &Marked<'_>) -> Result<Transformed<Expr>> {
     use Operator::{Minus, Modulo, Multiply, Plus};
     // An aggregate cannot be wrapped in a call, so its result is checked where it is first used, under the name of its call.
-    if matches!(&expr, Expr::Column(column) if column.name.starts_with("sum(")) && columns.has(&expr) {
+    let is_sum = matches!(&expr, Expr::Column(column) if column.name.starts_with("sum("));
+    // A choice may return a large integer of another column, or a large literal.
+    let is_choice = matches!(&expr, Expr::Case(_)) || matches!(&expr, Expr::ScalarFunction(call) if call.args.len() > 1);
+    if (is_sum || is_choice) && columns.has(&expr) && expr.get_type(&*columns.schema).is_ok_and(|of| of == DataType::Float64) {
         return Ok(Transformed::yes(EXACT.call(vec![expr])));
     }
     let Expr::BinaryExpr(binary @ BinaryExpr { op: Plus | Minus | Multiply | Modulo, .. }) = &expr else {
@@ -69,7 +71,7 @@ fn guarded(expr: Expr, columns: &Marked<'_>) -> Result<Transformed<Expr>> {
         (Some(Ok(ScalarValue::Float64(Some(value)))), _) if value.fract() != 0.0 && (value * 1024.0).fract() == 0.0 => {
             return Ok(Transformed::yes(EXACT.call(vec![EXACT.call(vec![expr * lit(1024.0)]) / lit(1024.0)])));
         }
-        (Some(Ok(ScalarValue::Float64(Some(value)))), _) => value.fract() != 0.0,
+        (Some(Ok(ScalarValue::Float64(Some(value)))), _) => value.fract() != 0.0 || value.abs() >= 2_f64.powi(53),
         _ if columns.has(other) => false,
         (_, Ok(of)) if of.is_integer() || of.is_decimal() => of.is_decimal(),
         _ => return Ok(Transformed::no(expr)),

@@ -133,10 +133,9 @@ impl OpenTable {
     /// In a large directory, the types of partition columns are inferred from a sample of the folders. A client may have used
     /// all folders, and so may treat a column as text where the sample suggests a number.
     pub(crate) async fn fit_keys_to(&self, request: &ScanRequest) -> Result<()> {
-        if let Some(predicate) = &request.predicate
-            && let Some(directory) = self.table.partial_directory()
+        if let Some(directory) = self.table.partial_directory()
             && directory.is_large()
-            && Predicate::takes_for_text(predicate, directory.partitions())
+            && Predicate::takes_for_text(request, directory.partitions())
         {
             self.list_all_keys(true).await?;
         }

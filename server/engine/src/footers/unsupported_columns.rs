@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Field, FieldRef, Fields, Schema};
 use flightcache_base::telemetry::log::excerpt;
-use flightcache_datafusion::schema::{MIXED_NUMBERS, unsupported_field};
+use flightcache_datafusion::schema::{MIXED_NUMBERS, PADDED_KEY, unsupported_field};
 use flightcache_piece::map_children;
 use parquet::arrow::{ProjectionMask, parquet_to_arrow_schema, parquet_to_arrow_schema_by_columns};
 use parquet::file::metadata::{FileMetaData, KeyValue};
@@ -17,13 +17,13 @@ use super::embedded_schema::{Rewritten, rewrite};
 
 /// Returns a file's schema, with one field for each root column.
 pub(super) fn arrow_schema(file: &FileMetaData) -> Schema {
-    /// A file that was written from a table's rows may have the table's mark, although each of its columns has one type.
+    /// A file that was written from a table's rows may have the table's marks, which say nothing about the file's columns.
     fn unmarked(field: &FieldRef) -> FieldRef {
-        if !field.data_type().is_nested() && !field.metadata().contains_key(MIXED_NUMBERS) {
+        if !field.data_type().is_nested() && field.metadata().is_empty() {
             return Arc::clone(field);
         }
         let mut field = Field::clone(field).with_data_type(map_children(field.data_type(), unmarked));
-        field.metadata_mut().remove(MIXED_NUMBERS);
+        field.metadata_mut().retain(|key, _| key != MIXED_NUMBERS && key != PADDED_KEY);
         Arc::new(field)
     }
     let Schema { fields, metadata } = stated_schema(file);

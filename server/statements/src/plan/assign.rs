@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray as _, FixedSizeBinaryArray, StringArray, new_null_array};
 use arrow::compute::{CastOptions, can_cast_types, cast_with_options};
-use arrow::datatypes::{DataType, Field, Float64Type, TimeUnit};
+use arrow::datatypes::{DataType, Field, Float64Type, Int64Type, TimeUnit};
 use arrow::error::ArrowError;
 use flightcache_datafusion::castable;
-use flightcache_datafusion::schema::UUID;
+use flightcache_datafusion::schema::{PADDED_KEY, UUID};
 use flightcache_dialect::parameters::decimal;
 use flightcache_functions::cast_in_zone;
 use flightcache_piece::children;
@@ -67,6 +67,16 @@ pub(crate) fn assign(values: &ArrayRef, column: &Field, zone: Option<&Arc<str>>)
         let error = from_datafusion(&error.into());
         refused(&format!("does not take a value: {error}")).because(error.cause)
     })
+}
+
+/// Returns the values of `own` for `column`. A key such as `month=05` keeps the spelling of its folders if the column is text.
+pub(crate) fn spelled(values: &ArrayRef, own: &Field, column: &Field) -> ArrayRef {
+    match values.as_primitive_opt::<Int64Type>() {
+        Some(keys) if own.metadata().contains_key(PADDED_KEY) && column.data_type().is_string() => {
+            Arc::new(keys.iter().map(|key| key.map(|key| format!("{key:02}"))).collect::<StringArray>())
+        }
+        _ => Arc::clone(values),
+    }
 }
 
 /// Returns whether a column accepts values of the type `from`, provided that each value fits.

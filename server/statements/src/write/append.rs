@@ -14,7 +14,7 @@ use flightcache_write::{cast_exactly, may_fit};
 
 use super::target::Target;
 use super::{Batches, Writer, converted};
-use crate::plan::assign::{assign, decimals, is_convertible};
+use crate::plan::assign::{assign, decimals, is_convertible, spelled};
 
 impl Writer {
     /// Casts the columns of appended rows to the table's types, wherever an `INSERT` would cast them. The other columns are left
@@ -45,6 +45,7 @@ impl Writer {
         let fields: Vec<FieldRef> = schema.fields().iter().map(as_stored).collect();
         let zone = caller.time_zone()?;
         Ok(converted(batches, Schema::new_with_metadata(fields, schema.metadata().clone()), move |values, field| {
+            let values = &spelled(values, schema.field_with_name(field.name()).unwrap_or(field), field);
             // Fall back to a lossless cast. The conversion rules of `INSERT` reject some floats that fit the column exactly,
             // but other kinds of append accept these floats.
             let exactly =

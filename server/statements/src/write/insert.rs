@@ -18,7 +18,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{Batches, InnerQuery, convert_columns};
 use crate::parse::{Cell, ValueRows, with_column_types};
-use crate::plan::assign::assign;
+use crate::plan::assign::{assign, spelled};
 use crate::request::{Parameters, from_datafusion};
 use crate::run::slices;
 
@@ -134,7 +134,9 @@ impl Insert {
                     while let Some(batch) = answer.batches.try_next().await? {
                         for start in (0..batch.num_rows()).step_by(step) {
                             let piece = batch.slice(start, step.min(batch.num_rows() - start));
-                            let converted = self.convert(piece.columns(), piece.num_rows())?;
+                            let columns = piece.columns().iter().zip(answer.schema.fields()).zip(&self.positions);
+                            let columns: Vec<_> = columns.map(|((values, own), at)| spelled(values, own, self.schema.field(*at))).collect();
+                            let converted = self.convert(&columns, piece.num_rows())?;
                             yield converted;
                         }
                     }

@@ -4,15 +4,15 @@
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
-use datafusion::common::{DFSchema, Result};
+use datafusion::common::{DFSchema, Result, plan_err};
 use datafusion::functions::expr_fn::{character_length, lpad};
 use datafusion::functions_nested::expr_fn::array_replace_all;
-use datafusion::logical_expr::{Cast, Expr, LogicalPlan, TryCast, cast, lit, when};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast, lit, when};
 use datafusion::optimizer::AnalyzerRule;
 use flightcache_datafusion::schema::PADDED_KEY;
-use flightcache_frontend::marks::{Mark, Marked};
+use flightcache_frontend::marks::{Mark, Marked, Share};
 
-const PADDED: Mark = Mark { key: PADDED_KEY, fits: DataType::is_integer, also_through: "", made_by: None, needs_all: true };
+const PADDED: Mark = Mark { key: PADDED_KEY, fits: DataType::is_integer, also_through: "", made_by: None };
 
 /// This rule follows type coercion, after which every conversion to text is a cast.
 #[derive(Debug)]
@@ -33,11 +33,6 @@ pub fn spell_padded_keys(filter: Expr, table: &DFSchema) -> Result<Expr> {
     spelled(filter, &PADDED.in_table(table)).data()
 }
 
-fn printed(expr: &Expr) -> Option<&Expr> {
-    let (Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })) = expr else { return None };
-    field.data_type().is_string().then_some(expr)
-}
-
 /// Returns the positions of the arguments that a call prints without a cast. A pattern such as `%d` asks for a number.
 fn printed_arguments(expr: &Expr) -> std::ops::Range<usize> {
     let Expr::ScalarFunction(call) = expr else { return 0..0 };
@@ -56,25 +51,43 @@ fn printed_arguments(expr: &Expr) -> std::ops::Range<usize> {
 
 fn spelled(expr: Expr, keys: &Marked<'_>) -> Result<Transformed<Expr>> {
     expr.transform_up(|mut expr| {
-        if let Expr::Cast(Cast { field, .. }) | Expr::TryCast(TryCast { field, .. }) = &expr
-            && let Some(key) = printed(&expr).filter(|it| keys.has(it))
+        if let Expr::Cast(Cast { expr: key, field }) | Expr::TryCast(TryCast { expr: key, field }) = &expr
+            && is_text(field.data_type())
+            && keys.has(key)
         {
-            return padded(key, field.data_type()).map(Transformed::yes);
+            return as_text(key, field.data_type(), keys).map(Transformed::yes);
         }
         let positions = printed_arguments(&expr);
         let Expr::ScalarFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
-        let (is_of_list, mut is_changed) = (call.name() == "array_to_string", false);
+        let to = if call.name() == "array_to_string" { DataType::new_list(DataType::Utf8, true) } else { DataType::Utf8 };
+        let mut is_changed = false;
         for key in call.args[positions].iter_mut().filter(|it| keys.has(it)) {
-            *key = if is_of_list {
-                let texts = cast(key.clone(), DataType::new_list(DataType::Utf8, true));
-                (0..10).fold(texts, |texts, digit| array_replace_all(texts, lit(format!("{digit}")), lit(format!("0{digit}"))))
-            } else {
-                padded(key, &DataType::Utf8)?
-            };
+            *key = as_text(key, &to, keys)?;
             is_changed = true;
         }
         Ok(Transformed::new_transformed(expr, is_changed))
     })
+}
+
+/// Returns whether a type is text, or a list of texts.
+fn is_text(data_type: &DataType) -> bool {
+    data_type.is_string() || matches!(data_type, DataType::List(item) if item.data_type().is_string())
+}
+
+/// Casts a key, or a list of keys, to the type `to` of text. Fails if it is not known which of the values are keys.
+fn as_text(key: &Expr, to: &DataType, keys: &Marked<'_>) -> Result<Expr> {
+    if keys.share(key) == Share::Part || key.get_type(&*keys.schema)?.is_nested() != to.is_nested() {
+        return plan_err!(
+            "the text of {key} is not clear, because it may hold partition values such as month=05 beside other values. Cast the \
+             partition column first: to VARCHAR for 05, or to INTEGER for 5"
+        );
+    }
+    if !to.is_nested() {
+        return padded(key, to);
+    }
+    let texts = cast(key.clone(), DataType::new_list(DataType::Utf8, true));
+    let pad = |texts, digit| array_replace_all(texts, lit(format!("{digit}")), lit(format!("0{digit}")));
+    Ok(cast((0..10).fold(texts, pad), to.clone()))
 }
 
 /// Puts a zero before a single digit. A literal among the branches of a `CASE` may have any value.

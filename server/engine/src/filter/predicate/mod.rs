@@ -195,8 +195,15 @@ impl Predicate {
             .map_err(|e| e.about("predicate"))
     }
 
-    /// Returns whether the serialized predicate in `bytes` compares a string literal with a non-string column from `columns`.
-    pub(crate) fn takes_for_text(bytes: &[u8], columns: &[Field]) -> bool {
+    /// Returns whether a request treats as text any of the partition `columns` that a sample of paths gave another type.
+    pub(crate) fn takes_for_text(request: &ScanRequest, columns: &[Field]) -> bool {
+        // The sample has all values of the outermost key.
+        let mut numbers = columns.iter().skip(1).filter(|key| key.data_type().is_integer());
+        if request.filter.as_deref().is_some_and(|sql| sql.contains('\'') && numbers.any(|key| planner::shows_type_of(key, sql)))
+        {
+            return true;
+        }
+        let Some(bytes) = &request.predicate else { return false };
         let is_text = |expr: &Expr| matches!(expr, Expr::Literal(ScalarValue::Utf8(_), _));
         let has_other_type = |expr: &Expr| {
             expr.try_as_col()

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use arrow::datatypes::Field;
 use chrono::{DateTime, Utc};
 use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, DataFusionError, ScalarValue};
@@ -21,6 +22,7 @@ use flightcache_base::opaque::Opaque;
 use flightcache_cluster::Cluster;
 use flightcache_corrections::RoundCasts;
 use flightcache_datafusion::predicate::{self, TypedPredicate};
+use flightcache_datafusion::schema::PADDED_KEY;
 use flightcache_datafusion::to_datafusion;
 use flightcache_dialect::walk::visit_expressions;
 use flightcache_frontend::check_type_argument;
@@ -134,6 +136,23 @@ impl FilterPlanner {
     pub(super) fn physical(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, DataFusionError> {
         self.plain.create_physical_expr(expr, schema)
     }
+}
+
+/// Returns whether a filter may match other rows if the partition column `key` is text than if it is an integer.
+pub(super) fn shows_type_of(key: &Field, sql: &str) -> bool {
+    let tokens: Vec<Token> = flightcache_dialect::tokenize(sql).unwrap_or_default().into_iter().map(|it| it.token).collect();
+    let is = |token: &Token, keyword| matches!(token, Token::Word(word) if word.keyword == keyword);
+    tokens.split(|token| is(token, Keyword::AND) || is(token, Keyword::OR)).any(|condition| {
+        let orders =
+            |token: &Token| matches!(token, Token::Lt | Token::LtEq | Token::Gt | Token::GtEq) || is(token, Keyword::BETWEEN);
+        let is_same = |text: &str| match text.parse::<u64>() {
+            Ok(_) if key.metadata().contains_key(PADDED_KEY) => text.len() == 2,
+            Ok(number) => number.to_string() == text && !condition.iter().any(orders),
+            Err(_) => false,
+        };
+        condition.iter().any(|token| matches!(token, Token::Word(word) if word.value.eq_ignore_ascii_case(key.name())))
+            && condition.iter().any(|token| matches!(token, Token::SingleQuotedString(text) if !is_same(text)))
+    })
 }
 
 /// Refuses a filter that is too long to parse. Returns its number of operators, which bounds its depth.

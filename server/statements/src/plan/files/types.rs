@@ -12,13 +12,16 @@ use datafusion::common::tree_node::TreeNodeRecursion::Continue;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
-use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator};
+use datafusion::logical_expr::{BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
 use crate::plan::walk::{descend_while, for_each_part, has_part};
 
 /// Functions whose text result is the same for any numeric or temporal type of their argument.
 const SAME_TEXT: [&str; 6] = ["get_field", "array_element", "to_char", "strftime", "dayname", "monthname"];
+
+/// Functions that compare their arguments for equality.
+const MATCHING: [&str; 6] = ["nullif", "array_has", "list_contains", "array_contains", "array_position", "list_position"];
 
 /// The names of the columns whose types matter to a statement, grouped by the reason.
 #[expect(clippy::struct_field_names, reason = "each field is named after a reason")]
@@ -154,8 +157,20 @@ fn shows_order(expr: &Expr, types: &Types) -> bool {
         }
         Expr::BinaryExpr(_) | Expr::Between(_) => expr.column_refs().len() > 1 || has_part(expr, is_text),
         Expr::AggregateFunction(call) => !matches!(call.func.name(), "count" | "sum" | "avg"),
-        Expr::ScalarFunction(call) => matches!(call.name(), "greatest" | "least"),
-        other => matches!(other, Expr::WindowFunction(_)),
+        Expr::ScalarFunction(call) if matches!(call.name(), "greatest" | "least") => true,
+        _ => is_matched_with_text(expr, types) || matches!(expr, Expr::WindowFunction(_)),
+    }
+}
+
+/// Returns whether `expr` compares a value with text in another way than by an operator.
+fn is_matched_with_text(expr: &Expr, types: &Types) -> bool {
+    let has_text = |of: &DataType| has_leaf(of, &DataType::is_string);
+    let is_text = |part: &Expr| types.of(part).is_some_and(|of| has_text(&of));
+    match expr {
+        Expr::ScalarFunction(call) => MATCHING.contains(&call.name()) && call.args.iter().any(is_text),
+        Expr::Case(case) => case.expr.is_some() && case.when_then_expr.iter().any(|(when, _)| is_text(when)),
+        Expr::InSubquery(query) => has_text(query.subquery.subquery.schema().field(0).data_type()),
+        _ => false,
     }
 }
 
@@ -165,7 +180,7 @@ fn shows_spelling(expr: &Expr, types: &Types) -> bool {
         Expr::BinaryExpr(binary) if binary.op.supports_propagation() => vec![&binary.left, &binary.right],
         Expr::Between(between) => vec![&between.expr, &between.low, &between.high],
         Expr::InList(list) => list.list.iter().chain([&*list.expr]).collect(),
-        _ => return false,
+        _ => return is_matched_with_text(expr, types),
     };
     let is_other_text = |part: &&Expr| match part.as_literal().and_then(|it| it.try_as_str()?) {
         Some(text) => !matches!(text.as_bytes(), [b'0'..=b'9', b'0'..=b'9']),
@@ -231,8 +246,11 @@ fn shows_types(expr: &Expr, types: &Types) -> bool {
             _ => false,
         },
         Expr::Negative(_) => result(&is_narrow),
-        Expr::Cast(cast) => result(&DataType::is_string) && prints(&cast.expr),
-        Expr::TryCast(cast) => result(&DataType::is_string) && prints(&cast.expr),
+        Expr::Cast(Cast { expr: value, .. }) | Expr::TryCast(TryCast { expr: value, .. }) => {
+            // A timestamp's number counts in its unit.
+            result(&DataType::is_string) && prints(value)
+                || result(&DataType::is_numeric) && matches!(types.of(value), Some(Timestamp(..)))
+        }
         Expr::AggregateFunction(call) => call.func.name() == "string_agg" && call.params.args.iter().any(prints),
         Expr::ScalarFunction(call) if call.name() == "abs" => result(&is_narrow),
         Expr::ScalarFunction(call) if !SAME_TEXT.contains(&call.name()) => {

@@ -18,15 +18,16 @@ use super::rule::{SPANS, calendar_sum, leading_label, relabel};
 use crate::forms::plain;
 
 /// Functions that choose among their arguments.
-const CHOICES: [&str; 5] = ["coalesce", "nvl", "nullif", "greatest", "least"];
+const CHOICES: [&str; 7] = ["coalesce", "nvl", "nullif", "greatest", "least", "if", "make_array"];
 /// Other functions whose results do not depend on the zones of their arguments.
-const OF_INSTANTS: [&str; 11] = [
+const OF_INSTANTS: [&str; 12] = [
     "timezone",
     "cast_in_zone",
     "to_unixtime",
     "corrected",
-    "if",
-    "make_array",
+    "array_element",
+    "array_length",
+    "cardinality",
     "struct",
     "named_struct",
     "typeof",
@@ -72,7 +73,7 @@ pub(crate) fn check_zones(expr: &Expr, schema: &DFSchema) -> Result<()> {
     };
     let needs_zone = match expr {
         Expr::Cast(Cast { field, .. }) | Expr::TryCast(TryCast { field, .. }) => {
-            !is_instant(field.data_type()) && !field.data_type().is_numeric()
+            !is_instant(item_of(field.data_type())) && !field.data_type().is_numeric()
         }
         Expr::ScalarFunction(call) if call.name() == "date_part" => {
             call.args.first() != Some(&lit("epoch")) && call.args.first() != Some(&lit("EPOCH"))
@@ -81,7 +82,8 @@ pub(crate) fn check_zones(expr: &Expr, schema: &DFSchema) -> Result<()> {
         Expr::ScalarFunction(call) => {
             !call.name().starts_with("epoch") && !OF_INSTANTS.contains(&call.name()) && !call.name().starts_with('_')
         }
-        Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_) => false,
+        Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_) | Expr::Case(_) => false,
+        Expr::InSubquery(query) => is_local(query.subquery.subquery.schema().field(0).data_type()),
         _ => return Ok(()),
     };
     expr.apply_children(|operand| {
@@ -89,8 +91,13 @@ pub(crate) fn check_zones(expr: &Expr, schema: &DFSchema) -> Result<()> {
         Ok(TreeNodeRecursion::Continue)
     })?;
     let has_partners = !matches!(expr, Expr::ScalarFunction(call) if !CHOICES.contains(&call.name()));
+    // A choice among instants may take the label of any of them, so it would lose the mark of mixed zones.
+    let is_choice = has_partners && matches!(expr, Expr::ScalarFunction(_) | Expr::Case(_));
+    let needs_label = |operand: &&Expr| {
+        is_local_operand(operand) || is_choice && label(operand, schema).is_some_and(|zone| zone != MIXED_ZONES)
+    };
     match operands.iter().find(|operand| is_mixed(operand, schema)) {
-        Some(time) if needs_zone || has_partners && operands.iter().any(|operand| is_local_operand(operand)) => plan_err!(
+        Some(time) if needs_zone || has_partners && operands.iter().any(needs_label) => plan_err!(
             "{time} has no local times, because its files have different time zones. Set TimeZone, write AT TIME ZONE, or declare \
              the column as TIMESTAMP WITH TIME ZONE"
         ),
@@ -98,18 +105,19 @@ pub(crate) fn check_zones(expr: &Expr, schema: &DFSchema) -> Result<()> {
     }
 }
 
-/// A choice among instants may take the label of any of them.
 fn is_mixed(time: &Expr, schema: &DFSchema) -> bool {
-    match time {
-        Expr::ScalarFunction(call) if CHOICES.contains(&call.name()) || matches!(call.name(), "if" | "corrected") => {
-            call.args.iter().any(|it| is_mixed(it, schema))
-        }
-        Expr::Case(case) => {
-            case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).any(|it| is_mixed(it, schema))
-        }
-        // The type of a long sum is costly to find, and its last operand shows that it is no time.
-        Expr::BinaryExpr(binary) if binary.right.get_type(schema).is_ok_and(|of| of.is_numeric()) => false,
-        _ => label(time, schema).is_some_and(|zone| zone == MIXED_ZONES),
+    // The type of a long sum is costly to find, and its last operand shows that it is no time.
+    !matches!(time, Expr::BinaryExpr(binary) if binary.right.get_type(schema).is_ok_and(|of| of.is_numeric()))
+        && time
+            .get_type(schema)
+            .is_ok_and(|of| matches!(item_of(&of), DataType::Timestamp(_, Some(zone)) if &**zone == MIXED_ZONES))
+}
+
+/// Returns the type of a list's items, or the type itself if it is no list.
+fn item_of(data_type: &DataType) -> &DataType {
+    match plain(data_type) {
+        DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => item_of(item.data_type()),
+        other => other,
     }
 }
 
