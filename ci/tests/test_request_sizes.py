@@ -65,6 +65,16 @@ def test_the_first_small_object_of_a_directory_takes_one_request() -> None:
         assert lake.store.served == [("t.parquet", len(data))]
 
 
+def test_a_planned_scan_that_is_announced_as_small_takes_one_request() -> None:
+    data = parquet(SMALL)
+    with recording_lake() as lake:
+        url, client = lake.put("t.parquet", data), lake.server.client
+        options = flight.FlightCallOptions(headers=[(b"flightcache-accept", b"small-scan")])
+        [endpoint] = client.get_flight_info(flight.FlightDescriptor.for_command(json.dumps({"url": url})), options).endpoints
+        assert client.do_get(endpoint.ticket).read_all() == SMALL
+        assert lake.store.served == [("t.parquet", len(data))]
+
+
 def test_a_tiny_object_takes_one_request_whichever_columns_come_first() -> None:
     table = noise(200)
     with recording_lake() as lake:

@@ -154,7 +154,8 @@ impl RequestHistory {
 
     /// Stores new records for as long as it is polled.
     pub async fn follow(self: &Arc<Self>) {
-        while self.file.lock().is_some() {
+        // Whoever holds the lock is writing the file, and may take long.
+        while self.file.try_lock().is_none_or(|file| file.is_some()) {
             tokio::time::sleep(WRITE_INTERVAL).await;
             self.store().await;
         }
