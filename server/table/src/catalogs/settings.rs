@@ -19,10 +19,11 @@ const RESERVED_NAME: &str = "flightcache";
 const MAX_NAME_BYTES: usize = 64;
 
 /// The protocol of a catalog.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CatalogKind {
     /// Iceberg's REST catalog API.
+    #[default]
     IcebergRest,
     /// Iceberg's SQL catalog, in `PostgreSQL` or `SQLite`.
     IcebergSql,
@@ -42,7 +43,7 @@ impl fmt::Display for CatalogKind {
 
 /// The settings of one catalog, as docs/reference/catalogs.md describes them. Deserializing validates the settings, and
 /// serializing masks their secrets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, Value>")]
 pub struct CatalogSettings {
     pub(super) name: String,
@@ -181,33 +182,17 @@ impl CatalogSettings {
             name,
             kind,
             uri: keys.text(&["uri", "glue.endpoint"])?,
-            database: None,
-            catalog_name: None,
-            password_file: None,
             allow_http: keys.flag(&["allow_http"])?,
             any_location: keys.flag(&["any_location"])?,
             warehouse: keys.text(&["warehouse"])?,
-            prefix: None,
-            vended_credentials: None,
-            token: None,
-            token_file: None,
-            client_id: None,
-            client_secret: None,
-            client_secret_file: None,
-            oauth2_server_uri: None,
-            scope: None,
-            audience: None,
-            resource: None,
-            sigv4: None,
-            signing_name: None,
             region: keys.text(&["region", "signing_region", "rest.signing_region", "glue.region", "client.region"])?,
-            catalog_id: None,
             access_key_id: keys.text(&aws("access_key_id"))?,
             secret_access_key: keys.text(&aws("secret_access_key"))?.map(Secret),
             secret_access_key_file: keys.text(&["secret_access_key_file"])?.map(PathBuf::from),
             session_token: keys.text(&aws("session_token"))?.map(Secret),
             headers: keys.below(&["headers.", "header."]),
             store: keys.below(&["store."]),
+            ..Self::default()
         };
         match kind {
             CatalogKind::IcebergRest => catalog.read_rest(keys)?,
