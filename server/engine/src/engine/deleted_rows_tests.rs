@@ -1,23 +1,17 @@
 //! Tests scans of table snapshots that have deleted rows.
 
-use std::sync::Arc;
-
 use arrow::array::{ArrayRef, AsArray as _, Int64Array, RecordBatch};
 use arrow::datatypes::Int64Type;
-use flightcache_base::caller::Caller;
-use flightcache_object::{Freshness, SourceRegistry};
-use flightcache_proto::{Result, ScanRequest, Ticket};
+use flightcache_object::Freshness;
+use flightcache_proto::ScanRequest;
 use flightcache_table::{DataFile, DeletedRows, DeletedRowsSource, Snapshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryStreamExt as _};
-use object_store::memory::InMemory;
-use object_store::{ObjectStoreExt as _, PutPayload};
 use parquet::file::properties::WriterProperties;
 
-use super::outage_tests::{parquet_file, single_node};
-use super::{Engine, EngineConfig};
+use super::outage_tests::{Lake, parquet_file};
+use super::*;
 use crate::describe::{Files, FooterReads};
-use crate::plan::{Purpose, ScanPlan};
 use crate::scan::{AnswerPart, ReadAt, ResponsePart};
 
 const URL: &str = "s3://lake/t.parquet";
@@ -41,10 +35,9 @@ impl DeletedRowsSource for Deletes {
 async fn engine() -> (Arc<Engine>, RecordBatch) {
     let rows = RecordBatch::try_from_iter([("id", Arc::new((0..ROWS).collect::<Int64Array>()) as ArrayRef)]).unwrap();
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(GROUP_ROWS as usize)).build();
-    let store = InMemory::new();
-    store.put(&"t.parquet".into(), PutPayload::from(parquet_file(&rows, Some(properties)))).await.unwrap();
-    let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
-    (single_node(&EngineConfig::default(), sources), rows)
+    let lake = Lake::empty(Freshness::Immutable).await;
+    lake.put("t.parquet", parquet_file(&rows, Some(properties))).await;
+    (lake.engine, rows)
 }
 
 fn file(engine: &Engine, url: &str) -> DataFile {

@@ -10,7 +10,6 @@ use arrow::datatypes::{Int64Type, SchemaRef};
 use async_trait::async_trait;
 use flightcache_object::{Freshness, PAGE_KEYS};
 use flightcache_proto::{ErrorKind, Node, ScanRequest, Warning};
-use flightcache_tiers::disk::DiskConfig;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
@@ -193,6 +192,13 @@ pub(super) fn single_node(config: &EngineConfig, sources: SourceRegistry) -> Arc
     Engine::new(config, sources, Arc::new(Metrics::new().unwrap()), &cluster, None).unwrap()
 }
 
+/// Returns the configuration of a node that has a disk cache of 64 MiB in `directory`.
+pub(super) fn with_disk(directory: &tempfile::TempDir) -> EngineConfig {
+    let config = EngineConfig::default();
+    let disk = DiskConfig { directories: vec![directory.path().to_owned()], capacity_bytes: 64 << 20, ..config.disk };
+    EngineConfig { disk, ..config }
+}
+
 /// A file of the columns `a` and `b`, with a row group for each value.
 pub(super) fn file(values: &[i64]) -> Vec<u8> {
     let column: ArrayRef = Arc::new(Int64Array::from(values.to_vec()));
@@ -240,7 +246,12 @@ impl Lake {
     }
 
     pub(super) async fn empty(freshness: Freshness) -> Self {
-        Self::cold(Flaky::new(Network::default()), freshness, Duration::ZERO, &EngineConfig::default()).await
+        Self::with_capacity(freshness, EngineConfig::default().capacity_bytes).await
+    }
+
+    pub(super) async fn with_capacity(freshness: Freshness, capacity_bytes: u64) -> Self {
+        let config = EngineConfig { capacity_bytes, ..EngineConfig::default() };
+        Self::cold(Flaky::new(Network::default()), freshness, Duration::ZERO, &config).await
     }
 
     /// Returns a lake in which all [`URLS`] are cached.
@@ -477,10 +488,7 @@ async fn a_footer_on_disk_is_served_with_its_true_age() {
     let (_end, ended) = std::sync::mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || ended.recv());
     let directory = tempfile::TempDir::new().unwrap();
-    let disk =
-        DiskConfig { directories: vec![directory.path().to_owned()], capacity_bytes: 64 << 20, ..EngineConfig::default().disk };
-    let config = EngineConfig { disk, ..EngineConfig::default() };
-    let lake = Lake::warm(Freshness::Ttl(TTL), WINDOW, &config).await;
+    let lake = Lake::warm(Freshness::Ttl(TTL), WINDOW, &with_disk(&directory)).await;
     let memory = lake.engine.parts.store.memory();
     let empty_memory = async || {
         lake.engine.parts.store.disk().flush().await;

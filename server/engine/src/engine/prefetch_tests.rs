@@ -8,7 +8,7 @@ use futures::TryStreamExt as _;
 use tokio::time::{advance, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::outage_tests::{Flaky, Lake, Mode, Network, file, parquet_file};
+use super::outage_tests::{Lake, Mode, file, parquet_file};
 use super::*;
 use crate::scan::ReadAt;
 use crate::warm::WarmLimits;
@@ -35,8 +35,7 @@ fn scan(url: &str, column: &str) -> ScanRequest {
 impl Served {
     /// Starts an engine that remembers a scan of a table with one row. The table has saved `saved_reads` requests.
     async fn new(freshness: Freshness, saved_reads: u64, limits: WarmLimits) -> Self {
-        let config = EngineConfig { capacity_bytes: 4 << 20, ..EngineConfig::default() };
-        let lake = Lake::cold(Flaky::new(Network::default()), freshness, Duration::ZERO, &config).await;
+        let lake = Lake::with_capacity(freshness, 4 << 20).await;
         lake.engine.prefetcher().open(true, None).await;
         let warming = tokio::spawn(Arc::clone(lake.engine.warmer()).run(limits, async {}));
         lake.put("t/0.parquet", file(&[0])).await;

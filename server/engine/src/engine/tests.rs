@@ -8,7 +8,7 @@ use arrow::datatypes::Int64Type;
 use bytesize::ByteSize;
 use flightcache_object::Freshness;
 use flightcache_proto::{ErrorKind, Populate, ScanRequest};
-use flightcache_tiers::disk::{DiskConfig, RecordKey, RecordPart};
+use flightcache_tiers::disk::{RecordKey, RecordPart};
 use futures::{FutureExt as _, TryStreamExt as _};
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
 
-use super::outage_tests::{parquet_file, single_node};
+use super::outage_tests::{parquet_file, single_node, with_disk};
 use super::*;
 use crate::chunks::{PinnedChunk, RowGroupRef};
 use crate::footers::PackedFooter;
@@ -53,29 +53,27 @@ fn engine_over(store: InMemory, config: &EngineConfig) -> Arc<Engine> {
     single_node(config, sources)
 }
 
+async fn plan_scan(engine: &Engine, request: ScanRequest, meter: &Arc<ScanMeter>) -> Arc<ScanPlan> {
+    engine.planner().plan(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), meter).await.unwrap()
+}
+
+async fn warm(engine: &Engine, url: &str) {
+    engine.warmer().warm(ScanRequest::new(url), Caller::everybody(), Arc::default()).try_collect::<Vec<_>>().await.unwrap();
+}
+
 impl TieredEngine {
     /// Creates the test engine. Its only column chunk has `rows` rows of 8 bytes each.
     async fn new(rows: i64, capacity: ByteSize) -> Self {
         let store = InMemory::new();
         store.put(&Path::from("t.parquet"), file(rows)).await.unwrap();
         let directory = TempDir::new().unwrap();
-        let disk = DiskConfig {
-            directories: vec![directory.path().to_owned()],
-            capacity_bytes: 64 << 20,
-            ..EngineConfig::default().disk
-        };
-        let config =
-            EngineConfig { capacity_bytes: capacity.as_u64(), reserve_bytes: capacity.as_u64(), disk, ..EngineConfig::default() };
+        let bytes = capacity.as_u64();
+        let config = EngineConfig { capacity_bytes: bytes, reserve_bytes: bytes, ..with_disk(&directory) };
         let engine = engine_over(store, &config);
         engine.parts.store.disk().restored().await;
 
         let meter = Arc::default();
-        let plan = engine
-            .parts
-            .planner
-            .plan(Purpose::Read, &Ticket::Scan(ScanRequest::new(URL)), &Caller::everybody(), &meter)
-            .await
-            .unwrap();
+        let plan = plan_scan(&engine, ScanRequest::new(URL), &meter).await;
         let footer = engine.footers.open(&plan.objects[0].footer, &meter).await.unwrap();
         let part = RecordPart::Chunk { row_group: 0, column: 0 };
         let record = RecordKey { object: footer.id.clone().unwrap(), part };
@@ -248,9 +246,7 @@ async fn a_reader_of_rows_keeps_no_plan_that_is_evicted() {
         picked.map(|picked| picked.rows.num_rows())
     };
     assert_eq!(read().await, Some(1));
-    let plan = Arc::downgrade(
-        &engine.parts.planner.plan(Purpose::Read, &Ticket::Scan(ScanRequest::new(URL)), &caller, &meter).await.unwrap(),
-    );
+    let plan = Arc::downgrade(&plan_scan(engine, ScanRequest::new(URL), &meter).await);
     assert!(plan.upgrade().is_some(), "it is kept");
     memory.set_capacity(0);
     assert!(plan.upgrade().is_none());
@@ -290,8 +286,7 @@ async fn a_plan_of_many_objects_holds_none_of_their_footers() {
     }
     let engine = engine_over(store, &EngineConfig::default());
     let (memory, meter) = (engine.parts.store.memory(), Arc::<ScanMeter>::default());
-    let ticket = Ticket::Scan(ScanRequest::new("s3://lake/many/"));
-    let plan = engine.parts.planner.plan(Purpose::Read, &ticket, &Caller::everybody(), &meter).await.unwrap();
+    let plan = plan_scan(&engine, ScanRequest::new("s3://lake/many/"), &meter).await;
     let footers: Vec<std::sync::Weak<PackedFooter>> = engine.footers.resident().iter().map(Arc::downgrade).collect();
     assert_eq!(footers.len(), 100);
     memory.set_capacity(0);
@@ -313,7 +308,7 @@ async fn single_rows_go_on_where_they_were_when_memory_is_taken_from_their_reade
     let engine = engine_over(store, &config);
     let (memory, meter) = (engine.parts.store.memory(), Arc::<ScanMeter>::default());
     let request = ScanRequest { rows: Some((0..(GROUPS * GROUP_ROWS) as u64).collect()), ..ScanRequest::new(URL) };
-    let plan = engine.parts.planner.plan(Purpose::Read, &Ticket::Scan(request), &Caller::everybody(), &meter).await.unwrap();
+    let plan = plan_scan(&engine, request, &meter).await;
     let mut batches = pin!(engine.parts.scanner.execute(plan, Arc::clone(&meter), ReadAt::Here));
     let mut values: Vec<i64> = Vec::new();
     while let Some(Batch { rows, held }) = batches.try_next().await.unwrap() {
@@ -366,7 +361,7 @@ async fn an_overwrite_removes_all_row_groups_on_a_node_with_many_partitions() {
     }
     let engine = engine_over(store, &EngineConfig { capacity_bytes: 512 << 30, ..EngineConfig::default() });
     for url in [URL, "s3://lake/u.parquet"] {
-        engine.warmer().warm(ScanRequest::new(url), Caller::everybody(), Arc::default()).try_collect::<Vec<_>>().await.unwrap();
+        warm(&engine, url).await;
     }
     assert_eq!(engine.stats().resident_chunks, 80);
     let objects = vec![flightcache_proto::action::OverwrittenObject { url: URL.to_owned(), version: None }];
@@ -392,19 +387,12 @@ impl BeforeShutdown {
             store.put(&Path::from(name), file(10)).await.unwrap();
         }
         let directory = TempDir::new().unwrap();
-        let directories = vec![directory.path().to_owned()];
-        let disk = DiskConfig { directories, capacity_bytes: 64 << 20, ..EngineConfig::default().disk };
-        let config = EngineConfig { disk, ..EngineConfig::default() };
+        let config = with_disk(&directory);
         let engine = engine_over(store, &config);
         let disk = engine.parts.store.disk();
         disk.restored().await;
         for url in [URL, OTHER_URL] {
-            engine
-                .warmer()
-                .warm(ScanRequest::new(url), Caller::everybody(), Arc::default())
-                .try_collect::<Vec<_>>()
-                .await
-                .unwrap();
+            warm(&engine, url).await;
             engine.tables().changes().record(url, flightcache_object::Demand::Check);
         }
         disk.flush().await;
