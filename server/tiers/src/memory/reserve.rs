@@ -34,11 +34,6 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Reserves `bytes` if they fit without eviction.
-    fn try_new(budget: &Arc<Budget>, bytes: u64) -> Option<Self> {
-        budget.try_reserve(bytes).then(|| Self { budget: Arc::clone(budget), bytes })
-    }
-
     /// Returns the number of bytes that are still reserved.
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -139,7 +134,7 @@ impl Memory {
         let revoke = || self.usage().streaming > self.reserve_bytes() && self.leases.revoke_paused();
         let evict = || self.budget.eviction_may_help(bytes) && self.evict_one();
         loop {
-            let reservation = Reservation::try_new(&self.budget, bytes);
+            let reservation = self.try_reserve_free(bytes);
             if reservation.is_some() || !(revoke() || evict()) {
                 return reservation;
             }
@@ -148,7 +143,7 @@ impl Memory {
 
     /// Reserves `bytes` only if they are free without eviction. Intended for optional work.
     pub fn try_reserve_free(&self, bytes: u64) -> Option<Reservation> {
-        Reservation::try_new(&self.budget, bytes)
+        self.budget.try_reserve(bytes).then(|| Reservation { budget: Arc::clone(&self.budget), bytes })
     }
 
     /// Counts memory that is already allocated, such as readers' windows or records being parsed, and evicts entries to
