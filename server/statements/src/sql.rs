@@ -324,7 +324,7 @@ impl Sql {
 
     /// Returns the cluster's usage, as far as the caller may see it. A request from another node gets all usage of this node.
     pub async fn usage(&self, request: UsageRequest, caller: &Caller) -> Result<Usage> {
-        self.activity.for_caller(caller).usage_report(request).await
+        self.activity.for_caller(caller).usage(request).await
     }
 
     /// Returns finished requests of all nodes, as far as the caller may see them.
@@ -333,7 +333,7 @@ impl Sql {
     }
 
     pub async fn sizing(&self, request: UsageRequest, caller: &Caller) -> Result<Sizing> {
-        self.activity.for_caller(caller).sizing_report(request).await
+        self.activity.for_caller(caller).sizing(request).await
     }
 
     pub fn open_connection(&self, caller: &Caller, database: &str, user: &str, limit: usize) -> Option<Arc<OpenConnection>> {

@@ -28,15 +28,11 @@ const PASSED_ON: UsageRequest = UsageRequest { passed_on: true };
 
 impl Activity {
     /// Returns the cluster's usage, as far as the caller may see it. A request from another node gets all usage of this node.
-    pub(crate) async fn usage_report(&self, request: UsageRequest) -> Result<Usage> {
+    pub(crate) async fn usage(&self, request: UsageRequest) -> Result<Usage> {
         if request.passed_on {
             self.caller.check_server()?;
             return self.of_this_node().await;
         }
-        self.usage().await
-    }
-
-    pub(crate) async fn usage(&self) -> Result<Usage> {
         let view = self.clone();
         let collect = async move {
             let (own, others) = tokio::join!(view.of_this_node(), view.reports_of_others(action::USAGE, &PASSED_ON, PATIENCE));
@@ -50,15 +46,11 @@ impl Activity {
 
     /// Returns the cluster's sizing curve, which estimates how the cache would perform at other capacities. A request from
     /// another node gets only this node's curve.
-    pub(crate) async fn sizing_report(&self, request: UsageRequest) -> Result<Sizing> {
+    pub(crate) async fn sizing(&self, request: UsageRequest) -> Result<Sizing> {
         if request.passed_on {
             self.caller.check_server()?;
             return Ok(self.own_sizing());
         }
-        self.sizing().await
-    }
-
-    pub(crate) async fn sizing(&self) -> Result<Sizing> {
         let view = self.clone();
         let collect = async move {
             let mut sizing = view.own_sizing();

@@ -14,7 +14,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::to_datafusion;
 use flightcache_engine::describe::OpenTable;
 use flightcache_macros::async_impl;
-use flightcache_proto::action::{History, HistoryRequest, Sizing, SizingPoint, Totals, Usage};
+use flightcache_proto::action::{History, HistoryRequest, Sizing, SizingPoint, Totals, Usage, UsageRequest};
 use flightcache_proto::{Error, ErrorKind};
 
 use super::information_schema::passing;
@@ -178,11 +178,11 @@ impl TableProvider for SystemTable {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let (columns, missing_nodes) = match &self.source {
             Source::Usage(columns) => {
-                let usage = self.activity.usage().await.map_err(to_datafusion)?;
+                let usage = self.activity.usage(UsageRequest::default()).await.map_err(to_datafusion)?;
                 (columns(&usage), usage.missing_nodes)
             }
             Source::Statements => {
-                let both = tokio::try_join!(self.activity.usage(), self.activity.visible_connections());
+                let both = tokio::try_join!(self.activity.usage(UsageRequest::default()), self.activity.visible_connections());
                 let (usage, (connections, missing_nodes)) = both.map_err(to_datafusion)?;
                 (system_activity::statements(&usage.statements, &connections), [usage.missing_nodes, missing_nodes].concat())
             }
@@ -209,7 +209,8 @@ impl TableProvider for SystemTable {
                 (system_history::snapshots(&versions.flatten().map_err(to_datafusion)?), Vec::new())
             }
             Source::Sizing => {
-                let Sizing { points, missing_nodes, .. } = self.activity.sizing().await.map_err(to_datafusion)?;
+                let Sizing { points, missing_nodes, .. } =
+                    self.activity.sizing(UsageRequest::default()).await.map_err(to_datafusion)?;
                 (sizing(&points), missing_nodes)
             }
         };
