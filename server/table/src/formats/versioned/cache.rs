@@ -29,7 +29,6 @@ const FORMAT_TTL: Duration = Duration::from_mins(10);
 const ENTRY_BYTES: u64 = 256;
 /// Separates the URL from the label in a key. URLs never contain control characters.
 const SEPARATOR: char = '\n';
-const HEAD: &str = "head";
 
 type AnyValue = Arc<dyn Any + Send + Sync>;
 
@@ -98,10 +97,6 @@ impl MetadataCache {
 
     pub(super) fn key(url: &str, what: &str) -> Arc<str> {
         format!("{url}{SEPARATOR}{what}").into()
-    }
-
-    pub(super) fn head_key(location: &str) -> Arc<str> {
-        Self::key(location, HEAD)
     }
 
     /// Returns the cached value if `is_usable` accepts it, and otherwise calls `load`. `load` receives the rejected value, if

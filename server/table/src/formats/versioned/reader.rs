@@ -31,6 +31,7 @@ use crate::snapshot::{DataFile, DataFileReader, FileOrigin, PartitionValues, Tab
 const MAX_FILE_BYTES: u64 = 1 << 30;
 /// Maximum number of metadata files that are listed in one directory.
 const MAX_LISTED: usize = 200_000;
+const HEAD: &str = "head";
 const NEWEST_STATE: &str = "newest state";
 
 /// The state that all metadata reads of one request share.
@@ -79,15 +80,7 @@ impl MetadataReader {
     pub(crate) fn new(context: &Arc<ReadContext>, format: Format, location: &str, now: bool) -> Result<Self> {
         let inside = context.sources.object(&format!("{location}metadata"), &context.caller)?;
         context.caller.check_read(location)?;
-        Ok(Self {
-            context: Arc::clone(context),
-            format,
-            location: location.into(),
-            source: Arc::clone(inside.source()),
-            is_of_now: now,
-            is_current: false,
-            checked_at: None,
-        })
+        Ok(Self { location: location.into(), is_of_now: now, ..Self::of_file(context, format, &inside) })
     }
 
     /// Creates a reader for one metadata file that the caller may read, for use before the table's location is known.
@@ -249,11 +242,12 @@ impl MetadataReader {
         T: Send + Sync + 'static,
         F: Future<Output = Result<(T, u64)>> + Send + 'static,
     {
-        self.revalidated(MetadataCache::head_key(&self.location), None, asked_at, load).await
+        self.fresh(&self.location, HEAD, None, asked_at, load).await
     }
 
     /// Returns a value that is derived from `url` and can become stale. A cached value is used only if it was requested from the
-    /// store at or after `since`. If `since` is `None`, the source's maximum age applies.
+    /// store at or after `since`. If `since` is `None`, the source's maximum age applies. During an outage of the store,
+    /// returns a cached value that is within the source's stale-if-error window.
     pub(crate) async fn fresh<T, F>(
         &self,
         url: &str,
@@ -266,22 +260,7 @@ impl MetadataReader {
         T: Send + Sync + 'static,
         F: Future<Output = Result<(T, u64)>> + Send + 'static,
     {
-        self.revalidated(MetadataCache::key(url, what), since, asked_at, load).await
-    }
-
-    /// Returns a fresh value for `key`. During an outage of the store, returns a cached value that is within the source's
-    /// stale-if-error window.
-    async fn revalidated<T, F>(
-        &self,
-        key: Arc<str>,
-        since: Option<Instant>,
-        asked_at: fn(&T) -> Instant,
-        load: impl FnOnce(Self, Option<Cached<T>>) -> F + Send + 'static,
-    ) -> Result<Cached<T>>
-    where
-        T: Send + Sync + 'static,
-        F: Future<Output = Result<(T, u64)>> + Send + 'static,
-    {
+        let key = MetadataCache::key(url, what);
         let ReadContext { cache, changes, meter, arrived_at, .. } = &*self.context;
         let ttl = if self.is_of_now { std::time::Duration::ZERO } else { self.source.freshness().listing_ttl() };
         let validity = Validity::new(changes, Arc::clone(&self.location), Observed::Contents, *arrived_at, ttl);
