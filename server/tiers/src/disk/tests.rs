@@ -68,24 +68,38 @@ async fn open_in(memory: &Arc<Memory>, directory: &Path, capacity_bytes: u64) ->
     }
 }
 
-/// Opens a cache that calls `fault` before each file operation, so that the operation can fail or block.
-async fn open_with(directory: &Path, fault: impl Fn(Operation) -> io::Result<()> + Send + Sync + 'static) -> DiskCache {
-    let mut files = Files::new(directory.join(DIRECTORY));
+/// Opens an empty cache that calls `fault` before each file operation, so that the operation can fail or block.
+async fn open_with(fault: impl Fn(Operation) -> io::Result<()> + Send + Sync + 'static) -> (TempDir, DiskCache) {
+    let directory = TempDir::new().unwrap();
+    let mut files = Files::new(directory.path().join(DIRECTORY));
     files.fault = Some(Arc::new(fault));
     let budget = budget();
     let opened = Directory::open(files, CAPACITY, Arc::clone(&budget), &memory(), &metrics()).unwrap();
     opened.restored().await;
-    DiskCache::new(vec![opened], budget)
+    (directory, DiskCache::new(vec![opened], budget))
 }
 
-/// Opens a cache whose writes fail with a full device while `is_full` is set.
-async fn open_fillable(directory: &Path, is_full: &Arc<AtomicBool>) -> DiskCache {
-    let is_full = Arc::clone(is_full);
-    open_with(directory, move |operation| {
-        let fails = operation == Operation::Write && is_full.load(Ordering::Relaxed);
-        if fails { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
-    })
-    .await
+/// Like `open_with`, but `fault` is called only while the returned flag is set.
+async fn open_switched(
+    fault: impl Fn(Operation) -> io::Result<()> + Send + Sync + 'static,
+) -> (TempDir, DiskCache, Arc<AtomicBool>) {
+    let flag = Arc::new(AtomicBool::new(false));
+    let is_on = Arc::clone(&flag);
+    let (directory, cache) =
+        open_with(move |operation| if is_on.load(Ordering::Relaxed) { fault(operation) } else { Ok(()) }).await;
+    (directory, cache, flag)
+}
+
+/// A fault that fails writes as a full device does.
+fn full_device(operation: Operation) -> io::Result<()> {
+    if operation == Operation::Write { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+}
+
+/// Returns a sender, and a fault that blocks the operation `blocked` until the sender is dropped.
+fn hanging(blocked: Operation) -> (mpsc::Sender<()>, impl Fn(Operation) -> io::Result<()> + Send + Sync + 'static) {
+    let (release, released) = mpsc::channel::<()>();
+    let released = Mutex::new(released);
+    (release, move |operation: Operation| if operation == blocked { released.lock().recv().or(Ok(())) } else { Ok(()) })
 }
 
 fn key(object: u8, version: u8, column: u32) -> RecordKey {
@@ -349,12 +363,11 @@ async fn damaged_segments_lose_records_and_tell_no_wrong_ones() {
 
 #[tokio::test]
 async fn reads_that_fail_are_misses_and_then_not_tried_for_a_while() {
-    let (directory, fails, reads) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-    let (failing, counted) = (Arc::clone(&fails), Arc::clone(&reads));
-    let cache = open_with(directory.path(), move |operation| {
+    let reads = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&reads);
+    let (_directory, cache, fails) = open_switched(move |operation| {
         counted.fetch_add(usize::from(operation == Operation::Read), Ordering::Relaxed);
-        let is_failing = operation == Operation::Read && failing.load(Ordering::Relaxed);
-        if is_failing { Err(io::Error::from_raw_os_error(5)) } else { Ok(()) }
+        if operation == Operation::Read { Err(io::Error::from_raw_os_error(5)) } else { Ok(()) }
     })
     .await;
     let key = key(0, 0, 0);
@@ -375,13 +388,9 @@ async fn reads_that_fail_are_misses_and_then_not_tried_for_a_while() {
 
 #[tokio::test]
 async fn a_disk_that_became_read_only_is_read_from() {
-    let (directory, is_read_only) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
-    let read_only = Arc::clone(&is_read_only);
-    let cache = open_with(directory.path(), move |operation| {
-        let fails = operation != Operation::Read && read_only.load(Ordering::Relaxed);
-        if fails { Err(io::ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(()) }
-    })
-    .await;
+    let read_only =
+        |operation: Operation| if operation == Operation::Read { Ok(()) } else { Err(io::ErrorKind::ReadOnlyFilesystem.into()) };
+    let (_directory, cache, is_read_only) = open_switched(read_only).await;
     write_and_flush(&cache, &key(0, 0, 0), vec![1; 10]).await;
     is_read_only.store(true, Ordering::Relaxed);
     for column in 1..4 {
@@ -418,17 +427,8 @@ async fn segments_of_another_format_are_removed() {
 
 #[tokio::test]
 async fn a_disk_that_hangs_is_left_alone() {
-    let (directory, hangs) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
-    let (release, released) = std::sync::mpsc::channel::<()>();
-    let (hanging, released) = (Arc::clone(&hangs), Mutex::new(released));
-    let cache = open_with(directory.path(), move |operation| {
-        if operation == Operation::Read && hanging.load(Ordering::Relaxed) {
-            // Block until the test drops the sender.
-            let _ = released.lock().recv();
-        }
-        Ok(())
-    })
-    .await;
+    let (release, fault) = hanging(Operation::Read);
+    let (_directory, cache, hangs) = open_switched(fault).await;
     let key = key(0, 0, 0);
     write_and_flush(&cache, &key, vec![1; 10]).await;
     hangs.store(true, Ordering::Relaxed);
@@ -440,8 +440,7 @@ async fn a_disk_that_hangs_is_left_alone() {
 
 #[tokio::test]
 async fn a_full_disk_loses_old_records_and_is_written_to_again() {
-    let (directory, is_full) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
-    let cache = open_fillable(directory.path(), &is_full).await;
+    let (_directory, cache, is_full) = open_switched(full_device).await;
     for column in 0..2 {
         write_and_flush(&cache, &key(0, 0, column), vec![1; 10]).await;
     }
@@ -538,9 +537,7 @@ async fn a_disk_that_hangs_keeps_nobody_waiting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_forgotten_in_vain_is_forgotten_the_next_time() {
-    let directory = TempDir::new().unwrap();
-    let is_full = Arc::new(AtomicBool::new(false));
-    let cache = open_fillable(directory.path(), &is_full).await;
+    let (directory, cache, is_full) = open_switched(full_device).await;
     assert!(write(&cache, &key(1, 1, 0), vec![7; 100], WriteReason::Reused));
     cache.flush().await;
     is_full.store(true, Ordering::Relaxed);

@@ -29,10 +29,9 @@ async fn the_index_takes_at_most_half_of_the_memory() {
 
 #[tokio::test]
 async fn files_that_cannot_be_removed_take_their_space_and_are_read_from() {
-    let directory = TempDir::new().unwrap();
     let no_removal =
         |operation: Operation| if operation == Operation::Remove { Err(io::Error::from_raw_os_error(5)) } else { Ok(()) };
-    let cache = open_with(directory.path(), no_removal).await;
+    let (directory, cache) = open_with(no_removal).await;
     for column in 0..20 {
         write_and_flush(&cache, &key(0, 0, column), vec![1; 4_000_000]).await;
         assert!(size_of(directory.path()) <= CAPACITY, "after {column} records");
@@ -62,17 +61,8 @@ async fn what_moves_on_counts_in_the_write_limit() {
 
 #[tokio::test]
 async fn a_disk_that_hangs_keeps_a_small_part_of_the_memory_and_is_switched_off() {
-    let directory = TempDir::new().unwrap();
-    let (release, hang) = mpsc::channel::<()>();
-    let hang = Mutex::new(hang);
-    let cache = open_with(directory.path(), move |operation| {
-        if operation == Operation::Write {
-            // Block until the test drops the sender.
-            let _ = hang.lock().recv();
-        }
-        Ok(())
-    })
-    .await;
+    let (release, fault) = hanging(Operation::Write);
+    let (_directory, cache) = open_with(fault).await;
     let accepted = (0..64).filter(|column| write(&cache, &key(0, 0, *column), vec![1; 1 << 20], WriteReason::Reused)).count();
     // The queue takes an eighth of 128 MiB, plus the record that exceeds that limit.
     assert_eq!(accepted, 17);

@@ -32,8 +32,7 @@ async fn what_was_taken_for_damaged_is_forgotten_as_well() {
 
 #[tokio::test]
 async fn what_was_taken_for_damaged_is_forgotten_after_the_rest_of_its_object_is_gone() {
-    let (directory, is_full) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
-    let cache = open_fillable(directory.path(), &is_full).await;
+    let (directory, cache, is_full) = open_switched(full_device).await;
     let keys = [key(0, 0, 0), key(0, 0, 1)];
     for key in &keys {
         write_and_flush(&cache, key, vec![1; 10]).await;
@@ -52,16 +51,12 @@ async fn what_was_taken_for_damaged_is_forgotten_after_the_rest_of_its_object_is
 
 #[tokio::test]
 async fn what_was_taken_for_damaged_while_its_segment_was_finished_is_forgotten_as_well() {
-    let (directory, is_finishing) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
-    let (release, released) = mpsc::channel::<()>();
-    let (finishing, released) = (Arc::clone(&is_finishing), Mutex::new(released));
-    let cache = open_with(directory.path(), move |operation| {
-        if operation == Operation::Sync {
-            finishing.store(true, Ordering::Relaxed);
-            // Block until the test drops the sender.
-            let _ = released.lock().recv();
-        }
-        Ok(())
+    let is_finishing = Arc::new(AtomicBool::new(false));
+    let finishing = Arc::clone(&is_finishing);
+    let (release, fault) = hanging(Operation::Sync);
+    let (directory, cache) = open_with(move |operation| {
+        finishing.fetch_or(operation == Operation::Sync, Ordering::Relaxed);
+        fault(operation)
     })
     .await;
     let key = key(0, 0, 0);
@@ -99,8 +94,7 @@ async fn no_flipped_bit_brings_back_what_was_forgotten() {
 
 #[tokio::test]
 async fn tombstones_that_found_no_room_are_written_at_the_end() {
-    let (directory, is_full) = (TempDir::new().unwrap(), Arc::new(AtomicBool::new(false)));
-    let cache = open_fillable(directory.path(), &is_full).await;
+    let (directory, cache, is_full) = open_switched(full_device).await;
     write_and_flush(&cache, &key(0, 0, 0), vec![1; 10]).await;
     is_full.store(true, Ordering::Relaxed);
     forget_all(&cache).await.unwrap_err();
