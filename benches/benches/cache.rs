@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use flightcache_tiers::memory::{Memory, MemoryConfig, SegmentedLru};
+use flightcache_tiers::memory::Memory;
 use flightcache_tiers::sizing::{ChunkUse, Sizing};
 
 /// Benchmarks the models that estimate the hit rate at other cache capacities, with the maximum number of chunk accesses that
 /// they accept per period. The distinct 1 MiB chunks add up to four times the memory capacity, and to half of the disk
 /// capacity.
 fn sizing(criterion: &mut Criterion) {
-    let policy = Box::new(SegmentedLru { protected_share: 0.8 });
-    let config =
-        MemoryConfig { capacity_bytes: 1 << 30, reserve_bytes: 1 << 20, reserve_timeout: Duration::from_secs(1), policy };
-    let memory = Memory::new(config);
+    let memory = Memory::new(1 << 30, 1 << 20, Duration::from_secs(1), 0.8);
     criterion.bench_function("sizing/50,000 uses", |b| {
         b.iter(|| {
             let sizing = Sizing::new(&memory, 8 << 30);

@@ -39,7 +39,7 @@ use flightcache_proto::{Result, SlotMap, Ticket};
 use flightcache_scratch::Scratch;
 use flightcache_table::Tables;
 use flightcache_tiers::disk::{DiskCache, DiskConfig, WriteLimit};
-use flightcache_tiers::memory::{Memory, MemoryConfig, SegmentedLru};
+use flightcache_tiers::memory::Memory;
 
 use crate::changes::{CatchUp, Changes, Eraser};
 use crate::chunks::Store;
@@ -132,12 +132,7 @@ impl Engine {
         recorder: Option<Arc<Recorder>>,
     ) -> Result<Arc<Self>> {
         let limits = FetchLimits::new(config.store_requests, metrics.clone());
-        let memory = Memory::new(MemoryConfig {
-            capacity_bytes: config.capacity_bytes,
-            reserve_bytes: config.reserve_bytes,
-            reserve_timeout: config.memory_wait,
-            policy: Box::new(SegmentedLru { protected_share: config.protected_share }),
-        });
+        let memory = Memory::new(config.capacity_bytes, config.reserve_bytes, config.memory_wait, config.protected_share);
         let nodes = cluster.clone();
         let sources = sources.among(move |url| nodes.is_source_elsewhere(url));
         sources.iter().for_each(|source| source.revalidation().count_in(&metrics.stale_responses));

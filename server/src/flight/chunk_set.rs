@@ -140,7 +140,6 @@ mod tests {
     use arrow::array::{ArrayRef, Int64Array};
     use arrow_flight::FlightData;
     use bytes::{Buf as _, Bytes};
-    use flightcache_tiers::memory::{MemoryConfig, SegmentedLru};
     use proptest::prelude::*;
     use prost::Message as _;
 
@@ -192,8 +191,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_large_set_is_abandoned_if_its_reader_pauses_and_others_need_memory() {
-        let (reserve_timeout, policy) = (Duration::from_secs(10), Box::new(SegmentedLru { protected_share: 0.8 }));
-        let memory = Memory::new(MemoryConfig { capacity_bytes: 12_000_000, reserve_bytes: 0, reserve_timeout, policy });
+        let memory = Memory::new(12_000_000, 0, Duration::from_secs(10), 0.8);
         // The array takes 8 MB, and sending it requires a copy.
         let array: ArrayRef = Arc::new(Int64Array::from_iter_values(0..1_000_000));
         for sent in 0..2 {

@@ -10,7 +10,7 @@ use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_object::Freshness;
 use flightcache_server::Settings;
 use flightcache_tiers::disk::{DiskCache, DiskConfig};
-use flightcache_tiers::memory::{Memory, MemoryConfig, SegmentedLru};
+use flightcache_tiers::memory::Memory;
 use futures::TryStreamExt as _;
 use object_store::GetRange;
 
@@ -59,12 +59,7 @@ async fn warm(cache: &Cache) {
 
 /// Returns the number of records that a server would restore from the directory `disk`.
 async fn records_on(disk: &Path) -> u64 {
-    let memory = Memory::new(MemoryConfig {
-        capacity_bytes: 16 << 20,
-        reserve_bytes: 0,
-        reserve_timeout: Duration::ZERO,
-        policy: Box::new(SegmentedLru { protected_share: 0.8 }),
-    });
+    let memory = Memory::new(16 << 20, 0, Duration::ZERO, 0.8);
     let config = DiskConfig { directories: vec![disk.to_owned()], capacity_bytes: 128 << 20, ..DiskConfig::default() };
     let disk = DiskCache::open(&config, &memory, &Arc::new(Metrics::new().unwrap())).unwrap();
     disk.restored().await;

@@ -15,7 +15,7 @@ use flightcache_object::{ByteSegments, FetchLimits, Freshness, ObjectRef, Source
 use flightcache_proto::Version;
 use flightcache_proto::action::OverwrittenObject;
 use flightcache_tiers::disk::{DiskCache, DiskConfig};
-use flightcache_tiers::memory::{Memory, MemoryConfig, SegmentedLru};
+use flightcache_tiers::memory::Memory;
 use futures::FutureExt as _;
 use object_store::GetRange;
 use tokio::sync::mpsc::Receiver;
@@ -46,12 +46,7 @@ fn footers_over(disk: &DiskConfig) -> (Arc<FooterCache>, Arc<DiskCache>) {
 
 /// Returns a footer cache, the receiver of its reports of overwritten objects, and its disk cache.
 fn footers_that_tell(disk: &DiskConfig) -> (Arc<FooterCache>, Receiver<OverwrittenObject>, Arc<DiskCache>) {
-    let memory = Memory::new(MemoryConfig {
-        capacity_bytes: 16 << 20,
-        reserve_bytes: 0,
-        reserve_timeout: Duration::ZERO,
-        policy: Box::new(SegmentedLru { protected_share: 0.8 }),
-    });
+    let memory = Memory::new(16 << 20, 0, Duration::ZERO, 0.8);
     let metrics = Arc::clone(&METRICS);
     let disk = DiskCache::open(disk, &memory, &metrics).unwrap();
     let (footers, overwritten) = FooterCache::new(&memory, Arc::clone(&disk), FetchLimits::new(8, metrics), Arc::default());

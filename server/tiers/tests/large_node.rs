@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{ObjectId, Part, Slot, Version};
 use flightcache_tiers::disk::{DiskCache, DiskConfig, RecordKey, RecordPart, WriteReason};
-use flightcache_tiers::memory::{Cache, CacheKey, Memory, MemoryConfig, SegmentedLru};
+use flightcache_tiers::memory::{Cache, CacheKey, Memory};
 
 const CHUNKS: u32 = 1_000_000;
 const ROW_GROUPS: u32 = 16;
@@ -38,8 +38,7 @@ fn keys() -> impl Iterator<Item = Key> {
 }
 
 fn memory() -> Arc<Memory> {
-    let policy = Box::new(SegmentedLru { protected_share: 0.8 });
-    Memory::new(MemoryConfig { capacity_bytes: CAPACITY_BYTES, reserve_bytes: 1 << 30, reserve_timeout: Duration::ZERO, policy })
+    Memory::new(CAPACITY_BYTES, 1 << 30, Duration::ZERO, 0.8)
 }
 
 async fn timed<T>(what: &str, work: impl Future<Output = T>) -> T {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flightcache_proto::{Part, Slot};
-use flightcache_tiers::memory::{self, Cache, CacheKey, LoadGroup, Lookup, Memory, MemoryConfig};
+use flightcache_tiers::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory};
 use flightcache_traces::{ItemKey, Policy, Trace};
 use parking_lot::Mutex;
 
@@ -65,9 +65,8 @@ impl<'a> SegmentedLru<'a> {
 
     /// Creates an empty cache of `capacity_bytes`. `slots` must come from the trace that will be simulated.
     pub fn new(capacity_bytes: u64, protected_share: f64, partitions: usize, slots: &'a [Slot]) -> Self {
-        let policy = Box::new(memory::SegmentedLru { protected_share });
-        let memory = MemoryConfig { capacity_bytes, reserve_bytes: u64::MAX, reserve_timeout: Duration::ZERO, policy };
-        Self { cache: Cache::new(&Memory::new(memory), partitions), slots, evicted: Evicted::default() }
+        let memory = Memory::new(capacity_bytes, u64::MAX, Duration::ZERO, protected_share);
+        Self { cache: Cache::new(&memory, partitions), slots, evicted: Evicted::default() }
     }
 
     /// Looks up an item, and inserts it on a miss. Returns `None` for a miss. For a hit, returns whether a different request

@@ -7,7 +7,7 @@ use datafusion::common::ScalarValue;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_proto::{ObjectId, Version};
-use flightcache_tiers::memory::{Cache, CacheKey, Memory, MemoryConfig, SegmentedLru};
+use flightcache_tiers::memory::{Cache, CacheKey, Memory};
 use futures::FutureExt as _;
 use proptest::prelude::*;
 
@@ -20,12 +20,7 @@ const CAPACITY_BYTES: u64 = 8 << 20;
 const SHARE_BYTES: u64 = 1 << 20;
 
 fn start() -> (Arc<Memory>, Arc<ResultCache>) {
-    let memory = Memory::new(MemoryConfig {
-        capacity_bytes: CAPACITY_BYTES,
-        reserve_bytes: 0,
-        reserve_timeout: Duration::from_secs(1),
-        policy: Box::new(SegmentedLru { protected_share: 0.8 }),
-    });
+    let memory = Memory::new(CAPACITY_BYTES, 0, Duration::from_secs(1), 0.8);
     let results = ResultCache::new(&memory, true, &Metrics::new().unwrap());
     (memory, results)
 }

@@ -55,7 +55,6 @@ mod tests {
 
     use arrow::array::{AsArray as _, Int64Array};
     use arrow::datatypes::Int64Type;
-    use flightcache_tiers::memory::{MemoryConfig, SegmentedLru};
 
     use super::*;
 
@@ -66,8 +65,7 @@ mod tests {
     }
 
     fn memory(reserve_bytes: u64) -> Arc<Memory> {
-        let policy = Box::new(SegmentedLru { protected_share: 0.8 });
-        Memory::new(MemoryConfig { capacity_bytes: 1 << 20, reserve_bytes, reserve_timeout: Duration::from_secs(1), policy })
+        Memory::new(1 << 20, reserve_bytes, Duration::from_secs(1), 0.8)
     }
 
     fn rows(start: usize, len: usize) -> Selection {

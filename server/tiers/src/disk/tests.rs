@@ -13,7 +13,6 @@ use tempfile::TempDir;
 
 use super::files::Operation;
 use super::*;
-use crate::memory::{MemoryConfig, SegmentedLru};
 
 const CAPACITY: u64 = 64 << 20;
 
@@ -22,12 +21,7 @@ fn memory() -> Arc<Memory> {
 }
 
 fn memory_of(capacity_bytes: u64) -> Arc<Memory> {
-    Memory::new(MemoryConfig {
-        capacity_bytes,
-        reserve_bytes: 64 << 20,
-        reserve_timeout: Duration::ZERO,
-        policy: Box::new(SegmentedLru { protected_share: 0.8 }),
-    })
+    Memory::new(capacity_bytes, 64 << 20, Duration::ZERO, 0.8)
 }
 
 fn metrics() -> Arc<Metrics> {

@@ -9,20 +9,7 @@ use parking_lot::RwLock;
 use super::budget::{Budget, Usage};
 use super::lease::{Lease, LeaseRegistry};
 use super::partition::Victim;
-use super::policy::{EvictionCandidates, Policy, Segment};
-
-/// Configuration of a `Memory`.
-#[derive(Debug)]
-pub struct MemoryConfig {
-    /// Maximum number of resident bytes.
-    pub capacity_bytes: u64,
-    /// Bytes beyond the capacity for loads and for evicted entries still in use.
-    pub reserve_bytes: u64,
-    /// Maximum time that [`Memory::reserve`] waits for memory.
-    pub reserve_timeout: Duration,
-    /// The policy that chooses which entries to evict.
-    pub policy: Box<dyn Policy>,
-}
+use super::policy::{EvictionCandidates, Segment, SegmentedLru};
 
 /// The interface through which the shared memory evicts entries from a cache.
 pub(super) trait Evict: Send + Sync {
@@ -40,7 +27,7 @@ pub(super) trait Evict: Send + Sync {
 /// A memory budget, and the caches whose entries count against it.
 pub struct Memory {
     pub(super) budget: Arc<Budget>,
-    pub(super) policy: Box<dyn Policy>,
+    pub(super) policy: SegmentedLru,
     caches: RwLock<Vec<Weak<dyn Evict>>>,
     /// The logical clock in ticks, which every use of an entry advances. See `history.rs`.
     pub(super) clock: AtomicU64,
@@ -60,11 +47,14 @@ impl std::fmt::Debug for Memory {
 
 impl Memory {
     /// Creates an empty memory with no caches.
-    pub fn new(config: MemoryConfig) -> Arc<Self> {
-        let MemoryConfig { capacity_bytes, reserve_bytes, reserve_timeout, policy } = config;
+    ///
+    /// At most `capacity_bytes` are resident. Loads, and evicted entries that are still in use, may take `reserve_bytes` more.
+    /// [`Memory::reserve`] waits at most `reserve_timeout`. Reused entries are safe from eviction within the fraction
+    /// `protected_share` of the capacity, and 0 gives plain LRU.
+    pub fn new(capacity_bytes: u64, reserve_bytes: u64, reserve_timeout: Duration, protected_share: f64) -> Arc<Self> {
         Arc::new(Self {
             budget: Budget::new(capacity_bytes, reserve_bytes),
-            policy,
+            policy: SegmentedLru { protected_share },
             caches: RwLock::default(),
             clock: AtomicU64::new(0),
             protected_bytes: AtomicU64::new(0),
@@ -80,8 +70,8 @@ impl Memory {
         caches.push(cache);
     }
 
-    pub(crate) fn guarded_share(&self) -> Option<f64> {
-        self.policy.guarded_share()
+    pub(crate) fn protected_share(&self) -> f64 {
+        self.policy.protected_share
     }
 
     /// Returns the bytes that are currently in use.

@@ -196,7 +196,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
                 }
                 // Take a new tick, because other entries may have been used while the lock was released.
                 used.history.tick = self.memory.tick(0);
-                let segment = self.memory.policy.on_insert(used.is_deserving);
+                let segment = self.memory.policy.after_use(Segment::Probation, used.is_deserving);
                 let replaced = partition.insert(key.clone(), Arc::clone(entry), used, segment);
                 self.add_to(segment, bytes);
                 self.counters.returned.fetch_add(u64::from(segment == Segment::Protected), Ordering::Relaxed);

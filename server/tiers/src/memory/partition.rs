@@ -73,7 +73,7 @@ impl<V> CachedEntry<V> {
         let used = judge.judge(Some(self.history), Some(segment), request, self.entry.weight_bytes());
         self.history = used.history;
         self.is_reused |= used.is_reuse;
-        let to = if used.is_deserving { judge.memory.policy.on_reuse(segment) } else { segment };
+        let to = judge.memory.policy.after_use(segment, used.is_deserving);
         let is_newly_protected = to != segment && to == Segment::Protected;
         (to, FoundEntry { entry: Arc::clone(&self.entry), is_reused: self.is_reused, is_newly_protected })
     }

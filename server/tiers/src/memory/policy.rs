@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 /// The segment of the segmented LRU that holds an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Segment {
+pub(super) enum Segment {
     /// The LRU segment for new entries. An entry stays here until its reuse qualifies it for the `Protected` segment.
     Probation,
     /// The LRU segment that shields reused entries from eviction. An entry can qualify once a second request has used it.
@@ -15,59 +15,36 @@ impl Segment {
     pub(super) const ALL: [Self; 2] = [Self::Probation, Self::Protected];
 }
 
-/// The state of the two LRU segments, probation (new entries) and protected (reused entries). A policy uses it to choose the
+/// The state of the two LRU segments, probation (new entries) and protected (reused entries). The policy uses it to choose the
 /// segment to evict from.
 #[derive(Clone, Copy, Debug)]
-pub struct EvictionCandidates {
+pub(super) struct EvictionCandidates {
     /// The logical time at which the coldest entry on probation was last used, or `None` if that segment is empty.
-    pub on_probation: Option<u64>,
+    pub(super) on_probation: Option<u64>,
     /// The logical time at which the coldest protected entry was last used, or `None` if that segment is empty.
-    pub protected: Option<u64>,
+    pub(super) protected: Option<u64>,
     /// Bytes of all protected entries.
-    pub protected_bytes: u64,
+    pub(super) protected_bytes: u64,
     /// The capacity in bytes that the LRU's probation and protected segments share.
-    pub capacity_bytes: u64,
-}
-
-/// Decides which segment an entry is in, and which segment has the next victim.
-pub trait Policy: Send + Sync + std::fmt::Debug {
-    /// Returns the LRU segment for a newly inserted entry. `is_returned` means that another request used the key earlier, and
-    /// that this reuse qualifies the key for the protected segment.
-    fn on_insert(&self, is_returned: bool) -> Segment;
-
-    /// Returns the segment to which an entry moves from `segment` when another request reuses it.
-    fn on_reuse(&self, segment: Segment) -> Segment;
-
-    /// Returns the segment to evict from next, or `None` if both segments are empty.
-    fn victim(&self, candidates: EvictionCandidates) -> Option<Segment>;
-
-    /// Returns the fraction of the capacity for reused entries (the protected segment of the segmented LRU). Once this segment
-    /// is full, an entry may join only if it is reused at shorter intervals than an entry that is already there.
-    ///
-    /// `None` turns admission control off. Every reuse then qualifies an entry for protection, every loaded entry is cached,
-    /// and each segment is a plain LRU list.
-    fn guarded_share(&self) -> Option<f64> {
-        None
-    }
+    pub(super) capacity_bytes: u64,
 }
 
 /// Segmented LRU: entries that were used only once cannot displace reused entries, up to a share of the capacity.
 #[derive(Clone, Copy, Debug)]
-pub struct SegmentedLru {
+pub(super) struct SegmentedLru {
     /// Fraction of the capacity within which protected entries are safe from eviction. 0 gives plain LRU.
-    pub protected_share: f64,
+    pub(super) protected_share: f64,
 }
 
-impl Policy for SegmentedLru {
-    fn on_insert(&self, is_returned: bool) -> Segment {
-        if is_returned && self.protected_share > 0.0 { Segment::Protected } else { Segment::Probation }
+impl SegmentedLru {
+    /// Returns the segment in which an entry of `segment` belongs after a use. `is_deserving` means that another request used
+    /// the key earlier, and that this reuse qualifies the key for the protected segment.
+    pub(super) fn after_use(self, segment: Segment, is_deserving: bool) -> Segment {
+        if is_deserving && self.protected_share > 0.0 { Segment::Protected } else { segment }
     }
 
-    fn on_reuse(&self, segment: Segment) -> Segment {
-        if self.protected_share > 0.0 { Segment::Protected } else { segment }
-    }
-
-    fn victim(&self, candidates: EvictionCandidates) -> Option<Segment> {
+    /// Returns the segment to evict from next, or `None` if both segments are empty.
+    pub(super) fn victim(self, candidates: EvictionCandidates) -> Option<Segment> {
         let EvictionCandidates { on_probation, protected, protected_bytes, capacity_bytes } = candidates;
         match (on_probation, protected) {
             (None, None) => None,
@@ -80,7 +57,11 @@ impl Policy for SegmentedLru {
         }
     }
 
-    fn guarded_share(&self) -> Option<f64> {
+    /// Returns the fraction of the capacity for the protected segment. Once this segment is full, an entry may join only if it
+    /// is reused at shorter intervals than an entry that is already there.
+    ///
+    /// `None` turns admission control off: every loaded entry is cached, and the entries form a plain LRU list.
+    pub(super) fn guarded_share(self) -> Option<f64> {
         Some(self.protected_share).filter(|share| *share > 0.0)
     }
 }

@@ -12,7 +12,7 @@ mod walks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Cache, CacheKey, LoadGroup, Lookup, Memory, MemoryConfig, Pinned, SegmentedLru, Usage};
+use super::{Cache, CacheKey, LoadGroup, Lookup, Memory, Pinned, Usage};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Key(u64);
@@ -26,9 +26,7 @@ impl CacheKey for Key {
 type TestCache = Cache<Key, u64, String>;
 
 fn cache(capacity_bytes: u64, reserve_bytes: u64, partitions: usize, protected_share: f64) -> Arc<TestCache> {
-    let reserve_timeout = Duration::from_secs(10);
-    let policy = Box::new(SegmentedLru { protected_share });
-    Cache::new(&Memory::new(MemoryConfig { capacity_bytes, reserve_bytes, reserve_timeout, policy }), partitions)
+    Cache::new(&Memory::new(capacity_bytes, reserve_bytes, Duration::from_secs(10), protected_share), partitions)
 }
 
 /// Looks up a key, and on a miss loads the key's own number as its value. Returns whether the lookup hit, and the

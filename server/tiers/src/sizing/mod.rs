@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub use self::disk::DiskModel;
-use crate::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory, MemoryConfig, SegmentedLru};
+use crate::memory::{Cache, CacheKey, LoadGroup, Lookup, Memory};
 
 /// The modelled capacities, as multiples of the real capacity.
 pub const SCALES: [f64; 6] = [0.25, 0.5, 1.0, 2.0, 4.0, 8.0];
@@ -171,11 +171,9 @@ impl Sizing {
 impl SizingState {
     fn new(real: &Memory, disk_bytes: u64) -> Self {
         let memory = |scale: f64| {
-            let policy = Box::new(SegmentedLru { protected_share: real.guarded_share().unwrap_or(0.0) });
             let capacity_bytes = (real.capacity_bytes() as f64 * scale) as u64;
             // A simulated cache serves no requests, so its memory for requests in flight (the reserve) needs no limit.
-            let config = MemoryConfig { capacity_bytes, reserve_bytes: u64::MAX, reserve_timeout: Duration::ZERO, policy };
-            Cache::new(&Memory::new(config), 1)
+            Cache::new(&Memory::new(capacity_bytes, u64::MAX, Duration::ZERO, real.protected_share()), 1)
         };
         let disk = |scale: f64| DiskModel::new((disk_bytes as f64 * scale) as u64, disk_bytes / UNITS);
         Self {

@@ -3,8 +3,7 @@ use super::*;
 const MIB: u64 = 1 << 20;
 
 fn memory(capacity_bytes: u64) -> Arc<Memory> {
-    let policy = Box::new(SegmentedLru { protected_share: 0.8 });
-    Memory::new(MemoryConfig { capacity_bytes, reserve_bytes: u64::MAX, reserve_timeout: Duration::ZERO, policy })
+    Memory::new(capacity_bytes, u64::MAX, Duration::ZERO, 0.8)
 }
 
 fn chunk(key: u64, bytes: u64) -> ChunkUse {

@@ -309,7 +309,6 @@ mod tests {
     use flightcache_base::caller::Caller;
     use flightcache_object::{Freshness, SourceRegistry, UrlTarget};
     use flightcache_proto::ErrorKind;
-    use flightcache_tiers::memory::{MemoryConfig, SegmentedLru};
     use object_store::memory::InMemory;
     use object_store::path::Path;
     use object_store::{ObjectStoreExt as _, PutPayload};
@@ -333,9 +332,7 @@ mod tests {
                 store.put(&Path::from(format!("many/{}/{at}.parquet", at % 10)), PutPayload::from_static(b"rows")).await.unwrap();
             }
             let sources = SourceRegistry::default().with_store("s3://lake/", Arc::new(store), Freshness::Immutable).unwrap();
-            let policy = Box::new(SegmentedLru { protected_share: 0.8 });
-            let memory =
-                Memory::new(MemoryConfig { capacity_bytes, reserve_bytes: 0, reserve_timeout: Duration::from_secs(1), policy });
+            let memory = Memory::new(capacity_bytes, 0, Duration::from_secs(1), 0.8);
             Self { listings: ListingCache::new(&memory, &Arc::default()), sources }
         }
 

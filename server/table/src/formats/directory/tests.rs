@@ -9,7 +9,7 @@ use flightcache_base::caller::Caller;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_object::{Demand, Freshness, SourceRegistry, UrlTarget};
 use flightcache_proto::{ErrorKind, Result};
-use flightcache_tiers::memory::{Memory, MemoryConfig, SegmentedLru};
+use flightcache_tiers::memory::Memory;
 use futures::future::BoxFuture;
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -49,8 +49,7 @@ impl Lake {
     async fn new(keys: &str) -> Self {
         let store = Arc::new(InMemory::new());
         let sources = SourceRegistry::default().with_store("s3://lake/", store.clone(), Freshness::Ttl(TTL)).unwrap();
-        let policy = Box::new(SegmentedLru { protected_share: 0.8 });
-        let memory = Memory::new(MemoryConfig { capacity_bytes: 256 << 20, reserve_bytes: 0, reserve_timeout: SECOND, policy });
+        let memory = Memory::new(256 << 20, 0, SECOND, 0.8);
         let lake = Self {
             store,
             directories: Directories::new(sources, Arc::new(MetadataCache::new(&memory)), &memory, &Arc::default()),

@@ -215,14 +215,11 @@ impl MetadataCache {
 
 #[cfg(test)]
 mod tests {
-    use flightcache_tiers::memory::{MemoryConfig, SegmentedLru};
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn a_format_expires_and_each_format_has_its_own_identity() {
-        let policy = Box::new(SegmentedLru { protected_share: 0.8 });
-        let memory = Memory::new(MemoryConfig { capacity_bytes: 0, reserve_bytes: 0, reserve_timeout: Duration::ZERO, policy });
+        let memory = Memory::new(0, 0, Duration::ZERO, 0.8);
         let cache = MetadataCache::new(&memory);
         assert!(!cache.note("t/", Format::Iceberg, 1, true));
         assert!(!cache.note("t/", Format::Delta, 2, false));

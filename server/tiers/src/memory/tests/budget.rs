@@ -9,11 +9,10 @@ use futures::future::join_all;
 use futures::poll;
 
 use super::{Key, TestCache, cache, get, resident, usage};
-use crate::memory::{Cache, LoadGroup, Lookup, Memory, MemoryConfig, ReserveError, SegmentedLru};
+use crate::memory::{Cache, LoadGroup, Lookup, Memory, ReserveError};
 
 fn cache_that_waits(reserve_timeout: Duration) -> Arc<TestCache> {
-    let policy = Box::new(SegmentedLru { protected_share: 0.8 });
-    Cache::new(&Memory::new(MemoryConfig { capacity_bytes: 100, reserve_bytes: 10, reserve_timeout, policy }), 2)
+    Cache::new(&Memory::new(100, 10, reserve_timeout, 0.8), 2)
 }
 
 #[test]
