@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::error::{Error, Result};
 use crate::pb;
+pub use crate::pb::{ChunkSetPart, Part as BufferHead};
 
 /// Maximum size of a set of encoded column chunks that is sent as one unit, in bytes. A client has to buffer a whole set before
 /// it can decode the first row.
@@ -31,27 +32,6 @@ pub const ALIGNMENT_BYTES: usize = 64;
 /// its first four bytes are an offset, and this value would point outside the message.
 const MARKER: &[u8] = b"FCCS";
 
-/// The header of one message in the transfer of a set of encoded column chunks. The set holds a range of rows, with one chunk
-/// for each column of the response, in schema order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChunkSetPart {
-    /// Total size of the set of column chunks, over all its messages, in bytes.
-    pub total_bytes: u64,
-    /// The byte offset of this message's data within the set of column chunks.
-    pub offset: u64,
-    /// Number of rows in the set of column chunks.
-    pub rows: u64,
-    /// The URL of the object that contains the row group.
-    pub url: String,
-    /// The row group's number in its object.
-    pub row_group: u32,
-    /// Number of leading rows of the column chunks that the reader must skip, because they were sent earlier.
-    pub skipped_rows: u64,
-    /// Whether the server has aborted the transfer of this set of column chunks. If so, no more of its messages follow, and its
-    /// rows are sent as record batches instead.
-    pub is_abandoned: bool,
-}
-
 /// The serialization format of a piece, which is a range of rows of one column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PieceFormat {
@@ -61,15 +41,6 @@ pub enum PieceFormat {
     Parquet,
     /// As an Arrow IPC stream.
     Arrow,
-}
-
-/// The description of one buffer of a serialized column chunk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BufferHead {
-    /// Length of the buffer, in bytes.
-    pub bytes: u64,
-    /// For Parquet pages, their byte offset in the object.
-    pub offset: u64,
 }
 
 /// The description of one separately encoded row range (piece) of a column chunk.
@@ -102,19 +73,14 @@ impl ChunkSetPart {
     /// Parses a message's header. Returns `None` if the message does not carry encoded column chunks.
     pub fn parse(header: &[u8]) -> Result<Option<Self>> {
         let Some(announced) = header.strip_prefix(MARKER) else { return Ok(None) };
-        let part = pb::ChunkSetPart::decode_length_delimited(announced)
-            .map_err(|e| Error::internal(format!("the announcement of a chunk set cannot be read: {e}")))?;
-        let pb::ChunkSetPart { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned } = part;
-        Ok(Some(Self { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned }))
+        Self::decode_length_delimited(announced)
+            .map(Some)
+            .map_err(|e| Error::internal(format!("the announcement of a chunk set cannot be read: {e}")))
     }
 
     /// Encodes this part's description as a message header.
     pub fn to_header(&self) -> Vec<u8> {
-        let Self { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned } = self.clone();
-        let part = pb::ChunkSetPart { total_bytes, offset, rows, url, row_group, skipped_rows, is_abandoned };
-        let mut header = MARKER.to_vec();
-        header.extend(part.encode_length_delimited_to_vec());
-        header
+        [MARKER, &self.encode_length_delimited_to_vec()].concat()
     }
 }
 
@@ -138,7 +104,7 @@ impl ChunkSetHead {
                 pb::Form::Arrow => PieceFormat::Arrow,
                 pb::Form::Unspecified => return Err(unreadable("a form that is not known")),
             };
-            let buffers = piece.parts.into_iter().map(|pb::Part { bytes, offset }| BufferHead { bytes, offset }).collect();
+            let buffers = piece.parts;
             Ok(PieceHead { form, rows: piece.rows, buffers, plain_bytes: piece.plain_bytes, is_dictionary: piece.is_dictionary })
         };
         let chunks = head.chunks.into_iter().map(|chunk| chunk.pieces.into_iter().map(piece).collect::<Result<_>>());
@@ -155,7 +121,7 @@ impl ChunkSetHead {
             }
             .into(),
             rows: piece.rows,
-            parts: piece.buffers.iter().map(|&BufferHead { bytes, offset }| pb::Part { bytes, offset }).collect(),
+            parts: piece.buffers.clone(),
             plain_bytes: piece.plain_bytes,
             is_dictionary: piece.is_dictionary,
         };
