@@ -19,14 +19,12 @@ mod location;
 mod tls;
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use flightcache_proto::{Error, Result, zones};
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::TryFutureExt as _;
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
@@ -284,7 +282,11 @@ impl ConnectOptions {
             Location::Tls(server) => {
                 endpoint.connect_with_connector_lazy(TlsConnector::new(tcp(timeout), Arc::clone(&self.tls), server)?)
             }
-            Location::Unix(path) => endpoint.connect_with_connector_lazy(UnixConnector(path.as_path().into())),
+            Location::Unix(path) => {
+                let path = path.clone();
+                let connect = move |_: Uri| UnixStream::connect(path.clone()).map_ok(TokioIo::new);
+                endpoint.connect_with_connector_lazy(tower::service_fn(connect))
+            }
         };
         Ok(authorized(channel))
     }
@@ -303,25 +305,6 @@ fn tcp(timeout: Duration) -> HttpConnector {
     #[cfg(target_os = "linux")]
     tcp.set_tcp_user_timeout(Some(SILENCE));
     tcp
-}
-
-/// Connects to one Unix socket, and ignores the requested URI.
-#[derive(Clone, Debug)]
-struct UnixConnector(Arc<Path>);
-
-impl tower::Service<Uri> for UnixConnector {
-    type Response = TokioIo<UnixStream>;
-    type Error = std::io::Error;
-    type Future = BoxFuture<'static, std::io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let path = Arc::clone(&self.0);
-        async move { UnixStream::connect(&path).await.map(TokioIo::new) }.boxed()
-    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::{fmt, io};
 
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -78,7 +77,8 @@ impl DialedChannel {
 
 fn lazy_channel(endpoint: &Endpoint, connector: &DialingConnector) -> (Channel, WatchingConnector) {
     let watching = WatchingConnector { connector: connector.clone(), socket: Arc::default() };
-    (endpoint.connect_with_connector_lazy(watching.clone()), watching)
+    let connecting = watching.clone();
+    (endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| connecting.clone().connect())), watching)
 }
 
 impl WatchingConnector {
@@ -87,26 +87,13 @@ impl WatchingConnector {
         let Some(socket) = self.socket.lock().unwrap_or_else(PoisonError::into_inner).clone() else { return false };
         socket.upgrade().is_none_or(|socket| (&*socket).write(&[]).is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe))
     }
-}
 
-impl tower::Service<Uri> for WatchingConnector {
-    type Response = TokioIo<WatchedStream>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { connector, socket } = self.clone();
-        async move {
-            let stream = connector.dialer.dial(connector.may_start).await?;
-            let watched = Arc::new(StdUnixStream::from(stream.as_fd().try_clone_to_owned()?));
-            *socket.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::downgrade(&watched));
-            Ok(TokioIo::new(WatchedStream { stream, _watched: watched }))
-        }
-        .boxed()
+    async fn connect(self) -> io::Result<TokioIo<WatchedStream>> {
+        let Self { connector, socket } = self;
+        let stream = connector.dialer.dial(connector.may_start).await?;
+        let watched = Arc::new(StdUnixStream::from(stream.as_fd().try_clone_to_owned()?));
+        *socket.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::downgrade(&watched));
+        Ok(TokioIo::new(WatchedStream { stream, _watched: watched }))
     }
 }
 
