@@ -408,7 +408,7 @@ impl Client {
     }
 }
 
-async fn bodies(
+pub(crate) async fn bodies(
     channel: AuthorizedChannel,
     name: &str,
     body: Vec<u8>,

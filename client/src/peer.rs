@@ -2,17 +2,15 @@
 
 use std::sync::{Arc, Mutex};
 
-use arrow_flight::Action;
 use bytes::{Bytes, BytesMut};
 use flightcache_proto::action::{self, FooterAnswerHead, FooterRequest, StoreReads};
 use flightcache_proto::{Error, PeerRequestKind, Result, Slot, SlotMap, SpanContext};
 use futures::{Stream, TryStreamExt as _};
 
-use crate::client::Client;
+use crate::client::{Client, bodies, json};
 use crate::connect::{AuthorizedChannel, CONNECT_TIMEOUT, CallContext, ConnectOptions, Location};
-use crate::connection::{Connection, flight};
+use crate::connection::Connection;
 use crate::receive::{self, Frame, PeerChunkStream, ReceiveMemory, Transfer};
-use crate::retry::from_status;
 use crate::routes::{MapSource, Routes};
 use crate::share::{self, ShareRequest};
 
@@ -64,8 +62,7 @@ impl Peer {
 
     /// Sends an action without retries, and returns the bodies of its results.
     pub async fn act(&self, name: &str, body: Vec<u8>) -> Result<Vec<Bytes>> {
-        let results = flight(self.flight_channel()).do_action(Action::new(name, body)).await.map_err(|e| from_status(&e))?;
-        results.into_inner().map_ok(|result| result.body).try_collect().await.map_err(|e| from_status(&e))
+        bodies(self.flight_channel(), name, body).await?.try_collect().await
     }
 
     fn flight_channel(&self) -> AuthorizedChannel {
@@ -75,20 +72,16 @@ impl Peer {
     /// Fetches a footer that the peer has cached, and returns its description and its bytes. Fails if the bytes are too many, or
     /// do not match the description.
     pub async fn footer(&self, request: &FooterRequest) -> Result<(FooterAnswerHead, Bytes)> {
-        let body = serde_json::to_vec(request).map_err(Error::internal_from)?;
-        let results =
-            flight(self.flight_channel()).do_action(Action::new(action::FOOTER, body)).await.map_err(|e| from_status(&e))?;
-        let mut results = results.into_inner();
-        let head = results.message().await.map_err(|e| from_status(&e))?;
-        let head = head.ok_or_else(|| Error::internal("the server's response has no footer"))?;
-        let head: FooterAnswerHead = serde_json::from_slice(&head.body)
+        let mut results = bodies(self.flight_channel(), action::FOOTER, json(request)?).await?;
+        let head = results.try_next().await?.ok_or_else(|| Error::internal("the server's response has no footer"))?;
+        let head: FooterAnswerHead = serde_json::from_slice(&head)
             .map_err(|e| Error::internal(format!("the description of a footer cannot be read: {e}")))?;
         let (total, mut bytes) = (head.total_bytes()?, BytesMut::new());
-        while let Some(result) = results.message().await.map_err(|e| from_status(&e))? {
-            if (bytes.len() + result.body.len()) as u64 > total {
+        while let Some(body) = results.try_next().await? {
+            if (bytes.len() + body.len()) as u64 > total {
                 return Err(Error::internal("more bytes of a footer came than were announced"));
             }
-            bytes.extend_from_slice(&result.body);
+            bytes.extend_from_slice(&body);
         }
         head.check(&request.url, &bytes)?;
         Ok((head, bytes.freeze()))
