@@ -1,14 +1,12 @@
 //! Tests of scans in one request, and of how many requests each kind of scan makes.
 
-use std::sync::Arc;
-
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use flightcache::{Client, Error, ErrorKind, Result, ScanRequest, ScanStats};
 use flightcache_proto::Ticket;
 use futures::TryStreamExt as _;
 
 use crate::fake::{
-    Counts, Fake, HIGH, LOW, Step, URL, endpoint, failure, frames, halves, numbers, plan, plan_of, rows, then, values, whole,
+    Counts, Fake, HIGH, LOW, Step, URL, endpoint, fail, frames, halves, numbers, plan, plan_of, rows, script, text_schema, then,
+    values, whole,
 };
 
 /// Returns the ticket that the client sends when it plans and reads a scan in a single request.
@@ -18,7 +16,7 @@ fn ticket() -> String {
 
 async fn answered(scripts: impl IntoIterator<Item = Vec<Step>>) -> (Fake, Client) {
     let (fake, client) = Fake::alone().await;
-    scripts.into_iter().for_each(|script| fake.answer_get(&ticket(), script));
+    scripts.into_iter().for_each(|steps| fake.answer_get(&ticket(), steps));
     (fake, client)
 }
 
@@ -33,14 +31,6 @@ async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
     };
     let error = read.await.err();
     (rows, error)
-}
-
-fn fail(kind: ErrorKind) -> Step {
-    Step::Fail(failure(kind, "no"))
-}
-
-fn text_schema() -> SchemaRef {
-    Arc::new(Schema::new(vec![Field::new("n", DataType::Utf8, false)]))
 }
 
 fn of_text() -> Vec<Step> {
@@ -91,8 +81,7 @@ async fn with_two_owners_it_is_planned() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_figures_are_the_servers() {
     let stats = |rows| ScanStats { rows, ..ScanStats::default() };
-    let steps = frames(numbers([]).schema_ref(), &[(numbers([1]), stats(1)), (numbers([2]), stats(2))]);
-    let (_fake, client) = answered([steps.into_iter().map(Step::Frame).collect()]).await;
+    let (_fake, client) = answered([script(&[(numbers([1]), stats(1)), (numbers([2]), stats(2))])]).await;
     let mut stream = client.scan(URL).in_one_request().send().await.unwrap();
     assert_eq!(stream.stats(), ScanStats::default());
     while stream.try_next().await.unwrap().is_some() {}
@@ -103,24 +92,24 @@ async fn the_figures_are_the_servers() {
 async fn it_is_asked_for_again_while_no_row_was_delivered() {
     for kind in ErrorKind::ALL {
         let expected = if kind.is_retryable() { (vec![1], None) } else { (vec![], Some(Error::new(kind, "no"))) };
-        for first in [vec![fail(kind)], then(rows([]), fail(kind))] {
+        for first in [vec![fail(kind, "no")], then(rows([]), fail(kind, "no"))] {
             let (fake, client) = answered([first, rows([1])]).await;
             assert_eq!(read(&client).await, expected, "{kind:?}");
             assert_eq!(fake.counts().gets.len(), if kind.is_retryable() { 2 } else { 1 });
             assert_eq!(fake.counts().plans.len(), 0);
         }
-        let (fake, client) = answered([then(rows([1]), fail(kind)), rows([1, 2])]).await;
+        let (fake, client) = answered([then(rows([1]), fail(kind, "no")), rows([1, 2])]).await;
         assert_eq!(read(&client).await, (vec![1], Some(Error::new(kind, "no"))));
         assert_eq!(fake.counts().gets.len(), 1, "{kind:?}");
     }
-    let (fake, client) = answered([then(rows([]), fail(ErrorKind::Unavailable))]).await;
+    let (fake, client) = answered([then(rows([]), fail(ErrorKind::Unavailable, "no"))]).await;
     assert_eq!(read(&client).await, (vec![], Some(Error::new(ErrorKind::Unavailable, "no"))));
     assert_eq!(fake.counts().gets.len(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_of_another_schema_is_an_error() {
-    let (_fake, client) = answered([then(rows([]), fail(ErrorKind::Changed)), of_text()]).await;
+    let (_fake, client) = answered([then(rows([]), fail(ErrorKind::Changed, "no")), of_text()]).await;
     assert_eq!(read(&client).await.1.unwrap().kind, ErrorKind::Changed);
     // The schema changes after some rows.
     let (_fake, client) = answered([[rows([1]), of_text()].concat()]).await;
@@ -141,7 +130,7 @@ async fn one_that_is_no_longer_the_only_owner_is_asked_by_plan() {
         let (low, high) = (Fake::start().await, Fake::start().await);
         low.answer_map(&whole(1, &low));
         low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
-        low.answer_get(&ticket(), then(rows([]), fail(ErrorKind::Moved)));
+        low.answer_get(&ticket(), then(rows([]), fail(ErrorKind::Moved, "no")));
         low.answer_plan(Ok(plan_of(&schema, [endpoint("a", HIGH, 2)])));
         high.answer_get("a", rows([1]));
         let (rows, error) = read(&low.connect().await).await;

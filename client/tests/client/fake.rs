@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arrow::array::{AsArray as _, Int64Array, RecordBatch};
-use arrow::datatypes::{Int64Type, Schema};
+use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use arrow_flight::flight_service_server::{FlightService, FlightServiceServer};
 use arrow_flight::{
     Action, ActionType, Criteria, Empty, FlightData, FlightDescriptor, FlightEndpoint, FlightInfo, HandshakeRequest,
@@ -15,7 +15,7 @@ use arrow_flight::{
 };
 use bytes::Bytes;
 use flightcache::action::{Evicted, Stats};
-use flightcache::{Client, ErrorKind, ScanRequest, ScanStats, SlotMap, action};
+use flightcache::{Client, Error, ErrorKind, ScanRequest, ScanStats, SlotMap, action};
 use flightcache_proto::error::ERROR_KIND_METADATA;
 use flightcache_proto::route::{ANSWERS_HEADER, EPOCH_HEADER};
 use flightcache_proto::{Node, Part, SLOT_COUNT, Slot};
@@ -169,6 +169,18 @@ pub(crate) fn deserted() -> (tokio::net::TcpSocket, String) {
     (socket, location)
 }
 
+/// Returns the location of a listener that closes every connection at once.
+pub(crate) async fn rude() -> String {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let uri = format!("grpc://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        loop {
+            drop(listener.accept().await);
+        }
+    });
+    uri
+}
+
 impl Fake {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
@@ -313,6 +325,29 @@ pub(crate) fn numbers(values: impl IntoIterator<Item = i64>) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable([("n", Arc::new(values) as _, false)]).unwrap()
 }
 
+pub(crate) fn text_schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![Field::new("n", DataType::Utf8, false)]))
+}
+
+/// Runs a scan, and returns the delivered rows and the error that ended the scan, if any.
+pub(crate) async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
+    let mut stream = match client.scan(URL).send().await {
+        Ok(stream) => stream,
+        Err(error) => return (Vec::new(), Some(error)),
+    };
+    let mut rows = Vec::new();
+    loop {
+        match stream.next().await {
+            Some(Ok(batch)) => rows.extend(values(&[batch])),
+            Some(Err(error)) => {
+                assert!(stream.next().await.is_none(), "an error ends the stream");
+                return (rows, Some(error));
+            }
+            None => return (rows, None),
+        }
+    }
+}
+
 pub(crate) fn values(batches: &[RecordBatch]) -> Vec<i64> {
     batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().to_vec()).collect()
 }
@@ -327,17 +362,20 @@ pub(crate) fn frames(schema: &Schema, batches: &[(RecordBatch, ScanStats)]) -> V
     frames
 }
 
+/// Returns a script that sends the schema of [`numbers`], and then each batch with its statistics.
+pub(crate) fn script(batches: &[(RecordBatch, ScanStats)]) -> Vec<Step> {
+    frames(numbers([]).schema_ref(), batches).into_iter().map(Step::Frame).collect()
+}
+
 /// Returns a script that sends each value as a batch of one row.
 pub(crate) fn rows(values: impl IntoIterator<Item = i64>) -> Vec<Step> {
-    let batches: Vec<_> = values.into_iter().map(|value| (numbers([value]), ScanStats::default())).collect();
-    frames(numbers([]).schema_ref(), &batches).into_iter().map(Step::Frame).collect()
+    versioned(0, values)
 }
 
 /// Like `rows`, with `versions` in the statistics of each batch.
 pub(crate) fn versioned(versions: u64, values: impl IntoIterator<Item = i64>) -> Vec<Step> {
     let stats = ScanStats { versions, ..ScanStats::default() };
-    let batches: Vec<_> = values.into_iter().map(|value| (numbers([value]), stats)).collect();
-    frames(numbers([]).schema_ref(), &batches).into_iter().map(Step::Frame).collect()
+    script(&values.into_iter().map(|value| (numbers([value]), stats)).collect::<Vec<_>>())
 }
 
 /// Appends `last` to a script.
@@ -351,6 +389,10 @@ pub(crate) fn failure(kind: ErrorKind, message: &str) -> Status {
     let mut status = Status::new(Code::from_i32(kind.grpc_code()), message);
     status.metadata_mut().insert(ERROR_KIND_METADATA, kind.as_str().parse().unwrap());
     status
+}
+
+pub(crate) fn fail(kind: ErrorKind, message: &str) -> Step {
+    Step::Fail(failure(kind, message))
 }
 
 /// Returns a status that looks like a broken connection, because it has no stated error kind.

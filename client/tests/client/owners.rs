@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flightcache::{Client, Error, ErrorKind, SlotMap};
+use flightcache::{Client, ErrorKind, ScanStats, SlotMap};
 use flightcache_proto::Slot;
 use flightcache_proto::route::NO_EPOCH;
-use futures::{StreamExt as _, TryStreamExt as _};
-use tokio::net::TcpListener;
+use futures::TryStreamExt as _;
 use tokio::sync::{Barrier, Notify};
 
 use crate::fake::{
-    Fake, HIGH, Step, URL, endpoint, failure, gone, halves, nodes, plan, rows, shared, stop_clock, then, values, versioned, whole,
+    Fake, HIGH, Step, URL, endpoint, failure, gone, halves, nodes, numbers, plan, read, rows, rude, script, shared, stop_clock,
+    then, versioned, whole,
 };
 
 /// Starts two servers, of which the first has the slot map `map`. Every scan consists of a single request for the slot `HIGH`.
@@ -27,30 +27,6 @@ async fn two() -> (Fake, Fake, Client) {
     let (low, high) = pair(shared).await;
     let client = low.connect().await;
     (low, high, client)
-}
-
-/// Runs a scan, and returns the delivered rows and the error that ended the scan, if any.
-async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
-    let (mut read, mut stream) = (Vec::new(), client.scan(URL).send().await.unwrap());
-    loop {
-        match stream.next().await {
-            Some(Ok(batch)) => read.extend(values(&[batch])),
-            Some(Err(error)) => return (read, Some(error)),
-            None => return (read, None),
-        }
-    }
-}
-
-/// Returns the location of a listener that closes every connection at once.
-async fn rude() -> String {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    let uri = format!("grpc://{}", listener.local_addr().unwrap());
-    tokio::spawn(async move {
-        loop {
-            drop(listener.accept().await);
-        }
-    });
-    uri
 }
 
 fn broken() -> Step {
@@ -123,20 +99,16 @@ async fn a_share_goes_on_where_it_broke_off() {
 async fn batches_of_other_sizes_make_no_difference() {
     let (low, high, client) = two().await;
     high.answer_get("a", then(versioned(7, [1, 2, 3]), broken()));
-    let stats = flightcache::ScanStats { versions: 7, ..Default::default() };
-    let batches = [(crate::fake::numbers([1, 2]), stats), (crate::fake::numbers([3, 4, 5]), stats)];
-    let frames = crate::fake::frames(crate::fake::numbers([]).schema_ref(), &batches);
-    low.answer_get("a", frames.into_iter().map(Step::Frame).collect());
+    let stats = ScanStats { versions: 7, ..Default::default() };
+    low.answer_get("a", script(&[(numbers([1, 2]), stats), (numbers([3, 4, 5]), stats)]));
     assert_eq!(read(&client).await, (vec![1, 2, 3, 4, 5], None));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_may_follow_objects_of_which_it_sent_nothing() {
     let (_low, high, client) = two().await;
-    let stats = |versions| flightcache::ScanStats { versions, ..Default::default() };
-    let batches = [(crate::fake::numbers([1]), stats(7)), (crate::fake::numbers([2]), stats(8))];
-    let frames = crate::fake::frames(crate::fake::numbers([]).schema_ref(), &batches);
-    high.answer_get("a", frames.into_iter().map(Step::Frame).collect());
+    let stats = |versions| ScanStats { versions, ..Default::default() };
+    high.answer_get("a", script(&[(numbers([1]), stats(7)), (numbers([2]), stats(8))]));
     assert_eq!(read(&client).await, (vec![1, 2], None));
 }
 

@@ -1,9 +1,10 @@
 //! The slot map and the connections.
 
 use flightcache::{Client, ErrorKind};
-use tokio::net::TcpListener;
 
-use crate::fake::{Fake, HIGH, LOW, Step, URL, deserted, endpoint, failure, halves, plan, rows, stop_clock, then, values, whole};
+use crate::fake::{
+    Fake, HIGH, LOW, Step, URL, deserted, endpoint, failure, halves, plan, rows, rude, stop_clock, then, values, whole,
+};
 
 async fn scan(client: &Client) -> Vec<i64> {
     values(&client.scan(URL).send().await.unwrap().collect().await.unwrap())
@@ -151,20 +152,12 @@ async fn an_owner_that_cannot_be_reached_is_looked_up_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_hangs_up_is_looked_up_again() {
     let (low, high) = (Fake::start().await, Fake::start().await);
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    let rude = format!("grpc://{}", listener.local_addr().unwrap());
-    let hangs_up = tokio::spawn(async move {
-        loop {
-            drop(listener.accept().await.unwrap());
-        }
-    });
-    low.answer_map(&halves(1, Some(low.uri()), Some(rude)));
+    low.answer_map(&halves(1, Some(low.uri()), Some(rude().await)));
     low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     high.answer_get("a", rows([7]));
 
     assert_eq!(scan(&low.connect().await).await, [7]);
-    hangs_up.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{Int64Array, RecordBatch};
-use arrow::datatypes::{DataType, Field, Schema};
-use arrow_flight::{FlightData, FlightEndpoint, Ticket};
+use arrow_flight::{FlightData, FlightEndpoint};
 use flightcache::{Client, Error, ErrorKind, Populate, Result, ScanRequest, ScanStats};
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::TryStreamExt as _;
 use tokio::runtime::Runtime;
 use tokio::sync::{Barrier, Notify};
 use tonic::{Code, Status};
 
 use crate::fake::{
-    Counts, Fake, HIGH, LOW, Step, URL, endpoint, failure, frames, halves, numbers, plan, plan_of, rows, then, values, whole,
+    Counts, Fake, HIGH, LOW, Step, URL, endpoint, fail, failure, frames, halves, numbers, plan, plan_of, read, rows, script,
+    text_schema, then, values, whole,
 };
 
 /// Maximum number of times that the client sends a request.
@@ -22,36 +22,13 @@ const ATTEMPTS: usize = 3;
 const SHARES_AT_A_TIME: usize = 4;
 const MIB: usize = 1 << 20;
 
-/// Runs a scan, and returns the delivered rows and the error that ended the scan, if any.
-async fn read(client: &Client) -> (Vec<i64>, Option<Error>) {
-    let mut stream = match client.scan(URL).send().await {
-        Ok(stream) => stream,
-        Err(error) => return (Vec::new(), Some(error)),
-    };
-    let mut rows = Vec::new();
-    loop {
-        match stream.next().await {
-            Some(Ok(batch)) => rows.extend(values(&[batch])),
-            Some(Err(error)) => {
-                assert!(stream.next().await.is_none(), "an error ends the stream");
-                return (rows, Some(error));
-            }
-            None => return (rows, None),
-        }
-    }
-}
-
 /// Starts a server that plans each scan as a single `DoGet` request. Successive attempts at that request get the responses in
 /// `scripts`, in order.
 async fn one_share(scripts: impl IntoIterator<Item = Vec<Step>>) -> (Fake, Client) {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    scripts.into_iter().for_each(|script| fake.answer_get("a", script));
+    scripts.into_iter().for_each(|steps| fake.answer_get("a", steps));
     (fake, client)
-}
-
-fn fail(kind: ErrorKind, message: &str) -> Step {
-    Step::Fail(failure(kind, message))
 }
 
 /// Returns a script of `count` batches of 1 MiB each, whose values count up from `first`.
@@ -59,7 +36,7 @@ fn mebibytes(first: i64, count: i64) -> Vec<Step> {
     let rows = (MIB / 8) as i64;
     let batch = |i: i64| (numbers(first + i * rows..first + (i + 1) * rows), ScanStats::default());
     let batches: Vec<_> = (0..count).map(batch).collect();
-    frames(numbers([]).schema_ref(), &batches).into_iter().map(Step::Frame).collect()
+    script(&batches)
 }
 
 /// Fails a test that would otherwise hang.
@@ -250,12 +227,9 @@ async fn an_object_overwritten_before_its_first_row_is_planned_anew() {
     let gate = Arc::new(Notify::new());
     fake.answer_get("old 0", vec![Step::Await(Arc::clone(&gate)), fail(ErrorKind::Changed, "overwritten")]);
     let stats = |rows| ScanStats { rows, ..ScanStats::default() };
-    let stream = |batches: &[(RecordBatch, ScanStats)]| {
-        frames(numbers([]).schema_ref(), batches).into_iter().map(Step::Frame).collect::<Vec<_>>()
-    };
-    fake.answer_get("old 1", stream(&[(numbers([1, 2]), stats(2))]));
-    fake.answer_get("new 0", stream(&[(numbers([3]), stats(1))]));
-    fake.answer_get("new 1", stream(&[]));
+    fake.answer_get("old 1", script(&[(numbers([1, 2]), stats(2))]));
+    fake.answer_get("new 0", script(&[(numbers([3]), stats(1))]));
+    fake.answer_get("new 1", script(&[]));
 
     let mut scan = client.scan(URL).send().await.unwrap();
     let reading = tokio::spawn(async move {
@@ -291,15 +265,11 @@ async fn an_object_overwritten_with_another_schema_is_an_error() {
     assert_eq!((rows, error.unwrap().kind), (vec![], ErrorKind::Changed));
 }
 
-fn text_schema() -> Schema {
-    Schema::new(vec![Field::new("n", DataType::Utf8, false)])
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_share_of_another_schema_is_a_typed_error() {
     let renamed = RecordBatch::try_from_iter([("m", Arc::new(Int64Array::from(vec![9])) as _)]).unwrap();
     let nullable = RecordBatch::try_from_iter_with_nullable([("n", Arc::new(Int64Array::from(vec![9])) as _, true)]).unwrap();
-    let text = RecordBatch::new_empty(Arc::new(text_schema()));
+    let text = RecordBatch::new_empty(text_schema());
     for other in [renamed, nullable, text] {
         let (fake, client) = Fake::alone().await;
         fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", LOW, 1)])));
@@ -420,14 +390,14 @@ async fn shares_read_ahead_never_starve_the_one_being_read() {
 
 /// Starts two servers. Shutting down the returned runtime kills the server that serves the ticket "a". The next slot map points
 /// to the surviving server.
-async fn mortal_owner(script: Vec<Step>) -> (Fake, Fake, Runtime) {
+async fn mortal_owner(steps: Vec<Step>) -> (Fake, Fake, Runtime) {
     let runtime = Runtime::new().unwrap();
     let (low, high) = (Fake::start().await, runtime.spawn(Fake::start()).await.unwrap());
     low.answer_map(&halves(1, Some(low.uri()), Some(high.uri())));
     low.answer_map(&whole(2, &low));
     low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
     low.answer_get("a", rows([1, 2, 3]));
-    high.answer_get("a", script);
+    high.answer_get("a", steps);
     (low, high, runtime)
 }
 
@@ -491,12 +461,9 @@ async fn the_figures_of_the_shares_are_summed() {
     let (fake, client) = Fake::alone().await;
     fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", LOW, 1)])));
     // Each batch carries the cumulative statistics of its response.
-    let share = |figures: &[u64]| -> Vec<Step> {
-        let batches: Vec<_> = figures.iter().map(|&factor| (numbers([1]), stats(factor))).collect();
-        frames(numbers([]).schema_ref(), &batches).into_iter().map(Step::Frame).collect()
-    };
-    fake.answer_get("a", share(&[1, 10]));
-    fake.answer_get("b", share(&[100, 200, 1000]));
+    let share = |factor| (numbers([1]), stats(factor));
+    fake.answer_get("a", script(&[1, 10].map(share)));
+    fake.answer_get("b", script(&[100, 200, 1000].map(share)));
     let mut stream = client.scan(URL).send().await.unwrap();
     assert_eq!(stream.stats(), ScanStats::default());
     while stream.try_next().await.unwrap().is_some() {}
@@ -579,12 +546,9 @@ async fn a_schema_with_any_byte_changed_never_panics() {
     let mut refused = 0;
     for schema in cases {
         let sending = tokio::spawn(client.scan(URL).send());
-        match sending.await.unwrap_or_else(|e| panic!("{schema:?}: {e}")) {
-            Ok(_) => {}
-            Err(error) => {
-                assert_eq!(error.kind, ErrorKind::Internal, "{schema:?}");
-                refused += 1;
-            }
+        if let Err(error) = sending.await.unwrap_or_else(|e| panic!("{schema:?}: {e}")) {
+            assert_eq!(error.kind, ErrorKind::Internal, "{schema:?}");
+            refused += 1;
         }
     }
     assert!(refused > info.schema.len(), "{refused}");
@@ -609,10 +573,7 @@ async fn frames_with_any_byte_changed_never_end_a_scan_untyped() {
         }
     }
     for ticket in &tickets {
-        fake.answer_plan(Ok(plan([FlightEndpoint {
-            ticket: Some(Ticket { ticket: ticket.clone().into() }),
-            ..endpoint("", LOW, 1)
-        }])));
+        fake.answer_plan(Ok(plan([endpoint(ticket, LOW, 1)])));
     }
     for ticket in tickets {
         let stream = client.scan(URL).send().await.unwrap();
