@@ -18,7 +18,7 @@ use prost::Message as _;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::super::{Payload, Transfer, do_get, get_with};
+use super::super::{AnswerStream, Payload, Transfer, do_get, get_with};
 use super::{data, numbers, prefixed, wire};
 
 pub(super) type Piece = Result<Frame<Bytes>, Status>;
@@ -69,12 +69,15 @@ pub(super) fn trailers<const N: usize>(trailers: [(&'static str, &str); N]) -> F
 }
 
 async fn read(service: Canned) -> (Vec<RecordBatch>, Result<ScanStats>) {
+    match do_get(service, Bytes::new()).await {
+        Ok(mut answer) => read_to_end(&mut answer).await,
+        Err(error) => (Vec::new(), Err(error)),
+    }
+}
+
+pub(super) async fn read_to_end(answer: &mut AnswerStream) -> (Vec<RecordBatch>, Result<ScanStats>) {
     let mut batches = Vec::new();
     let mut figures = ScanStats::default();
-    let mut answer = match do_get(service, Bytes::new()).await {
-        Ok(answer) => answer,
-        Err(error) => return (batches, Err(error)),
-    };
     loop {
         match answer.next().await {
             Ok(Some(frame)) => {

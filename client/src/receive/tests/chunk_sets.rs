@@ -11,7 +11,7 @@ use arrow_flight::FlightData;
 use bytes::Bytes;
 use flightcache_piece::{ByteSegments, Chunk, PIECE_ROWS, ParquetChunk, Piece, write_chunks};
 use flightcache_proto::chunks::{ALIGNMENT_BYTES, ChunkSetHead, ChunkSetPart, MAX_SET_BYTES, PieceFormat};
-use flightcache_proto::{Error, ErrorKind, Result};
+use flightcache_proto::{Error, ErrorKind, Result, ScanStats};
 use http::{HeaderMap, StatusCode};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression, Encoding, ZstdLevel};
@@ -19,7 +19,7 @@ use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::properties::WriterProperties;
 
 use super::super::{AnswerStream, HeldBytes, Payload, ReceiveMemory, Transfer, get_with};
-use super::answers::{Canned, OK, canned, piece, trailers};
+use super::answers::{Canned, OK, canned, piece, read_to_end, trailers};
 use super::{data, numbers, wire};
 
 const FORMS: [PieceFormat; 3] = [PieceFormat::Encoded, PieceFormat::Parquet, PieceFormat::Arrow];
@@ -119,19 +119,8 @@ async fn ask(frames: &[FlightData], transfer: Transfer) -> AnswerStream {
     get_with(answering(frames), Bytes::new(), None, transfer, None).await.unwrap()
 }
 
-async fn read(frames: &[FlightData]) -> (Vec<RecordBatch>, Result<()>) {
-    let mut answer = ask(frames, Transfer::Chunks).await;
-    let mut batches = Vec::new();
-    loop {
-        match answer.next().await {
-            Ok(Some(frame)) => batches.extend(if let Payload::Batch(batch) = frame.payload { Some(batch) } else { None }),
-            Ok(None) => return (batches, Ok(())),
-            Err(error) => {
-                assert_eq!(answer.next().await, Ok(None), "an error ends the answer");
-                return (batches, Err(error));
-            }
-        }
-    }
+async fn read(frames: &[FlightData]) -> (Vec<RecordBatch>, Result<ScanStats>) {
+    read_to_end(&mut ask(frames, Transfer::Chunks).await).await
 }
 
 async fn refused(frames: &[FlightData]) -> Error {
@@ -358,7 +347,7 @@ async fn read_set(schema: &FlightData, set: &[u8], rows: &RecordBatch) -> Option
     let frames = [std::slice::from_ref(schema), &parts(set, rows.num_rows() as u64, 1 << 20)].concat();
     let (batches, ended) = read(&frames).await;
     match ended {
-        Ok(()) => Some(batches),
+        Ok(_) => Some(batches),
         Err(error) => {
             assert!(error.message.contains("s3://lake/t.parquet row group 3"), "{error}");
             None
