@@ -115,9 +115,13 @@ fn vortex_reads_the_encodings_that_we_choose() {
     let time = |row: usize| (!row.is_multiple_of(9)).then_some(1_700_000_000_000_000 + row as i64 * 9_000);
     let times: ArrayRef = Arc::new((0..rows).map(time).collect::<TimestampMicrosecondArray>());
     let views = cast(&some_paths, &DataType::Utf8View).unwrap();
-    for array in [paths, some_paths, views, times] {
+    // Random ids and cycles of strings get a dictionary too.
+    let id = |row: usize| (!row.is_multiple_of(9)).then(|| (row as i64 % 301).wrapping_mul(0x5851_F42D_4C95_7F2D));
+    let ids: ArrayRef = Arc::new((0..24_000).map(id).collect::<Int64Array>());
+    let names: ArrayRef = Arc::new(StringArray::from_iter_values((0..24_000).map(|row| format!("sensor-{}", row % 5_000))));
+    for (array, is_dictionary) in [(paths, true), (some_paths, true), (views, true), (times, false), (ids, true), (names, true)] {
         let encoded = EncodedArray::encode(&array).unwrap();
-        assert_eq!(encoded.is_dictionary(), array.data_type().is_string(), "{encoded:?}");
+        assert_eq!(encoded.is_dictionary(), is_dictionary, "{encoded:?}");
         let field = Field::new("", array.data_type().clone(), true);
         let read = SESSION.arrow().execute_arrow(
             encoded.decoder().unwrap().array.clone(),
@@ -125,7 +129,7 @@ fn vortex_reads_the_encodings_that_we_choose() {
             &mut SESSION.create_execution_ctx(),
         );
         assert_same(&read.unwrap(), &array, "by Vortex");
-        assert_same(&encoded.read(0..rows, None, array.data_type()).unwrap(), &array, "by our kernels");
+        assert_same(&encoded.read(0..array.len(), None, array.data_type()).unwrap(), &array, "by our kernels");
     }
 }
 
@@ -269,25 +273,5 @@ proptest! {
         if let Some(encoded) = EncodedArray::encode(&array) {
             prop_assert_eq!(&encoded.read(0..array.len(), None, array.data_type()).unwrap(), &array);
         }
-    }
-}
-
-#[test]
-fn random_ids_and_cycles_of_strings_get_a_dictionary_that_vortex_reads() {
-    let rows = 24_000;
-    let id = |row: usize| (!row.is_multiple_of(9)).then(|| (row as i64 % 301).wrapping_mul(0x5851_F42D_4C95_7F2D));
-    let ids: ArrayRef = Arc::new((0..rows).map(id).collect::<arrow::array::Int64Array>());
-    let names: ArrayRef = Arc::new(StringArray::from_iter_values((0..rows).map(|row| format!("sensor-{}", row % 5_000))));
-    for array in [ids, names] {
-        let encoded = EncodedArray::encode(&array).unwrap();
-        assert!(encoded.is_dictionary(), "{encoded:?}");
-        let field = Field::new("", array.data_type().clone(), true);
-        let read = SESSION.arrow().execute_arrow(
-            encoded.decoder().unwrap().array.clone(),
-            Some(&field),
-            &mut SESSION.create_execution_ctx(),
-        );
-        assert_same(&read.unwrap(), &array, "by Vortex");
-        assert_same(&encoded.read(0..rows, None, array.data_type()).unwrap(), &array, "by our kernels");
     }
 }
