@@ -9,7 +9,7 @@ mod noise;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array as _, ArrayRef, UInt16Array, UInt32Array};
+use arrow::array::{Array as _, ArrayRef, UInt16Array};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::datatypes::{DataType, Field};
 use flightcache_proto::Result;
@@ -166,12 +166,7 @@ impl EncodedArray {
         if let Body::Nested(nested) = &self.body { Some(nested) } else { None }
     }
 
-    /// Returns the encoded bytes. Those of a flat array are not copied. The result is empty for lists whose items Arrow IPC
-    /// cannot write.
-    pub fn bytes(&self) -> Buffer {
-        self.try_bytes().unwrap_or_default()
-    }
-
+    /// Returns the encoded bytes. Those of a flat array are not copied. Fails for lists whose items Arrow IPC cannot write.
     pub(crate) fn try_bytes(&self) -> Result<Buffer> {
         match &self.body {
             Body::Flat(_, bytes) => Ok(bytes.clone().into_arrow_buffer()),
@@ -208,11 +203,6 @@ impl EncodedArray {
     /// Returns the rows in `rows` for which `mask` is true, as an array. The first bit of `mask` stands for `rows.start`.
     pub fn read(&self, rows: Range<usize>, mask: Option<&BooleanBuffer>, data_type: &DataType) -> Result<ArrayRef> {
         self.decode(&Rows::new(rows, mask), data_type)
-    }
-
-    /// Returns the rows at the given positions, which may be in any order and may repeat.
-    pub fn take(&self, rows: &UInt32Array, data_type: &DataType) -> Result<ArrayRef> {
-        self.decode(&Rows::Listed(rows.values().to_vec()), data_type)
     }
 
     fn decode(&self, rows: &Rows, data_type: &DataType) -> Result<ArrayRef> {

@@ -29,21 +29,13 @@ use crate::assembly::{Assembly, bytes_type, text_parts};
 use crate::bits;
 use crate::chunk::PieceList;
 use crate::decoder::ParsedEncoding;
-use crate::encoded::{Comparison, EncodedArray};
+use crate::encoded::Comparison;
 use crate::error::failed;
 use crate::key_set::KeySet;
 use crate::keys::Keys;
 use crate::piece::Piece;
 use crate::reader::PieceReader;
 use crate::rows::Rows;
-
-impl EncodedArray {
-    /// Returns a mask of the rows for which `row <comparison> value` is true, where `value` is an array of one row. NULL rows
-    /// never match.
-    pub fn compare(&self, comparison: Comparison, value: &ArrayRef) -> Result<BooleanBuffer> {
-        PieceList::from_iter([Piece::Encoded(self.clone())]).rows_comparing(comparison, value, None)
-    }
-}
 
 impl PieceList {
     /// Returns a mask of the rows for which `row <comparison> value` is true, where `value` is an array of one row. A comparison

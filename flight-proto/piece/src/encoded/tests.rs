@@ -89,9 +89,9 @@ fn every_type_comes_back_as_it_was() {
             assert!(what.contains("Float64") || what == "Boolean" || what == "Decimal128(38, 10)", "{what} is not encoded");
             continue;
         };
-        let again = EncodedArray::from_bytes(encoded.bytes(), array.len(), data_type, 1).unwrap();
+        let again = EncodedArray::from_bytes(encoded.try_bytes().unwrap(), array.len(), data_type, 1).unwrap();
         // Bytes at an unaligned address must be readable too.
-        let moved = Buffer::from([&[0; 3][..], &encoded.bytes()].concat()).slice(3);
+        let moved = Buffer::from([&[0; 3][..], &encoded.try_bytes().unwrap()].concat()).slice(3);
         let moved = EncodedArray::from_bytes(moved, array.len(), data_type, 1).unwrap();
         let mask = (0..9_000).map(|row| row % 3 == 0 || row > 8_000).collect::<BooleanBuffer>();
         for encoded in [&encoded, &again, &moved] {
@@ -100,7 +100,11 @@ fn every_type_comes_back_as_it_was() {
             let some = filter(&array.slice(1_000, 9_000), &BooleanArray::new(mask.clone(), None)).unwrap();
             assert_same(&encoded.read(1_000..10_000, Some(&mask), data_type).unwrap(), &some, &what);
             let rows = UInt32Array::from(vec![20_010, 3, 3, 0, 14, 9_999]);
-            assert_same(&encoded.take(&rows, data_type).unwrap(), &take(&array, &rows, None).unwrap(), &what);
+            assert_same(
+                &encoded.decode(&Rows::Listed(rows.values().to_vec()), data_type).unwrap(),
+                &take(&array, &rows, None).unwrap(),
+                &what,
+            );
         }
     }
 }
@@ -144,6 +148,10 @@ fn long_strings_are_encoded_whatever_their_layout() {
     }
 }
 
+fn matching(encoded: &EncodedArray, comparison: Comparison, value: &ArrayRef) -> Result<BooleanBuffer> {
+    crate::PieceList::from_iter([crate::Piece::Encoded(encoded.clone())]).rows_comparing(comparison, value, None)
+}
+
 type Compare = fn(&dyn Datum, &dyn Datum) -> std::result::Result<BooleanArray, arrow::error::ArrowError>;
 
 #[test]
@@ -163,7 +171,7 @@ fn comparisons_are_those_of_arrays() {
             for (comparison, compare) in comparisons {
                 let expected = compare(&array, &Scalar::new(Arc::clone(&value))).unwrap();
                 let expected: BooleanBuffer = expected.iter().map(|value| value == Some(true)).collect();
-                let found = encoded.compare(comparison, &value).unwrap();
+                let found = matching(&encoded, comparison, &value).unwrap();
                 assert_eq!(found, expected, "{} {comparison:?} row {at}", array.data_type());
             }
         }
@@ -184,7 +192,7 @@ fn patterns_match_as_those_of_arrays() {
             for (comparison, compare) in [(Comparison::Like, like as Compare), (Comparison::NotLike, nlike as Compare)] {
                 let expected = compare(&array, &Scalar::new(Arc::clone(&value))).unwrap();
                 let expected: BooleanBuffer = expected.iter().map(|value| value == Some(true)).collect();
-                let found = encoded.compare(comparison, &value).unwrap();
+                let found = matching(&encoded, comparison, &value).unwrap();
                 assert_eq!(found, expected, "{} {comparison:?} {pattern:?}", array.data_type());
             }
         }
@@ -222,7 +230,7 @@ fn forge(flips: &[u8]) {
     let (rows, mut refused) = (5_003, 0);
     for array in arrays(rows) {
         let Some(encoded) = EncodedArray::encode(&array) else { continue };
-        let (good, data_type) = (encoded.bytes(), array.data_type());
+        let (good, data_type) = (encoded.try_bytes().unwrap(), array.data_type());
         // Corrupt every byte of the metadata, which comes last, and a sample of the other bytes.
         let described_at = good.len().saturating_sub(600);
         for at in (0..described_at).step_by(described_at / 100 + 1).chain(described_at..good.len()) {
@@ -231,8 +239,8 @@ fn forge(flips: &[u8]) {
                 forged[at] ^= flipped;
                 let used = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                     let forged = EncodedArray::from_bytes(forged.into(), rows, data_type, encoded.plain_bytes())?;
-                    let taken = forged.take(&vec![5_002, 0, 1_500].into(), data_type);
-                    let compared = forged.compare(Comparison::Lt, &array.slice(1, 1));
+                    let taken = forged.decode(&Rows::Listed(vec![5_002, 0, 1_500]), data_type);
+                    let compared = matching(&forged, Comparison::Lt, &array.slice(1, 1));
                     forged.read(0..rows, None, data_type).and(taken).and(compared)
                 }));
                 refused += usize::from(!matches!(used, Ok(Ok(_))));

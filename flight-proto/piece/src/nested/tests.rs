@@ -138,7 +138,7 @@ fn structs_and_lists_that_hardly_shrink_stay_arrow() {
 #[test]
 fn bytes_of_other_rows_or_another_type_are_refused() {
     let array = lists(ROWS, numbers);
-    let bytes = EncodedArray::encode(&array).unwrap().bytes();
+    let bytes = EncodedArray::encode(&array).unwrap().try_bytes().unwrap();
     let opens = |bytes: &Buffer, rows, data_type: &DataType| EncodedArray::from_bytes(bytes.clone(), rows, data_type, 0).is_ok();
     assert!(opens(&bytes, ROWS, array.data_type()));
     assert!(!opens(&bytes, ROWS + 1, array.data_type()) && !opens(&bytes, ROWS - 1, array.data_type()));
