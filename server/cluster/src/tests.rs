@@ -393,6 +393,20 @@ async fn epochs_outlive_their_node() {
     assert!(Arc::strong_count(&network) > 0);
 }
 
+/// Reads `bytes` of each slot in every interval, for ever. A slot's owners share its load equally, as clients would arrange.
+async fn load(nodes: &[SimulatedNode], slots: &[Slot], bytes: u64) {
+    loop {
+        for &slot in slots {
+            let owning: Vec<_> =
+                nodes.iter().filter(|node| node.map().owners(slot).any(|owner| owner.id == node.cluster.node_id())).collect();
+            for node in &owning {
+                node.cluster.touched(|| slot, || bytes / owning.len() as u64);
+            }
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_hot_slot_gets_extra_owners_and_loses_them_again() {
     let network = Network::new(20);
@@ -401,21 +415,10 @@ async fn a_hot_slot_gets_extra_owners_and_loses_them_again() {
     let hot = Slot::try_from(77).unwrap();
     let preferred = nodes.iter().find(|node| node.cluster.node_id() == before.owner(hot).id).unwrap();
     let owners = |node: &SimulatedNode| node.map().owners(hot).len();
-    // The slot's owners share its load equally, as clients would arrange.
-    let asked = async {
-        loop {
-            let owning: Vec<_> =
-                nodes.iter().filter(|node| node.map().owners(hot).any(|owner| owner.id == node.cluster.node_id())).collect();
-            for node in &owning {
-                node.cluster.touched(|| hot, || (100 << 20) / owning.len() as u64);
-            }
-            sleep(INTERVAL).await;
-        }
-    };
     let is_spread = until("it has owners enough", || nodes.iter().all(|node| owners(node) >= 3));
     tokio::select! {
         () = is_spread => {}
-        () = asked => {}
+        () = load(&nodes, std::slice::from_ref(&hot), 100 << 20) => {}
     }
     let spread = nodes[0].map();
     assert_eq!(spread.owner(hot), before.owner(hot), "who was preferred still is");
@@ -438,18 +441,6 @@ async fn several_hot_slots_get_extra_owners_and_lose_them_again() {
     // All hot slots belong to one node, which has to shed part of their load.
     let busy = nodes[0].cluster.node_id();
     let hot: Vec<Slot> = Slot::all().filter(|&slot| before.owner(slot).id == busy).take(5).collect();
-    let asked = async |hot: &[Slot]| {
-        loop {
-            for &slot in hot {
-                let owning: Vec<_> =
-                    nodes.iter().filter(|node| node.map().owners(slot).any(|owner| owner.id == node.cluster.node_id())).collect();
-                for node in &owning {
-                    node.cluster.touched(|| slot, || (20 << 20) / owning.len() as u64);
-                }
-            }
-            sleep(INTERVAL).await;
-        }
-    };
     let owners = |node: &SimulatedNode, slot: Slot| node.map().owners(slot).len();
     let is_spread = until("some have owners enough", || {
         let load_left: f64 = hot.iter().map(|&slot| 1.0 / owners(&nodes[0], slot) as f64).sum();
@@ -458,7 +449,7 @@ async fn several_hot_slots_get_extra_owners_and_lose_them_again() {
     });
     tokio::select! {
         () = is_spread => {}
-        () = asked(&hot) => {}
+        () = load(&nodes, &hot, 20 << 20) => {}
     }
     let spread = nodes[0].map();
     assert!(hot.iter().filter(|&&slot| spread.owners(slot).len() > 1).count() >= 2);
@@ -469,7 +460,7 @@ async fn several_hot_slots_get_extra_owners_and_lose_them_again() {
     let (cool, still) = extra.split_first().unwrap();
     tokio::select! {
         () = until("it has one owner", || nodes.iter().all(|node| owners(node, *cool) == 1)) => {}
-        () = asked(still) => {}
+        () = load(&nodes, still, 20 << 20) => {}
     }
     until("all have one owner", || nodes.iter().all(|node| hot.iter().all(|&slot| owners(node, slot) == 1))).await;
     converged(&all(&nodes)).await;
