@@ -19,7 +19,7 @@ fn read(bytes: impl AsRef<[u8]>, params: &str) -> Result<Vec<(u64, String, u64)>
     whole
 }
 
-fn problem<T: std::fmt::Debug>(result: Result<T>) -> (u64, Problem) {
+pub(super) fn problem<T: std::fmt::Debug>(result: Result<T>) -> (u64, Problem) {
     match result.unwrap_err() {
         Error::Line { line, problem } => (line, problem),
         other => panic!("{other}"),

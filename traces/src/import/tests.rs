@@ -1,14 +1,8 @@
+use super::spreadsheet_tests::problem;
 use super::*;
 
 fn size(file: u64) -> Option<ObjectSize> {
     (file < 3).then_some(ObjectSize { bytes: 10 * file, rows: file })
-}
-
-fn problem(result: Result<Trace>) -> (u64, Problem) {
-    match result.unwrap_err() {
-        Error::Line { line, problem } => (line, problem),
-        other => panic!("{other}"),
-    }
 }
 
 #[test]
