@@ -140,7 +140,7 @@ pub(crate) fn flight(channel: AuthorizedChannel) -> FlightServiceClient<Authoriz
     FlightServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use arrow_flight::Action;
@@ -19,7 +19,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::Instant;
 
 use crate::connect::{CONNECT_TIMEOUT, ConnectOptions, Location, SEED_CONNECT_TIMEOUT, SILENCE};
-use crate::connection::{Connection, flight};
+use crate::connection::{Connection, flight, lock};
 use crate::health::{PeerHealth, SetAside, TICK};
 use crate::hedge::Hedger;
 use crate::retry::from_status;
@@ -532,10 +532,6 @@ fn set_aside_in(slot_map: &[u8]) -> SetAside {
         set_aside: SetAside,
     }
     serde_json::from_slice::<Fields>(slot_map).map(|fields| fields.set_aside).unwrap_or_default()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -171,12 +171,8 @@ impl ScanStream {
     }
 
     /// Collects all remaining batches in memory.
-    pub async fn collect(mut self) -> Result<Vec<RecordBatch>> {
-        let mut batches = Vec::new();
-        while let Some(batch) = self.try_next().await? {
-            batches.push(batch);
-        }
-        Ok(batches)
+    pub async fn collect(self) -> Result<Vec<RecordBatch>> {
+        self.try_collect().await
     }
 }
 

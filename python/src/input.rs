@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyIterator;
 
 use crate::capsules::{CStream, import_batch, import_schema};
+use crate::parameters::is_a;
 use crate::rows::{Batches, Rows};
 
 /// The source of a put's batches. A C stream turns exceptions into text, so it is used only if the object offers no better way.
@@ -23,7 +24,7 @@ impl<'py> Input<'py> {
         if let Ok(rows) = data.cast::<Rows>() {
             let batches = rows.get().open(data.py())?;
             Ok((batches.schema(), Self::Rows(batches)))
-        } else if is_pyarrow_reader(data)? {
+        } else if is_a(data, "pyarrow", "RecordBatchReader")? {
             let schema = import_schema(&data.getattr("schema")?)?;
             Ok((schema, Self::Reader(data.try_iter()?)))
         } else if data.hasattr("__arrow_c_stream__")? {
@@ -49,10 +50,4 @@ impl<'py> Input<'py> {
             Self::Batch(batch) => Ok(batch.take()),
         }
     }
-}
-
-/// Returns whether `data` is a `pyarrow.RecordBatchReader`, without importing `pyarrow`.
-fn is_pyarrow_reader(data: &Bound<'_, PyAny>) -> PyResult<bool> {
-    let pyarrow = data.py().import("sys")?.getattr("modules")?.get_item("pyarrow");
-    pyarrow.and_then(|pyarrow| pyarrow.getattr("RecordBatchReader")).map_or(Ok(false), |class| data.is_instance(&class))
 }

@@ -65,7 +65,7 @@ fn invalid(error: impl std::fmt::Display) -> PyErr {
 
 /// Returns whether `value` is an instance of `module.class`. The module is not imported, because no instance can exist unless it
 /// is already loaded.
-fn is_a(value: &Bound<'_, PyAny>, module: &str, class: &str) -> PyResult<bool> {
+pub(crate) fn is_a(value: &Bound<'_, PyAny>, module: &str, class: &str) -> PyResult<bool> {
     let module = value.py().import("sys")?.getattr("modules")?.get_item(module);
     module.and_then(|module| module.getattr(class)).map_or(Ok(false), |class| value.is_instance(&class))
 }

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use flightcache_proto::text::quote_identifier;
 use flightcache_proto::{Error, Result};
 
 use crate::address::{Address, Location};
-use crate::rows::{Column, Row, quote_identifier};
+use crate::rows::{Column, Row};
 use crate::{postgres, sqlite};
 
 /// Maximum memory of the rows of a query outside a transaction.

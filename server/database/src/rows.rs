@@ -1,5 +1,6 @@
 //! The values, rows and columns that both clients return.
 
+use flightcache_proto::text::quote_identifier;
 use flightcache_proto::{Error, ErrorKind, Result};
 
 /// One value of a result.
@@ -44,10 +45,6 @@ impl Column {
         let name = quote_identifier(&self.name);
         if self.needs_cast { format!("CAST({name} AS TEXT)") } else { name }
     }
-}
-
-pub(crate) fn quote_identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// Collects the rows of a result, up to a limit on their memory.
