@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _};
 use datafusion::common::{Column, Result, internal_err};
 use datafusion::logical_expr::{
     Aggregate, Expr, Filter, Limit, LogicalPlan, Projection, SortExpr, SubqueryAlias, Window, WindowFrameUnits,
@@ -22,10 +22,7 @@ const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
 /// Copies the `ORDER BY` of a subquery to the order-sensitive aggregates and window functions that read it, unless they have
 /// their own.
 pub fn keep_inner_order(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let found = plan.apply_with_subqueries_dyn(|node| {
-        Ok(if needs_order(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    })?;
-    if found != TreeNodeRecursion::Stop {
+    if !plan.exists_with_subqueries(|node| Ok(needs_order(node)))? {
         return Ok(plan);
     }
     let mut sorts = 0;

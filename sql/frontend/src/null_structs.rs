@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, Result};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, ScalarUDF, Union, Unnest, lit};
@@ -17,8 +17,7 @@ pub(crate) fn unnest_by_access(plan: LogicalPlan, state: &SessionState) -> Resul
         matches!(node, LogicalPlan::Unnest(node)
             if node.struct_type_columns.iter().any(|&at| node.input.schema().field(at).is_nullable()))
     };
-    let stop_if_affected = |node: &_| Ok(if is_affected(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    if plan.apply_with_subqueries_dyn(stop_if_affected)? != TreeNodeRecursion::Stop {
+    if !plan.exists_with_subqueries(|node| Ok(is_affected(node)))? {
         return Ok(plan);
     }
     let get_field = state.udf("get_field")?;

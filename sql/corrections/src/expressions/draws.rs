@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
 use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, with_stack};
@@ -29,8 +29,7 @@ pub(crate) fn renumbered(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 fn has_draws(plan: &LogicalPlan) -> Result<bool> {
-    let until_found = |expr: &Expr| Ok(if expr.is_volatile() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(until_found))? == TreeNodeRecursion::Stop)
+    plan.exists_with_subqueries(|node| node.exists_expression(|expr| Ok(expr.is_volatile())))
 }
 
 /// Returns a new ID for a volatile call such as `random()`. IDs are unique across the process, because a view may be analysed

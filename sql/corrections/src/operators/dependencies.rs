@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, FunctionalDependencies, Result};
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::{Aggregate, Distinct, Expr, LogicalPlan};
@@ -110,7 +110,7 @@ pub fn drop_repeated_keys(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &
 }
 
 pub(super) fn drop_unused_columns(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
-    if exists_with_subqueries(&plan, |node| matches!(node, LogicalPlan::Aggregate(node) if has_dependencies(&node.input)))? {
+    if plan.exists_with_subqueries(|node| Ok(matches!(node, LogicalPlan::Aggregate(node) if has_dependencies(&node.input))))? {
         let hide_input = |mut node| {
             if let LogicalPlan::Aggregate(aggregate) = &mut node {
                 hide(Arc::make_mut(&mut aggregate.input))?;
@@ -131,10 +131,9 @@ pub fn eliminate_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn
         }
         _ => false,
     };
-    if exists_with_subqueries(&plan, is_doubtful)? { Ok(Transformed::no(plan)) } else { rule.rewrite(plan, config) }
-}
-
-pub(super) fn exists_with_subqueries(plan: &LogicalPlan, is_wanted: fn(&LogicalPlan) -> bool) -> Result<bool> {
-    let visit = |node: &LogicalPlan| Ok(if is_wanted(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(plan.apply_with_subqueries_dyn(visit)? == TreeNodeRecursion::Stop)
+    if plan.exists_with_subqueries(|node| Ok(is_doubtful(node)))? {
+        Ok(Transformed::no(plan))
+    } else {
+        rule.rewrite(plan, config)
+    }
 }

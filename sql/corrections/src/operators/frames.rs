@@ -12,7 +12,6 @@ use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::PlanWalks as _;
 
 use super::calls::rewrite_calls;
-use super::dependencies::exists_with_subqueries;
 use super::range_keys;
 
 /// Upper limit for the row offset of a window frame. No partition has more rows, and adding a row index to it cannot overflow.
@@ -21,7 +20,7 @@ const MAX_OFFSET: u64 = 1 << 60;
 /// An analyzer rule that validates window calls and corrects their frames. It runs before type coercion, which fails on the keys
 /// of some `RANGE` frames.
 pub const CHECK_WINDOWS: AnalyzerPass = AnalyzerPass("check_windows", |plan, config| {
-    if !exists_with_subqueries(&plan, |node| matches!(node, LogicalPlan::Window(_)))? {
+    if !plan.exists_with_subqueries(|node| Ok(matches!(node, LogicalPlan::Window(_))))? {
         return Ok(plan);
     }
     let checked = plan.transform_up_with_subqueries_dyn(|node| {

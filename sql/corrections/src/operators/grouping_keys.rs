@@ -11,15 +11,13 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use flightcache_dialect::AnalyzerPass;
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
 
-use super::dependencies::exists_with_subqueries;
-
 fn has_sets(node: &LogicalPlan) -> bool {
     let LogicalPlan::Aggregate(node) = node else { return false };
     matches!(&node.group_expr[..], [only] if matches!(only.clone().unalias(), Expr::GroupingSet(_)))
 }
 
 pub const NAME_GROUPING_KEYS: AnalyzerPass = AnalyzerPass("name_grouping_keys", |plan, _| {
-    if !exists_with_subqueries(&plan, has_sets)? {
+    if !plan.exists_with_subqueries(|node| Ok(has_sets(node)))? {
         return Ok(plan);
     }
     let named = plan.transform_up_with_subqueries_dyn(|node| match (has_sets(&node), node) {

@@ -57,7 +57,7 @@ pub fn flatten_joins(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn O
         matches!(node, LogicalPlan::Join(join)
             if join.join_type == JoinType::Inner && join.null_equality == NullEquality::NullEqualsNull)
     };
-    if !dependencies::exists_with_subqueries(&plan, matches_nulls)? {
+    if !plan.exists_with_subqueries(|node| Ok(matches_nulls(node)))? {
         return rule.rewrite(plan, config);
     }
     plan.map_subqueries_dyn(|subquery| flatten_joins(rule, subquery, config))?
@@ -89,7 +89,7 @@ pub fn push_filter(rule: &dyn OptimizerRule, plan: LogicalPlan, config: &dyn Opt
 /// Runs the optimizer rule that merges projections. If two stacked projections are identical, the rule drops one, and so would
 /// apply `k * 2 AS k` once instead of twice. This wrapper first adds a marker function to make them differ.
 pub fn merge_projections(rule: &dyn OptimizerRule, mut plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
-    if dependencies::exists_with_subqueries(&plan, |node| !repeated_items(node).is_empty())? {
+    if plan.exists_with_subqueries(|node| Ok(!repeated_items(node).is_empty()))? {
         let mark = |mut node| {
             let repeated = repeated_items(&node);
             if let LogicalPlan::Projection(upper) = &mut node {

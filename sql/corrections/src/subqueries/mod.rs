@@ -43,10 +43,7 @@ use crate::expressions::ChooseTypes;
 /// Replaces correlated subqueries, and those of `IN`, `EXISTS` and `ANY`, by joins.
 pub const UNNEST_SUBQUERIES: AnalyzerPass = AnalyzerPass("unnest_subqueries", |plan, config| {
     let plan = repeatable::materialize(plan)?;
-    let found = plan.apply_with_subqueries_dyn(|node| {
-        Ok(if matches!(node, LogicalPlan::Subquery(_)) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    })?;
-    if found != TreeNodeRecursion::Stop {
+    if !plan.exists_with_subqueries(|node| Ok(matches!(node, LogicalPlan::Subquery(_))))? {
         return Ok(plan);
     }
     refuse_recursion_in_subqueries(&plan)?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, Result, Spans, not_impl_err};
 use datafusion::logical_expr::expr::GroupingSet;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -58,9 +58,7 @@ impl Unnester {
         let plan = plan.map_children_dyn(|input| with_stack(|| self.plan(input, is_nested)).map(Transformed::yes))?.data;
         let plan = plan.map_subqueries_dyn(|subquery| self.subquery(subquery).map(Transformed::yes))?.data;
         let plan = plan.map_expressions_dyn(|expr| self.with_nullable_subqueries(expr))?.data.recompute_schema()?;
-        let has_subqueries = plan.apply_expressions_dyn(|expr| {
-            Ok(if has_joined(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-        })? == TreeNodeRecursion::Stop;
+        let has_subqueries = plan.exists_expression(|expr| Ok(has_joined(expr)))?;
         match plan {
             LogicalPlan::Join(node)
                 if may_be_lateral && outer_columns(&node.right)?.iter().any(|column| has(node.left.schema(), column)) =>

@@ -66,8 +66,7 @@ pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
         if !name.ends_with(IF_VOLATILE) {
             return node.exists_dyn(may_vary);
         }
-        let is_volatile = |node: &LogicalPlan| node.apply_expressions_dyn(|expr| Ok(stop_if(expr.is_volatile())));
-        Ok(node.apply_with_subqueries_dyn(is_volatile)? == TreeNodeRecursion::Stop)
+        node.exists_with_subqueries(|node| node.exists_expression(|expr| Ok(expr.is_volatile())))
     };
     let shared = plan.transform_up_with_subqueries_dyn(|node| match name_of(&node) {
         Some(name) if reads[&name] > 1 && must_share(&name, &node)? => match outer_columns(&node)?.first() {
@@ -98,9 +97,5 @@ fn may_vary(node: &LogicalPlan) -> Result<bool> {
         }
         other => subquery_of(other).map_or(Ok(other.is_volatile_node()), |subquery| subquery.exists_dyn(may_vary)),
     };
-    Ok(node.apply_expressions_dyn(|expr| Ok(stop_if(expr.exists_dyn(varies)?)))? == TreeNodeRecursion::Stop)
-}
-
-fn stop_if(is_found: bool) -> TreeNodeRecursion {
-    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
+    node.exists_expression(|expr| expr.exists_dyn(varies))
 }

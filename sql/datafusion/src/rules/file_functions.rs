@@ -99,10 +99,9 @@ fn may_be_shared(alias: &str, plan: &LogicalPlan) -> Result<bool> {
     use LogicalPlan::{Aggregate, Distinct, Limit, Window};
     let may_vary = |node: &LogicalPlan| {
         let has_order = matches!(node, Aggregate(_) | Distinct(_) | Limit(_) | Window(_)) && !alias.ends_with(IF_VOLATILE);
-        let varies = has_order || node.expressions().iter().any(Expr::is_volatile);
-        Ok(if varies { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        Ok(has_order || node.expressions().iter().any(Expr::is_volatile))
     };
-    Ok(alias.starts_with(MATERIALIZED_ALIAS) && plan.apply_with_subqueries_dyn(may_vary)? == TreeNodeRecursion::Stop)
+    Ok(alias.starts_with(MATERIALIZED_ALIAS) && plan.exists_with_subqueries(may_vary)?)
 }
 
 /// Adds both file columns to a plan's output. Returns `None` unless each output row comes from at most one row of a file.

@@ -7,6 +7,10 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 type Visited = Result<TreeNodeRecursion>;
 type Rewritten<T> = Result<Transformed<T>>;
 
+fn stop_if(is_found: bool) -> TreeNodeRecursion {
+    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
+}
+
 /// Calls a generic traversal method of `DataFusion` through a non-generic function, so that the method is compiled only once.
 macro_rules! compile_once {
     ($method:ident $(<$life:lifetime>)? ($this:ident: $node:ty, $f:ident: $item:ty => $step:ty) -> $result:ty) => {{
@@ -53,6 +57,10 @@ pub trait PlanWalks: Sized {
     fn apply_subqueries_dyn(&self, f: impl FnMut(&LogicalPlan) -> Visited) -> Visited;
     fn apply_with_subqueries_dyn(&self, f: impl FnMut(&LogicalPlan) -> Visited) -> Visited;
     fn exists_dyn(&self, f: impl FnMut(&LogicalPlan) -> Result<bool>) -> Result<bool>;
+    /// Returns whether `f` holds for one of the node's own expressions. Their operands are not visited.
+    fn exists_expression(&self, f: impl FnMut(&Expr) -> Result<bool>) -> Result<bool>;
+    /// Returns whether `f` holds for a node of the plan or of its subqueries.
+    fn exists_with_subqueries(&self, f: impl FnMut(&LogicalPlan) -> Result<bool>) -> Result<bool>;
     fn map_children_dyn(self, f: impl FnMut(LogicalPlan) -> Rewritten<LogicalPlan>) -> Rewritten<LogicalPlan>;
     fn map_expressions_dyn(self, f: impl FnMut(Expr) -> Rewritten<Expr>) -> Rewritten<LogicalPlan>;
     fn map_subqueries_dyn(self, f: impl FnMut(LogicalPlan) -> Rewritten<LogicalPlan>) -> Rewritten<LogicalPlan>;
@@ -80,6 +88,14 @@ impl PlanWalks for LogicalPlan {
 
     fn exists_dyn(&self, mut f: impl FnMut(&LogicalPlan) -> Result<bool>) -> Result<bool> {
         compile_once!(exists(self: &LogicalPlan, f: &LogicalPlan => Result<bool>) -> Result<bool>)
+    }
+
+    fn exists_expression(&self, mut f: impl FnMut(&Expr) -> Result<bool>) -> Result<bool> {
+        Ok(self.apply_expressions_dyn(|expr| f(expr).map(stop_if))? == TreeNodeRecursion::Stop)
+    }
+
+    fn exists_with_subqueries(&self, mut f: impl FnMut(&LogicalPlan) -> Result<bool>) -> Result<bool> {
+        Ok(self.apply_with_subqueries_dyn(|node| f(node).map(stop_if))? == TreeNodeRecursion::Stop)
     }
 
     fn map_children_dyn(self, mut f: impl FnMut(LogicalPlan) -> Rewritten<LogicalPlan>) -> Rewritten<LogicalPlan> {

@@ -4,7 +4,6 @@
 
 use datafusion::common::DataFusionError;
 use datafusion::common::config::Dialect;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -24,11 +23,8 @@ pub struct KeywordsAreCalls;
 /// function calls, if that planning succeeded.
 pub(super) fn may_name_column(state: &SessionState, sql: &str, plan: Option<&LogicalPlan>) -> bool {
     let has_column = |plan: &LogicalPlan, keyword: &str| {
-        let end = plan.apply_with_subqueries_dyn(|node| {
-            let is_there = node.schema().fields().iter().any(|field| field.name().eq_ignore_ascii_case(keyword));
-            Ok(if is_there { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-        });
-        !matches!(end, Ok(TreeNodeRecursion::Continue))
+        let is_in = |node: &LogicalPlan| node.schema().fields().iter().any(|field| field.name().eq_ignore_ascii_case(keyword));
+        plan.exists_with_subqueries(|node| Ok(is_in(node))).unwrap_or(true)
     };
     let may_be_column = |keyword: &&str| {
         state.scalar_functions().contains_key(*keyword)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
@@ -31,12 +31,10 @@ pub const EXACT_LITERALS: AnalyzerPass = AnalyzerPass("exact_literals", |plan, c
 /// Returns whether changing the unit of the plan's timestamps is unsafe. That is the case if the unit affects a result, as in a
 /// cast to a number, or if a recursive query has already fixed the types.
 fn depends_on_units(plan: &LogicalPlan) -> Result<bool> {
-    let stop_if = |is_found| Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    let end = plan.apply_with_subqueries_dyn(|node| match node {
-        LogicalPlan::RecursiveQuery(_) => stop_if(true),
-        _ => node.apply_expressions_dyn(|expr| stop_if(shows_unit(expr, || visible_columns(node)))),
-    })?;
-    Ok(end == TreeNodeRecursion::Stop)
+    plan.exists_with_subqueries(|node| match node {
+        LogicalPlan::RecursiveQuery(_) => Ok(true),
+        _ => node.exists_expression(|expr| Ok(shows_unit(expr, || visible_columns(node)))),
+    })
 }
 
 /// Returns the schema against which a node's expressions are resolved.
@@ -80,11 +78,7 @@ impl Pass<'_> {
         if let LogicalPlan::Union(union) = node {
             return self.union(union);
         }
-        let is_column = |expr: &Expr| matches!(expr, Expr::Column(_));
-        let walk = node.apply_expressions_dyn(|expr| {
-            Ok(if is_column(expr) { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-        });
-        if walk? == TreeNodeRecursion::Continue {
+        if !node.exists_expression(|expr| Ok(!matches!(expr, Expr::Column(_))))? {
             return Ok(Transformed::no(node));
         }
         let schema = visible_columns(&node);

@@ -27,9 +27,9 @@ use std::sync::Arc;
 
 use datafusion::common::Result;
 use datafusion::common::display::{PlanType, ToStringifiedPlan as _};
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Explain, LogicalPlan};
+use flightcache_dialect::walk::PlanWalks as _;
 
 pub(crate) use self::build_sides::JoinPlanner;
 pub use self::cancellable_joins::end_joins_with;
@@ -95,8 +95,5 @@ pub async fn optimize_joins(
 }
 
 fn has_join(plan: &LogicalPlan) -> Result<bool> {
-    let visit = |node: &LogicalPlan| {
-        Ok(if matches!(node, LogicalPlan::Join(_)) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    };
-    Ok(plan.apply_with_subqueries(visit)? == TreeNodeRecursion::Stop)
+    plan.exists_with_subqueries(|node| Ok(matches!(node, LogicalPlan::Join(_))))
 }

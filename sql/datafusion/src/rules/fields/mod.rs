@@ -35,7 +35,6 @@ use std::sync::Arc;
 
 use datafusion::catalog::Session;
 use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::source_as_provider;
 use datafusion::execution::context::QueryPlanner;
 use datafusion::logical_expr::LogicalPlan;
@@ -79,16 +78,10 @@ fn may_narrow(plan: &LogicalPlan) -> Result<bool> {
             && source_as_provider(&scan.source).is_ok_and(|table| is_cached(&*table))
     };
     let takes_part = |node: &LogicalPlan| {
-        let found = node.apply_expressions_dyn(|expr| Ok(stop_if(expr.exists_dyn(|expr| Ok(expressions::may_take_part(expr)))?)));
-        matches!(node, LogicalPlan::Unnest(_)) || matches!(found, Ok(TreeNodeRecursion::Stop))
+        let found = node.exists_expression(|expr| expr.exists_dyn(|expr| Ok(expressions::may_take_part(expr))));
+        matches!(node, LogicalPlan::Unnest(_)) || matches!(found, Ok(true))
     };
     let has_name_of_part = |node: &LogicalPlan| node.schema().fields().iter().any(|field| steps::is_part(field.name()));
-    let exists = |test: &dyn Fn(&LogicalPlan) -> bool| {
-        plan.apply_with_subqueries_dyn(|node| Ok(stop_if(test(node)))).map(|end| end == TreeNodeRecursion::Stop)
-    };
+    let exists = |test: &dyn Fn(&LogicalPlan) -> bool| plan.exists_with_subqueries(|node| Ok(test(node)));
     Ok(exists(&scans_nested_column)? && exists(&takes_part)? && !exists(&has_name_of_part)?)
-}
-
-fn stop_if(is_found: bool) -> TreeNodeRecursion {
-    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
 }

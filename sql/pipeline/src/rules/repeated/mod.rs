@@ -11,6 +11,7 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursio
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection};
 use flightcache_corrections::mark_repeated;
+use flightcache_dialect::walk::PlanWalks as _;
 
 use self::fuse::fuse;
 use super::estimate::estimate;
@@ -100,10 +101,7 @@ fn columns_in(shared: &LogicalPlan, copy: &LogicalPlan) -> Option<Vec<Expr>> {
 }
 
 fn is_volatile(plan: &LogicalPlan) -> bool {
-    let until_volatile = |node: &LogicalPlan| {
-        node.apply_expressions(|expr| Ok(if expr.is_volatile() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }))
-    };
-    !plan.apply_with_subqueries(until_volatile).is_ok_and(|end| end != TreeNodeRecursion::Stop)
+    plan.exists_with_subqueries(|node| node.exists_expression(|expr| Ok(expr.is_volatile()))).unwrap_or(true)
 }
 
 /// Returns whether `shared` does enough work to be worth sharing. A large result does not prevent sharing, because group counts
