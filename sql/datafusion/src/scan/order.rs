@@ -75,7 +75,14 @@ impl ReadOrder {
                     let is_of_column = |value: &&ScalarValue| value.data_type() == *columns.field(at).data_type();
                     bound.get_value().filter(|value| !value.is_null()).filter(is_of_column).cloned()
                 };
-                files.sort_by_cached_key(|file| FileRank { bound: bound(file), descending: *descending });
+                let mut bounded: Vec<_> = files.into_iter().map(|file| (bound(&file), file)).collect();
+                bounded.sort_by(|(a, _), (b, _)| match (a, b) {
+                    (Some(a), Some(b)) => {
+                        if *descending { b.partial_cmp(a) } else { a.partial_cmp(b) }.unwrap_or(Ordering::Equal)
+                    }
+                    _ => a.is_none().cmp(&b.is_none()),
+                });
+                files = bounded.into_iter().map(|(_, file)| file).collect();
             }
         }
         files
@@ -117,35 +124,3 @@ fn sorted(bounds: &[u8], groups: &[u32], descending: bool) -> Option<Vec<u32>> {
     let order = sort_to_indices(&bounds, Some(SortOptions { descending, nulls_first: false }), None).ok()?;
     Some(order.values().iter().map(|&at| groups.value(at as usize)).collect())
 }
-
-/// The sort key that decides how early a file is read.
-struct FileRank {
-    bound: Option<ScalarValue>,
-    descending: bool,
-}
-
-impl Ord for FileRank {
-    fn cmp(&self, other: &Self) -> Ordering {
-        match (&self.bound, &other.bound) {
-            (Some(a), Some(b)) => {
-                let order = a.partial_cmp(b).unwrap_or(Ordering::Equal);
-                if self.descending { order.reverse() } else { order }
-            }
-            (a, b) => a.is_none().cmp(&b.is_none()),
-        }
-    }
-}
-
-impl PartialOrd for FileRank {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for FileRank {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl Eq for FileRank {}
