@@ -5,7 +5,6 @@
 //! example, `sum(a) / count(b)` might divide by zero.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -44,19 +43,7 @@ struct InJoinKeys {
     filter: Arc<JoinFilter>,
 }
 
-impl PartialEq for InJoinKeys {
-    fn eq(&self, other: &Self) -> bool {
-        self.key.eq(&other.key) && Arc::ptr_eq(&self.filter, &other.filter)
-    }
-}
-
-impl Eq for InJoinKeys {}
-
-impl Hash for InJoinKeys {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.key.hash(state);
-    }
-}
+flightcache_dialect::identified_by!(InJoinKeys, |expr| (&expr.key, Arc::as_ptr(&expr.filter)));
 
 impl fmt::Display for InJoinKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
