@@ -12,12 +12,12 @@ use flightcache_frontend::identifiers::plan_statement;
 use super::*;
 
 thread_local! {
-    static VISITS: Cell<usize> = const { Cell::new(0) };
+    pub(crate) static VISITS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// A function that counts how often the planner hashes, names or types one of its calls.
 #[derive(Debug, PartialEq, Eq)]
-struct Probe(Signature);
+pub(crate) struct Probe(pub(crate) Signature);
 
 impl Hash for Probe {
     fn hash<H: Hasher>(&self, _: &mut H) {

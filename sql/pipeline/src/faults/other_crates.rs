@@ -4,21 +4,21 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::DataType;
 use arrow::util::display::array_value_to_string;
-use datafusion::common::{DataFusionError, Result, internal_err};
+use datafusion::common::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{Expr, Signature, Volatility};
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::{ExecutionPlan, common, displayable, execute_stream_partitioned};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion::sql::sqlparser::ast;
 use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 use futures::future::try_join_all;
+
+use crate::growth_tests::{Probe, VISITS};
 
 fn config() -> SessionConfig {
     SessionConfig::new().with_target_partitions(1).set_bool("datafusion.optimizer.join_reordering", false)
@@ -121,43 +121,15 @@ async fn functions_differ_from_other_databases() {
     .await;
 }
 
-static NAMES_MADE: AtomicUsize = AtomicUsize::new(0);
-
-/// The function `counted`, which counts in [`NAMES_MADE`] how often the planner asks for the name of a call.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Counted(Signature);
-
-impl ScalarUDFImpl for Counted {
-    fn name(&self) -> &'static str {
-        "counted"
-    }
-
-    fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        NAMES_MADE.fetch_add(1, Ordering::Relaxed);
-        Ok(args[0].to_string())
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.0
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Null)
-    }
-
-    fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        internal_err!("counted is only planned")
-    }
-}
-
 #[tokio::test]
 async fn each_item_of_a_select_list_is_compared_with_all_before_it() {
     const ITEMS: usize = 200;
     let session = SessionContext::new();
-    session.register_udf(Counted(Signature::any(1, Volatility::Volatile)).into());
-    let items: Vec<_> = (0..ITEMS).map(|item| format!("counted({item})")).collect();
+    session.register_udf(Probe(Signature::any(1, Volatility::Volatile)).into());
+    let items: Vec<_> = (0..ITEMS).map(|item| format!("probe({item})")).collect();
+    VISITS.set(0);
     session.sql(&format!("SELECT {}", items.join(", "))).await.unwrap();
-    let names = NAMES_MADE.load(Ordering::Relaxed);
+    let names = VISITS.get();
     assert!(
         names >= ITEMS * (ITEMS - 1) / 2,
         "{ITEMS} items are named only {names} times. If the optimizer is linear in the columns too, delete wide_selects/."
