@@ -12,7 +12,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::DataType;
 use datafusion::catalog::Session;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
@@ -27,6 +27,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{ExtensionPlanner, PhysicalPlanner};
 use flightcache_datafusion::barrier::{BarrierExec, cast_never_fails};
 use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_frontend::literals::unit_ns;
 use flightcache_frontend::markers::Marker;
 use flightcache_macros::async_impl;
 
@@ -121,12 +122,7 @@ pub fn without_cast_to_day(condition: &Expr, schema: &DFSchema) -> Option<Expr> 
     let (Expr::Cast(cast), ScalarValue::Date32(Some(day))) = (&**left, right.as_literal()?) else { return None };
     let DataType::Timestamp(unit, zone) = cast.expr.get_type(schema).ok()? else { return None };
     zone.as_deref().is_none_or(|zone| ["UTC", "+00:00"].contains(&zone)).then_some(())?;
-    let per_second = match unit {
-        TimeUnit::Second => 1,
-        TimeUnit::Millisecond => 1_000,
-        TimeUnit::Microsecond => 1_000_000,
-        TimeUnit::Nanosecond => 1_000_000_000,
-    };
+    let per_second = 1_000_000_000 / unit_ns(unit);
     let midnight = |days_later: i64| {
         let ticks = ScalarValue::from((i64::from(*day) + days_later).checked_mul(86_400 * per_second)?);
         ticks.cast_to(&DataType::Timestamp(unit, zone.clone())).ok().map(lit)

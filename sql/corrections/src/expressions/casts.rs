@@ -9,6 +9,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, Operator, lit};
 use flightcache_datafusion::monotone::{keeps_order, try_cast_keeps_order};
+use flightcache_frontend::literals::unit_ns;
 use flightcache_frontend::markers::Marker;
 
 /// Hides `expr` from the optimizer if it is a cast that may change order, and corrects comparisons of cast timestamps. Its
@@ -70,15 +71,9 @@ fn compare_coarsely(binary: &mut BinaryExpr, schema: &DFSchema) {
 /// Returns `literal` rounded down to the original unit of `timestamp`, which is a cast to a finer unit. Returns `None` if there
 /// is no such cast, or if no rounding is needed.
 fn cut_off(timestamp: &Expr, literal: &Expr, schema: &DFSchema) -> Option<ScalarValue> {
-    let per_second = |data_type: &DataType| match data_type {
-        DataType::Timestamp(TimeUnit::Second, _) => Some(1),
-        DataType::Timestamp(TimeUnit::Millisecond, _) => Some(1_000),
-        DataType::Timestamp(TimeUnit::Microsecond, _) => Some(1_000_000),
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => Some(1_000_000_000_i64),
-        _ => None,
-    };
+    let tick_ns = |of: DataType| if let DataType::Timestamp(unit, _) = of { Some(unit_ns(unit)) } else { None };
     let (Expr::Cast(cast), Expr::Literal(value, _)) = (timestamp, literal) else { return None };
-    let step = per_second(&value.data_type())? / per_second(&cast.expr.get_type(schema).ok()?)?;
+    let step = tick_ns(cast.expr.get_type(schema).ok()?)? / tick_ns(value.data_type())?;
     let ScalarValue::Int64(Some(ticks)) = value.cast_to(&DataType::Int64).ok()? else { return None };
     let floor = ticks.checked_sub(ticks.checked_rem_euclid(step).filter(|rest| *rest != 0)?)?;
     let (DataType::Timestamp(unit, zone), floor) = (value.data_type(), Some(floor)) else { return None };

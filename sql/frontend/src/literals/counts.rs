@@ -29,6 +29,11 @@ pub fn nanos_of_unit(data_type: &DataType) -> i128 {
     let (DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit)) = data_type else {
         return NANOS_A_DAY.into();
     };
+    unit_ns(*unit).into()
+}
+
+/// Returns the length of a unit in nanoseconds.
+pub fn unit_ns(unit: TimeUnit) -> i64 {
     match unit {
         TimeUnit::Second => 1_000_000_000,
         TimeUnit::Millisecond => 1_000_000,

@@ -39,7 +39,7 @@ use datafusion::logical_expr::{Expr, Operator, Volatility};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use flightcache_dialect::walk::ExprWalks as _;
 
-pub use counts::nanos_of_unit;
+pub use counts::{nanos_of_unit, unit_ns};
 pub use decimals::keep_digits;
 pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
 pub(crate) use explain::make_printable;

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use arrow::array::Array;
 use arrow::array::timezone::Tz;
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::DataType;
 use chrono::{DateTime, NaiveDateTime, Offset as _, TimeDelta, TimeZone as _};
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
+use flightcache_frontend::literals::unit_ns;
 
 use super::unit::{DAY_NS, SECOND_NS};
 use crate::arguments::{Integers, cast};
@@ -30,12 +31,7 @@ pub(super) fn tick_ns(data_type: &DataType) -> Result<i64> {
     match data_type {
         DataType::Date32 => Ok(DAY_NS),
         DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit) | DataType::Duration(unit) => {
-            Ok(match unit {
-                TimeUnit::Second => SECOND_NS,
-                TimeUnit::Millisecond => 1_000_000,
-                TimeUnit::Microsecond => 1_000,
-                TimeUnit::Nanosecond => 1,
-            })
+            Ok(unit_ns(*unit))
         }
         other => exec_err!("{other} is no date or time"),
     }

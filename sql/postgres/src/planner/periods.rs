@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray as _, BooleanArray};
-use arrow::datatypes::{DataType, FieldRef, Int64Type, TimeUnit};
+use arrow::datatypes::{DataType, FieldRef, Int64Type};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::Expr;
+use flightcache_frontend::literals::unit_ns;
 
 use super::{Place, text};
 use crate::types::Scalar;
@@ -36,12 +37,7 @@ impl Place<'_> {
 fn nanoseconds(points: &ArrayRef) -> Result<Vec<Option<i128>>> {
     let tick_ns = match points.data_type() {
         DataType::Dictionary(_, values) => return nanoseconds(&arrow::compute::cast(points, values)?),
-        DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit) => match unit {
-            TimeUnit::Second => 1_000_000_000,
-            TimeUnit::Millisecond => 1_000_000,
-            TimeUnit::Microsecond => 1_000,
-            TimeUnit::Nanosecond => 1,
-        },
+        DataType::Timestamp(unit, _) | DataType::Time32(unit) | DataType::Time64(unit) => unit_ns(*unit),
         _ => return plan_err!("OVERLAPS takes dates, times or timestamps"),
     };
     let ticks = arrow::compute::cast(points, &DataType::Int64)?;

@@ -24,9 +24,10 @@ use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::compute::cast;
 use arrow::datatypes::{
     DataType, Decimal128Type, Decimal256Type, Field, Float32Type, Float64Type, Int64Type, IntervalMonthDayNano,
-    IntervalMonthDayNanoType, TimeUnit, i256,
+    IntervalMonthDayNanoType, i256,
 };
 use arrow::error::ArrowError;
+use flightcache_frontend::literals::unit_ns;
 use flightcache_variant::{is_variant, variants_as_json};
 
 pub use self::binary::text_of_binary;
@@ -153,12 +154,12 @@ impl Column {
             }
             T::Date32 => Values::Date(integers(array)?, 1),
             T::Date64 => Values::Date(integers(array)?, DAY_S * 1_000),
-            T::Time32(unit) => Values::Time(integers(&cast(array, &T::Int32)?)?, nanoseconds(*unit)),
-            T::Time64(unit) => Values::Time(integers(array)?, nanoseconds(*unit)),
-            T::Duration(unit) => Values::Duration(integers(array)?, nanoseconds(*unit)),
+            T::Time32(unit) => Values::Time(integers(&cast(array, &T::Int32)?)?, unit_ns(*unit)),
+            T::Time64(unit) => Values::Time(integers(array)?, unit_ns(*unit)),
+            T::Duration(unit) => Values::Duration(integers(array)?, unit_ns(*unit)),
             T::Timestamp(unit, own) => {
                 let shown_in = own.as_deref().map(|own| zone.map_or_else(|| own.parse(), Ok)).transpose()?;
-                Values::Timestamp(integers(array)?, nanoseconds(*unit), shown_in)
+                Values::Timestamp(integers(array)?, unit_ns(*unit), shown_in)
             }
             T::Interval(_) => {
                 Values::Interval(cast(array, &INTERVAL)?.as_primitive::<IntervalMonthDayNanoType>().values().clone())
@@ -304,14 +305,5 @@ impl Column {
 
     fn values(&self, rows: Range<usize>) -> impl Iterator<Item = Value<'_>> {
         rows.map(|row| self.value(row))
-    }
-}
-
-fn nanoseconds(unit: TimeUnit) -> i64 {
-    match unit {
-        TimeUnit::Second => SECOND_NS,
-        TimeUnit::Millisecond => 1_000_000,
-        TimeUnit::Microsecond => 1_000,
-        TimeUnit::Nanosecond => 1,
     }
 }

@@ -14,7 +14,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{ArrowPrimitiveType, DataType, Int32Type, Int64Type, IntervalMonthDayNano, TimeUnit};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{ColumnarValue, Operator};
-use flightcache_frontend::literals::is_utc;
+use flightcache_frontend::literals::{is_utc, unit_ns};
 use flightcache_piece::vectorized;
 
 use super::{Call, Kernel, unary};
@@ -108,12 +108,7 @@ fn since_1970(day: u32, second: u32) -> i64 {
 
 /// Returns the number of ticks in a second.
 pub(super) fn per_second(unit: TimeUnit) -> i64 {
-    match unit {
-        TimeUnit::Second => 1,
-        TimeUnit::Millisecond => 1_000,
-        TimeUnit::Microsecond => 1_000_000,
-        TimeUnit::Nanosecond => 1_000_000_000,
-    }
+    1_000_000_000 / unit_ns(unit)
 }
 
 /// The rows of an array of dates or timestamps. Days and seconds have 32 bits, so that vector instructions can divide them.
@@ -260,7 +255,7 @@ fn later(call: &Call<'_>) -> Option<Kernel> {
     };
     if months == 0 {
         let length = i128::from(days) * i128::from(DAY) * 1_000_000_000 + i128::from(nanoseconds);
-        let tick = i128::from(1_000_000_000 / per_second(unit));
+        let tick = i128::from(unit_ns(unit));
         // Only in UTC does every day have 24 hours.
         (length % tick == 0 && (days == 0 || Times::supports(&call.types()?[0]))).then_some(())?;
         let added = i64::try_from(i128::from(sign) * length / tick).ok()?;
