@@ -5,6 +5,7 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, Decimal256Type, Float64Type, i256};
 use datafusion::common::{Result, exec_datafusion_err, exec_err};
 use datafusion::logical_expr::binary::comparison_coercion;
+use flightcache_dialect::parameters::decimal;
 use flightcache_frontend::error::{Because as _, Cause};
 
 use crate::arguments::{Arguments, position};
@@ -26,13 +27,7 @@ fn of_range(types: &[DataType]) -> Resolved {
     let types: Vec<_> = types.iter().map(plain).collect();
     let [numbers @ .., count] = &types[..] else { return None };
     (numbers.len() == 3 && (count.is_integer() || count.is_null())).then_some(())?;
-    let places = |of: &&DataType| match of {
-        DataType::Decimal32(_, places)
-        | DataType::Decimal64(_, places)
-        | DataType::Decimal128(_, places)
-        | DataType::Decimal256(_, places) => Some(*places),
-        _ => (of.is_integer() || of.is_null()).then_some(0),
-    };
+    let places = |of: &DataType| decimal(of).map(|(_, places)| places).or((of.is_integer() || of.is_null()).then_some(0));
     numbers.iter().all(|of| of.is_numeric() || of.is_null()).then_some(())?;
     let most = numbers.iter().try_fold(0, |most, of| Some(places(of)?.max(most)));
     let number = most.map_or(DataType::Float64, |places| DataType::Decimal256(76, places));

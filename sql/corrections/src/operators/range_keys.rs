@@ -13,6 +13,7 @@ use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan, Projection, WindowFrame, WindowFrameBound, cast};
 use datafusion::optimizer::AnalyzerRule as _;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
+use flightcache_dialect::parameters::decimal;
 
 /// Casts the sort key of a `RANGE` frame to a type that holds `key ± offset` exactly. Returns whether the frame has an offset.
 /// This must run before type coercion, while offsets are still the strings that the user wrote.
@@ -83,14 +84,11 @@ fn for_times(offsets: Vec<&mut String>, unit: Option<TimeUnit>, zone: Option<&st
 /// Returns a numeric type that holds `key ± offset` exactly for all `offsets`. Returns `None` for floats, and if no type is wide
 /// enough.
 fn for_numbers(offsets: &[&mut String], key: &DataType) -> Option<DataType> {
-    use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
-    let (mut digits, mut places) = match *key {
-        Decimal32(precision, scale)
-        | Decimal64(precision, scale)
-        | Decimal128(precision, scale)
-        | Decimal256(precision, scale) => (usize::from(precision).checked_sub(scale.try_into().ok()?)?, scale.try_into().ok()?),
-        _ if key.is_integer() => (key.primitive_width()? * 3, 0),
-        _ => return None,
+    use DataType::{Decimal128, Decimal256};
+    let (mut digits, mut places) = match decimal(key) {
+        Some((precision, scale)) => (usize::from(precision).checked_sub(scale.try_into().ok()?)?, scale.try_into().ok()?),
+        None if key.is_integer() => (key.primitive_width()? * 3, 0),
+        None => return None,
     };
     for offset in offsets {
         let plain = if offset.contains(['e', 'E']) { &offset.parse::<f64>().ok()?.to_string() } else { &**offset };

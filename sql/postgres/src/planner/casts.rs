@@ -8,6 +8,7 @@ use datafusion::functions::expr_fn::{greatest, left};
 use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::utils::find_aggregate_exprs;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit, when};
+use flightcache_dialect::parameters::decimal;
 use flightcache_frontend::error::{Because as _, Cause};
 use flightcache_frontend::schema::JSON;
 use flightcache_functions::json::{self, Mark};
@@ -192,13 +193,7 @@ impl Place<'_> {
     fn with_texts_as_decimals(&self, mut expr: Expr) -> Result<Expr> {
         let Expr::ScalarFunction(call) = &mut expr else { return Ok(expr) };
         let types: Vec<DataType> = call.args.iter().map(|value| self.data_type(value)).collect();
-        let scale = |data_type: &DataType| match *data_type {
-            DataType::Decimal32(_, scale)
-            | DataType::Decimal64(_, scale)
-            | DataType::Decimal128(_, scale)
-            | DataType::Decimal256(_, scale) => Some(scale.max(0)),
-            _ => None,
-        };
+        let scale = |data_type: &DataType| decimal(data_type).map(|(_, scale)| scale.max(0));
         let Some(places) = types.iter().filter_map(scale).max().filter(|_| types.iter().any(DataType::is_string)) else {
             return Ok(expr);
         };

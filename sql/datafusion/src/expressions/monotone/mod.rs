@@ -24,6 +24,7 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, NegativeExpr, TryCastExpr, lit};
 use datafusion::physical_optimizer::pruning::PruningPredicateBuilder;
+use flightcache_dialect::parameters::decimal;
 use flightcache_frontend::literals::is_utc;
 use flightcache_frontend::markers::Marker;
 
@@ -61,11 +62,7 @@ pub fn keeps_order(from: &DataType, to: &DataType) -> bool {
 
 /// Returns the scale of a decimal type, or 0 for an integer type.
 fn scale(data_type: &DataType) -> Option<i8> {
-    use DataType::{Decimal32, Decimal64, Decimal128, Decimal256};
-    match data_type {
-        Decimal32(_, scale) | Decimal64(_, scale) | Decimal128(_, scale) | Decimal256(_, scale) => Some(*scale),
-        other => other.is_integer().then_some(0),
-    }
+    decimal(data_type).map(|(_, scale)| scale).or(data_type.is_integer().then_some(0))
 }
 
 /// Like [`keeps_order`], for `TRY_CAST`. The cast must also never turn a value into NULL.
