@@ -21,12 +21,7 @@ use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan, 
 use super::arguments::{self, Role};
 use super::operands::{KnownOperand, wider};
 use super::parameter::{Parameter, item_type};
-use crate::walk::{ExprWalks as _, PlanWalks as _};
-
-/// The recursion allocates a new stack segment when fewer than this many bytes of stack remain. Its depth equals the
-/// statement's nesting depth.
-const STACK_MARGIN_BYTES: usize = 256 << 10;
-const STACK_SEGMENT_BYTES: usize = 4 << 20;
+use crate::walk::{ExprWalks as _, PlanWalks as _, with_stack};
 
 /// The type that the context expects of an expression, if it is known.
 type Wanted<'a> = Option<&'a Parameter>;
@@ -67,7 +62,7 @@ impl Inference {
         self.node(plan)?;
         self.is_in_having = outer;
         let inputs = || plan.inputs().into_iter().try_for_each(|input| self.plan(input));
-        stacker::maybe_grow(STACK_MARGIN_BYTES, STACK_SEGMENT_BYTES, inputs)
+        with_stack(inputs)
     }
 
     fn node(&mut self, node: &LogicalPlan) -> Result<()> {
@@ -125,7 +120,7 @@ impl Inference {
     fn expr(&mut self, expr: &Expr, wanted: Wanted<'_>, schema: &DFSchema) -> Result<()> {
         let used_before = self.used.len();
         let tested_before = self.tested.len();
-        stacker::maybe_grow(STACK_MARGIN_BYTES, STACK_SEGMENT_BYTES, || self.operands(expr, wanted, schema))?;
+        with_stack(|| self.operands(expr, wanted, schema))?;
         if self.used.len() > used_before {
             for (tested, next) in self.tested.drain(tested_before..) {
                 self.twins.push((tested, self.used[next.min(self.used.len() - 1)].clone()));
