@@ -29,7 +29,7 @@ use datafusion::physical_expr_adapter::rewrite::rewrite_file_row_index_expr;
 use datafusion::physical_plan::filter_pushdown::{FilterPushdownPropagation, PushedDown};
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use datafusion::physical_plan::sort_pushdown::SortOrderPushdownResult;
-use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
+use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan, apply_expression_roots};
 use flightcache_proto::action::SourcesInfo;
 use flightcache_proto::{ScanRequest, predicate};
 
@@ -464,11 +464,6 @@ impl FileSource for CachedSource {
         f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
         let projected = self.projection.source.iter().map(|projected| &projected.expr);
-        for expr in self.exact.iter().chain(&self.dynamic).chain(projected) {
-            if f(expr)? == TreeNodeRecursion::Stop {
-                return Ok(TreeNodeRecursion::Stop);
-            }
-        }
-        Ok(TreeNodeRecursion::Continue)
+        apply_expression_roots(self.exact.iter().chain(&self.dynamic).chain(projected), f)
     }
 }
