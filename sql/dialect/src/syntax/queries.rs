@@ -16,13 +16,8 @@ use super::{Rewriter, repeated_names, rows, selects, tables};
 use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, quoted, select_all, sort_keys, take_body};
 use crate::relations::{Operation, has_using, names_an_alias, table_named};
 use crate::tokens::MATERIALIZED_ALIAS;
-use crate::walk::{visit, visit_expressions, visit_relations};
+use crate::walk::{visit, visit_expressions, visit_relations, with_stack};
 use crate::{ColumnNames, HiddenColumn, is_postgres, refuse, refuse_any};
-
-/// The stack grows by `STACK_BYTES` when fewer than this many bytes are left. Each set operation in a chain adds a level of
-/// recursion.
-const RED_ZONE_BYTES: usize = 256 << 10;
-const STACK_BYTES: usize = 4 << 20;
 
 /// An alias suffix that marks a common table expression to be materialized only if it calls a volatile function such as
 /// `random()`.
@@ -125,8 +120,9 @@ impl Rewriter<'_> {
                     .map(|operation| self.select_from(operation, [nodes::query(take_body(body))]))
             }
             SetExpr::SetOperation { left, op, set_quantifier, right } => {
-                stacker::maybe_grow(RED_ZONE_BYTES, STACK_BYTES, || self.rewrite_operand(left))?;
-                stacker::maybe_grow(RED_ZONE_BYTES, STACK_BYTES, || self.rewrite_operand(right))?;
+                // Each set operation in a chain adds a level of recursion.
+                with_stack(|| self.rewrite_operand(left))?;
+                with_stack(|| self.rewrite_operand(right))?;
                 let operation = match (*op, *set_quantifier) {
                     (SetOperator::Intersect, SetQuantifier::All) => Some(Operation::IntersectAll),
                     (SetOperator::Except, SetQuantifier::All) => Some(Operation::ExceptAll),
