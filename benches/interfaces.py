@@ -1,6 +1,6 @@
 """Times each way in which rows enter and leave a server, beside DuckDB on local files. Prints Markdown.
 
-It needs Linux, the packages of ci/requirements.txt and the package `flightcache`. The rows are TPC-H's `orders`. DuckDB writes Parquet with zstd.
+It needs Linux, psql, the packages of ci/requirements.txt and the package `flightcache`. The rows are TPC-H's `orders`. DuckDB writes Parquet with zstd.
 """
 
 import argparse
@@ -18,7 +18,6 @@ import flightcache
 import nodes
 import pandas as pd
 import polars as pl
-import psycopg
 import pyarrow.parquet as pq
 
 Work = Callable[[], Any]
@@ -47,8 +46,8 @@ def sides(program: pathlib.Path, server: nodes.Node, folder: str) -> dict[str, t
         return lambda: duck.execute(f"COPY (FROM {source}) TO '{folder}/{name}' {'(COMPRESSION zstd)' * name.endswith('parquet')}")
 
     def copy_out() -> None:
-        with psycopg.connect(server.addresses["postgres"]) as connection, connection.cursor().copy(f"COPY (FROM '{url}') TO STDOUT (FORMAT csv)") as rows:
-            sum(map(len, rows))
+        statement = f"COPY (FROM '{url}') TO STDOUT (FORMAT csv)"
+        subprocess.run(["psql", "-X", server.addresses["postgres"], "-c", statement, "-o", f"{folder}/copy.csv"], check=True)
 
     def through_adbc() -> None:
         with adbc.connect(address, autocommit=True) as connection, connection.cursor() as cursor:
@@ -60,7 +59,7 @@ def sides(program: pathlib.Path, server: nodes.Node, folder: str) -> dict[str, t
         "`put` of an Arrow table from Python": (lambda: cache.put(target, table), copy("in_memory", "duck.parquet")),
         "`get -o out.csv`": (command("get", url, "-o", f"{folder}/get.csv"), copy(f"'{path}'", "duck.csv")),
         "`get -o out.parquet`": (command("get", url, "-o", f"{folder}/get.parquet"), copy(f"'{path}'", "duck.parquet")),
-        "`COPY … TO STDOUT` as CSV": (copy_out, copy(f"'{path}'", "duck.csv")),
+        "`COPY … TO STDOUT` as CSV, with psql": (copy_out, copy(f"'{path}'", "duck.csv")),
         "ADBC, against pyarrow": (through_adbc, lambda: pq.read_table(path)),
         "read by DuckDB": (lambda: duck.from_arrow(cache.scan(url)).to_arrow_table(), lambda: duck.read_parquet(path).to_arrow_table()),
         "read by polars, against polars": (lambda: pl.DataFrame(cache.scan(url)), lambda: pl.read_parquet(path)),
