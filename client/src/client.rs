@@ -379,8 +379,7 @@ impl Client {
         for more in more {
             table.extend(parse(action::TABLE, more)?);
         }
-        // A server that does not report `objects_total` sends all objects in one message.
-        if table.objects_total != 0 && table.objects_total != table.objects.len() as u64 {
+        if table.objects_total != table.objects.len() as u64 {
             let (came, total) = (table.objects.len(), table.objects_total);
             return Err(Error::internal(format!("{}: received {came} of {total} objects", action::TABLE)));
         }
