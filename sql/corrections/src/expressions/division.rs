@@ -13,9 +13,8 @@ use datafusion::logical_expr::{Expr, ExprSchemable as _, cast};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 use flightcache_datafusion::checked::QUOTIENT_PLACES;
+use flightcache_dialect::walk::contains;
 use flightcache_frontend::markers::Marker;
-
-use super::simplifier::contains;
 
 /// Increases the scale of decimal dividends, so that quotients have 12 decimal places. This must happen during SQL planning,
 /// which fixes the types of subqueries, outer references and recursive queries.

@@ -3,11 +3,10 @@
 use arrow::datatypes::DataType;
 use datafusion::common::{DFSchema, Result, resources_err};
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, Operator, TryCast, binary_expr, cast, lit};
+use flightcache_dialect::walk::contains;
 use flightcache_frontend::error::Because as _;
 use flightcache_frontend::literals::is_comparison;
 use flightcache_proto::cause::Cause;
-
-use super::simplifier::contains;
 
 const MAX_COPIED_TERMS: usize = 20_000;
 

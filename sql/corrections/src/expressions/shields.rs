@@ -16,11 +16,9 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, Operator, lit};
-use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_dialect::walk::{ExprWalks as _, contains};
 use flightcache_frontend::literals::is_comparison;
 use flightcache_frontend::markers::Marker;
-
-use super::simplifier::contains;
 
 /// Wraps the subexpressions that the simplifier would rewrite incorrectly in marker functions that hide them.
 pub(super) fn put(expr: Expr, schema: &DFSchema) -> Result<Expr> {

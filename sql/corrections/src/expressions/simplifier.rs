@@ -9,7 +9,7 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, contains};
 use flightcache_frontend::literals::is_comparison;
 use flightcache_frontend::markers::Marker;
 
@@ -145,9 +145,4 @@ fn oriented(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         Ok(Transformed::new_transformed(part, is_changed))
     };
     plan.transform_data(|plan| plan.map_expressions_dyn(|predicate| predicate.transform_up_dyn(orient)))
-}
-
-pub(super) fn contains(expr: &Expr, mut is_it: impl FnMut(&Expr) -> bool) -> bool {
-    // The traversal fails only if the closure does, which never happens.
-    expr.exists_dyn(|part| Ok(is_it(part))).unwrap_or(true)
 }

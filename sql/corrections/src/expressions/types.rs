@@ -11,12 +11,12 @@ use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable as _, TryCast, cast, lit};
 use flightcache_datafusion::amended::list_contains;
+use flightcache_dialect::walk::contains;
 use flightcache_frontend::literals::{is_comparison, item_type};
 use flightcache_frontend::markers::Marker;
 use flightcache_frontend::stand_in::stand_in;
 
 use super::calls::{is_blob, plain, replacement};
-use super::simplifier::contains;
 
 #[derive(Debug)]
 pub struct ChooseTypes;

@@ -9,7 +9,7 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Expr, Join, JoinType, LogicalPlan, Operator, Sort, Subquery, Union, Values, binary_expr, cast, lit,
 };
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, with_stack};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, contains, with_stack};
 use flightcache_frontend::stand_in::stand_in;
 
 use super::outer::Outer;
@@ -37,7 +37,7 @@ fn is_lateral(plan: &LogicalPlan) -> bool {
 /// Returns whether an item of `VALUES` contains an outer reference or a subquery. It must then be computed in a projection,
 /// because `DataFusion` evaluates `VALUES` before any subquery.
 fn needs_a_row(value: &Expr) -> bool {
-    value.contains_outer() || value.exists_dyn(|part| Ok(subquery_of(part).is_some())).unwrap_or(true)
+    value.contains_outer() || contains(value, |part| subquery_of(part).is_some())
 }
 
 fn outer_columns_of(expr: &Expr) -> Result<Vec<Column>> {

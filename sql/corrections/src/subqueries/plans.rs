@@ -10,7 +10,7 @@ use datafusion::logical_expr::{
     Aggregate, Distinct, EmptyRelation, Expr, Filter, Join, JoinConstraint, JoinType, LogicalPlan, Operator, Projection,
     binary_expr, lit,
 };
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, contains};
 
 /// Names for the columns and tables that the unnesting adds, unique in a statement.
 #[derive(Default)]
@@ -149,5 +149,5 @@ pub(super) fn is_joined(expr: &Expr) -> bool {
 }
 
 pub(super) fn has_joined(expr: &Expr) -> bool {
-    expr.exists_dyn(|expr| Ok(is_joined(expr))).unwrap_or(true)
+    contains(expr, is_joined)
 }

@@ -9,7 +9,7 @@
 mod logical;
 mod syntax;
 
-pub use self::logical::{ExprWalks, PlanWalks};
+pub use self::logical::{ExprWalks, PlanWalks, contains};
 pub use self::syntax::{SyntaxNode, visit, visit_expressions, visit_expressions_mut, visit_mut, visit_relations};
 
 /// Runs one step of a recursion over a plan or an expression, and first grows the stack if little of it is left.

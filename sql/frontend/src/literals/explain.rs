@@ -5,9 +5,9 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
 use datafusion::logical_expr::{ExplainFormat, Expr, ExprSchemable as _, LogicalPlan};
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::{PlanWalks as _, contains};
 
-use super::{Rewriter, contains};
+use super::Rewriter;
 
 pub(crate) fn make_printable(plan: &mut LogicalPlan, config: &ConfigOptions) -> Result<()> {
     if !matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {

@@ -37,7 +37,7 @@ use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator, Volatility};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_dialect::walk::{ExprWalks as _, contains};
 
 pub use counts::{nanos_of_unit, unit_ns};
 pub use decimals::keep_digits;
@@ -121,9 +121,4 @@ fn is_constant(expr: &Expr) -> bool {
         | Expr::WindowFunction(_) => true,
         _ => false,
     })
-}
-
-fn contains(expr: &Expr, mut is_it: impl FnMut(&Expr) -> bool) -> bool {
-    // The traversal fails only if the closure does, which never happens.
-    expr.exists_dyn(|expr| Ok(is_it(expr))).unwrap_or(true)
 }

@@ -12,9 +12,10 @@ use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, TryCast};
 use datafusion::logical_expr::type_coercion::binary::comparison_coercion;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Operator, Volatility, cast, lit};
+use flightcache_dialect::walk::contains;
 
 use super::counts::nanos;
-use super::{Rewriter, contains, is_comparison, is_constant};
+use super::{Rewriter, is_comparison, is_constant};
 
 /// Functions whose arguments are cast to one type.
 pub(super) const UNIFYING_FUNCTIONS: [&str; 5] = ["coalesce", "nvl", "nullif", "least", "greatest"];

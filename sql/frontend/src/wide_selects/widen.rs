@@ -15,7 +15,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::{Query, SetExpr, SetQuantifier, TableFactor};
 use flightcache_dialect::nodes::{self, derived};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, contains};
 
 use super::items::{Columns, Grouping, Source};
 use super::narrow::{Hidden, Run, left_of_union, narrow};
@@ -213,7 +213,7 @@ impl Widening<'_> {
         }
         let width = selected.len();
         selected.extend(planned.map(|key| (key, false)));
-        let has_call = |expr: &Expr| expr.exists_dyn(|part| Ok(matches!(part, Expr::AggregateFunction(_)))).unwrap_or(true);
+        let has_call = |expr: &Expr| contains(expr, |part| matches!(part, Expr::AggregateFunction(_)));
         let mut grouping = aggregate.map(Grouping::of).transpose()?;
         if grouping.is_none() && selected.iter().any(|(expr, _)| has_call(expr)) {
             let is_constant = |expr: &Expr| matches!(expr.clone().unalias(), Expr::Literal(..));
