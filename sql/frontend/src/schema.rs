@@ -129,3 +129,11 @@ pub fn fixed_bytes(data_type: &DataType) -> u64 {
         other => other.primitive_width().unwrap_or(8) as u64,
     }
 }
+
+/// Returns the value type of a dictionary, and any other type unchanged.
+pub fn plain(data_type: &DataType) -> &DataType {
+    match data_type {
+        DataType::Dictionary(_, values) => plain(values),
+        other => other,
+    }
+}

@@ -1,6 +1,7 @@
 //! Signatures of scalar functions: the argument types that a function accepts, and the resulting return type.
 
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+pub(crate) use flightcache_frontend::schema::plain;
 
 /// The Arrow type that corresponds to `DuckDB`'s `TIMESTAMP`.
 pub(crate) const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
@@ -50,14 +51,6 @@ impl Takes {
                 keep_or(matches!(given, T::List(_) | T::LargeList(_) | T::FixedSizeList(..)), T::new_list(T::Int64, true))
             }
         }
-    }
-}
-
-/// Returns the value type of a dictionary, and any other type unchanged.
-pub(crate) fn plain(data_type: &DataType) -> &DataType {
-    match data_type {
-        DataType::Dictionary(_, values) => plain(values),
-        other => other,
     }
 }
 

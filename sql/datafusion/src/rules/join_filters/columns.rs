@@ -24,8 +24,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
-
-use crate::scan::join_keys::plain;
+use flightcache_frontend::schema::plain;
 
 /// A column of one of an operator's inputs.
 #[derive(Clone, Copy, Debug)]

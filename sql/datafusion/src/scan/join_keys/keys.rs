@@ -12,6 +12,7 @@ use datafusion::functions_aggregate::min_max::{MaxAccumulator, MinAccumulator};
 use datafusion::logical_expr::{Accumulator, Operator, ScalarUDF};
 use datafusion::physical_expr::expressions::{BinaryExpr, Column, InListExpr, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use flightcache_frontend::schema::plain;
 use flightcache_piece::{KeySet, KeySetBuilder, compact, is_integer_like};
 
 use crate::wire::predicate::{InBloom, InKeySet};
@@ -22,14 +23,6 @@ const MAX_LISTED_ROWS: usize = 32;
 const MAX_BLOOM_ROWS: usize = 128 << 10;
 /// Bytes reserved per row for a Bloom filter, which is held both parsed and encoded.
 const BLOOM_ROW_BYTES: usize = 6;
-
-/// Returns the value type of a dictionary type, and any other type unchanged.
-pub(crate) fn plain(data_type: &DataType) -> &DataType {
-    match data_type {
-        DataType::Dictionary(_, values) => plain(values),
-        data_type => data_type,
-    }
-}
 
 /// Returns whether keys of a type can be used as a filter. Floats cannot, because a join and a comparison may disagree on zeros
 /// and NaN.

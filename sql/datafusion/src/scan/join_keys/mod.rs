@@ -13,7 +13,7 @@ use futures::channel::oneshot;
 use futures::future::Shared;
 use parking_lot::Mutex;
 
-pub(crate) use self::keys::{Keys, KeysBuilder, Members, is_supported, plain};
+pub(crate) use self::keys::{Keys, KeysBuilder, Members, is_supported};
 pub(crate) use self::scan::{ScanFilter, conditions_for};
 
 /// The values of one key of one join's build side, once they are known.
