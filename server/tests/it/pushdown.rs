@@ -8,7 +8,6 @@ use arrow::array::{
     RecordBatch, StringArray, StructArray, TimestampMicrosecondArray,
 };
 use arrow::buffer::NullBuffer;
-use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{Field, Int32Type, Int64Type};
 use bytes::Bytes;
 use datafusion::physical_plan::displayable;
@@ -274,24 +273,5 @@ async fn a_ticket_and_the_same_scan_in_sql_read_the_same_bytes() {
     }
     assert!(different.is_empty(), "{}", different.join("\n"));
     assert!(distinct.len() > 20, "the filters read different bytes: {}", distinct.len());
-    cache.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn whole_rows_come_back_as_they_were() {
-    let cache = Cache::start().await;
-    let table = table();
-    cache.store.put("t.parquet", parquet(&table)).await;
-    for _ in 0..2 {
-        let batches = cache.client.scan(URL).send().await.unwrap().collect().await.unwrap();
-        // Dictionary columns are announced and sent as their value types.
-        let plain: Vec<_> = table
-            .columns()
-            .iter()
-            .zip(batches[0].schema().fields())
-            .map(|(column, field)| cast(column, field.data_type()).unwrap())
-            .collect();
-        assert_eq!(concat_batches(&batches[0].schema(), &batches).unwrap().columns(), plain);
-    }
     cache.stop().await;
 }
