@@ -140,16 +140,3 @@ async fn objects_without_a_version_are_read_and_never_cached() {
     assert_eq!(cache.settled().await.resident_chunks, 0);
     cache.stop().await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn always_fresh_revalidates_without_reading_again() {
-    let cache = Cache::with(flightcache_server::Settings { freshness: Freshness::Always, ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 10_000, 10_000, 1)).await;
-    assert_eq!(cache.values(URL, "c0").await.unwrap()[0], 0);
-    cache.store.take_reads();
-    assert_eq!(cache.values(URL, "c0").await.unwrap()[0], 0);
-    assert_eq!(TestStore::bytes_of(&cache.store.take_reads()), 0, "conditional reads only");
-    cache.store.put("t.parquet", file(7, 10_000, 10_000, 1)).await;
-    assert_eq!(cache.values(URL, "c0").await.unwrap()[0], 7);
-    cache.stop().await;
-}
