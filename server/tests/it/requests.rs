@@ -34,6 +34,7 @@ async fn a_second_scan_asks_nothing() {
     assert!(matches!(suffix, Some(GetRange::Suffix(_))) && matches!(data, Some(GetRange::Bounded(_))));
     assert_eq!(cache.values(URL, "c0").await.unwrap()[0], 5);
     assert_eq!(cache.store.take_reads(), []);
+    assert_eq!(cache.client.route_lookups(), 1, "the slot map is fetched once");
     cache.stop().await;
 }
 
@@ -168,15 +169,5 @@ async fn row_reads_touch_only_their_row_groups_and_keep_the_order() {
     let rows = cache.client.scan(URL).rows([99_999, 3, 3, 50_000]).columns(["c0"]).send().await.unwrap().collect().await.unwrap();
     assert_eq!(values(&rows), [99_999, 3, 3, 50_000]);
     assert_eq!(cache.server.engine().stats().resident_chunks, 3);
-    cache.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_slot_map_is_looked_up_once() {
-    let cache = Cache::serving(file(0, 1_000, 1_000, 1)).await;
-    for _ in 0..5 {
-        cache.values(URL, "c0").await.unwrap();
-    }
-    assert_eq!(cache.client.route_lookups(), 1);
     cache.stop().await;
 }
