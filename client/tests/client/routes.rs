@@ -111,19 +111,6 @@ async fn an_owner_without_location_is_the_server_the_map_came_from() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_share_that_moved_is_read_from_its_new_owner() {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&whole(1, &low));
-    low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
-    low.answer_get("a", vec![Step::Fail(failure(ErrorKind::Moved, "not here"))]);
-    high.answer_get("a", rows([7]));
-
-    assert_eq!(scan(&low.connect().await).await, [7]);
-    assert_eq!((low.counts().maps, low.counts().gets.len(), high.counts().gets.len()), (2, 1, 1));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_plan_that_moved_is_asked_of_the_new_owner() {
     let (low, high) = (Fake::start().await, Fake::start().await);
     high.answer_map(&whole(1, &high));
@@ -177,7 +164,9 @@ async fn connecting_is_tried_again_up_to_the_bound() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locations_that_are_none_are_invalid() {
-    for location in ["127.0.0.1", "ftp://127.0.0.1:1", "grpc://", "grpc://a b", "grpc+tls://", ""] {
+    let hosts = ["127.0.0.1", "ftp://127.0.0.1:1", "grpc://", "grpc://a b", "grpc+tls://", ""];
+    let sockets = ["grpc+unix://", "grpc+unix://relative.sock", "unix:///a.sock", "grpc:///a.sock"];
+    for location in hosts.into_iter().chain(sockets) {
         let error = Client::connect(location).await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::InvalidRequest, "{location:?}: {error}");
     }

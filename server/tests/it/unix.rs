@@ -123,10 +123,3 @@ async fn what_has_taken_the_sockets_place_is_left_alone() {
     cache.stop().await;
     assert_eq!(std::fs::read(&path).unwrap(), b"of somebody else");
 }
-
-#[tokio::test]
-async fn locations_that_name_no_path_are_refused() {
-    for bad in ["grpc+unix://", "grpc+unix://relative.sock", "unix:///a.sock", "grpc:///a.sock"] {
-        assert_eq!(Client::lazy(bad).unwrap_err().kind, ErrorKind::InvalidRequest, "{bad}");
-    }
-}
