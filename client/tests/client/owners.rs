@@ -86,22 +86,14 @@ async fn a_store_that_is_gone_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn a_share_goes_on_where_it_broke_off() {
+async fn a_share_goes_on_where_it_broke_off_in_batches_of_other_sizes() {
     let _clock = stop_clock();
-    let (low, high, client) = two().await;
-    high.answer_get("a", then(versioned(7, [1, 2]), broken()));
-    low.answer_get("a", versioned(7, [1, 2, 3, 4]));
-    assert_eq!(read(&client).await, (vec![1, 2, 3, 4], None));
-    assert_eq!((high.counts().gets.len(), low.counts().gets.len()), (1, 1));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn batches_of_other_sizes_make_no_difference() {
     let (low, high, client) = two().await;
     high.answer_get("a", then(versioned(7, [1, 2, 3]), broken()));
     let stats = ScanStats { versions: 7, ..Default::default() };
     low.answer_get("a", script(&[(numbers([1, 2]), stats), (numbers([3, 4, 5]), stats)]));
     assert_eq!(read(&client).await, (vec![1, 2, 3, 4, 5], None));
+    assert_eq!((high.counts().gets.len(), low.counts().gets.len()), (1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
