@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use flightcache_macros::async_impl;
 use flightcache_proto::{ErrorKind, Result};
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 
 use super::deletes::DeletionVector;
 use super::files::{Block, LogFile};
@@ -148,49 +147,39 @@ impl DeltaState {
     }
 }
 
+#[async_impl]
 impl TableState for DeltaState {
-    fn versions<'a>(&'a self, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Vec<TableVersion>>> {
-        async move { Ok(super::listing::LogListing::of_store(reader, String::new()).await?.versions(self.version)) }.boxed()
+    async fn versions(&self, reader: &MetadataReader) -> Result<Vec<TableVersion>> {
+        Ok(super::listing::LogListing::of_store(reader, String::new()).await?.versions(self.version))
     }
 
     fn header(&self) -> &StateHeader {
         &self.header
     }
 
-    fn select<'a>(
-        &'a self,
-        pruner: Option<&'a Pruner>,
-        selection: &'a mut dyn Selection,
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<()>> {
-        async move {
-            let mut last = None;
-            match async { Lookup::new(self, reader).await?.select(pruner, selection, &mut last).await }.await {
-                Err(error) if error.kind == ErrorKind::Changed => {
-                    let state = self.replayed_whole(reader).await?;
-                    Lookup::new(&state, reader).await?.select(pruner, selection, &mut last).await
-                }
-                selected => selected,
+    async fn select(&self, pruner: Option<&Pruner>, selection: &mut dyn Selection, reader: &MetadataReader) -> Result<()> {
+        let mut last = None;
+        match async { Lookup::new(self, reader).await?.select(pruner, selection, &mut last).await }.await {
+            Err(error) if error.kind == ErrorKind::Changed => {
+                let state = self.replayed_whole(reader).await?;
+                Lookup::new(&state, reader).await?.select(pruner, selection, &mut last).await
             }
+            selected => selected,
         }
-        .boxed()
     }
 
-    fn find<'a>(
-        &'a self,
-        urls: &'a [&'a str],
-        _: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<Vec<DataFile>>> {
-        async move {
-            match async { Lookup::new(self, reader).await?.find(urls).await }.await {
-                Err(error) if error.kind == ErrorKind::Changed => {
-                    let state = self.replayed_whole(reader).await?;
-                    Lookup::new(&state, reader).await?.find(urls).await
-                }
-                found => found,
+    async fn find(
+        &self,
+        urls: &[&str],
+        _: &(dyn Fn() -> Option<Arc<Pruner>> + Sync),
+        reader: &MetadataReader,
+    ) -> Result<Vec<DataFile>> {
+        match async { Lookup::new(self, reader).await?.find(urls).await }.await {
+            Err(error) if error.kind == ErrorKind::Changed => {
+                let state = self.replayed_whole(reader).await?;
+                Lookup::new(&state, reader).await?.find(urls).await
             }
+            found => found,
         }
-        .boxed()
     }
 }

@@ -4,11 +4,11 @@ use std::hash::{Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use flightcache_datafusion::schema::check_widths;
+use flightcache_macros::async_impl;
 use flightcache_object::{Observed, Subject, Validity};
 use flightcache_proto::table::TableSummary;
 use flightcache_proto::{Error, ErrorKind, Result};
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -276,54 +276,46 @@ async fn partitioning(reading: &mut Reading, table: i64, snapshot: i64, columns:
     Ok(keys)
 }
 
+#[async_impl]
 impl TableState for LakeState {
-    fn versions<'a>(&'a self, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Vec<TableVersion>>> {
-        let listed = async move { super::snapshots::versions(&self.found, reader.max_bytes()).await };
-        listed.map(|listed| listed.map_err(|error| self.found.lake.named_in(&error))).boxed()
+    async fn versions(&self, reader: &MetadataReader) -> Result<Vec<TableVersion>> {
+        snapshots::versions(&self.found, reader.max_bytes()).await.map_err(|error| self.found.lake.named_in(&error))
     }
 
     fn header(&self) -> &StateHeader {
         &self.header
     }
 
-    fn select<'a>(
-        &'a self,
-        pruner: Option<&'a Pruner>,
-        selection: &'a mut dyn Selection,
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<()>> {
-        async move {
-            for at in statistics::kept(pruner, self, reader).await {
-                if selection.is_full() {
-                    return Ok(());
-                }
-                let (file, rows) = self.data_file(&self.files.all[at], reader)?;
-                selection.push(file, rows)?;
-                tokio::task::coop::consume_budget().await;
+    async fn select(&self, pruner: Option<&Pruner>, selection: &mut dyn Selection, reader: &MetadataReader) -> Result<()> {
+        for at in statistics::kept(pruner, self, reader).await {
+            if selection.is_full() {
+                return Ok(());
             }
-            for file in self.inlined.files.values() {
-                if !selection.is_full() {
-                    let rows = StatedRows { stored: Some(file.rows.num_rows() as u64), max_deleted: 0, is_exact: true };
-                    selection.push(self.inlined_file(file, reader), rows)?;
-                }
-            }
-            Ok(())
+            let (file, rows) = self.data_file(&self.files.all[at], reader)?;
+            selection.push(file, rows)?;
+            tokio::task::coop::consume_budget().await;
         }
-        .boxed()
+        for file in self.inlined.files.values() {
+            if !selection.is_full() {
+                let rows = StatedRows { stored: Some(file.rows.num_rows() as u64), max_deleted: 0, is_exact: true };
+                selection.push(self.inlined_file(file, reader), rows)?;
+            }
+        }
+        Ok(())
     }
 
-    fn find<'a>(
-        &'a self,
-        urls: &'a [&'a str],
-        _: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<Vec<DataFile>>> {
+    async fn find(
+        &self,
+        urls: &[&str],
+        _: &(dyn Fn() -> Option<Arc<Pruner>> + Sync),
+        reader: &MetadataReader,
+    ) -> Result<Vec<DataFile>> {
         let find = |url: &&str| match self.files.find(url) {
             Some(file) => Some(self.data_file(file, reader).map(|(file, _)| file)),
             None => {
                 self.inlined.files.values().find(|file| file.object.url() == *url).map(|file| Ok(self.inlined_file(file, reader)))
             }
         };
-        std::future::ready(urls.iter().map_while(find).collect()).boxed()
+        urls.iter().map_while(find).collect()
     }
 }

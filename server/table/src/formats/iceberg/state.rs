@@ -6,11 +6,11 @@ use std::sync::{Arc, Weak};
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::common::ScalarValue;
 use flightcache_datafusion::schema::conflict;
+use flightcache_macros::async_impl;
 use flightcache_proto::Result;
 use flightcache_proto::table::TableSummary;
-use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
@@ -258,68 +258,57 @@ fn identity_sources(metadata: &TableMetadata, schema: &Schema) -> HashMap<i32, (
     sources
 }
 
+#[async_impl]
 impl TableState for IcebergState {
-    fn versions<'a>(&'a self, _: &'a MetadataReader) -> BoxFuture<'a, Result<Vec<TableVersion>>> {
-        std::future::ready(Ok(self.metadata.versions())).boxed()
+    async fn versions(&self, _: &MetadataReader) -> Result<Vec<TableVersion>> {
+        Ok(self.metadata.versions())
     }
 
     fn header(&self) -> &StateHeader {
         &self.header
     }
 
-    fn select<'a>(
-        &'a self,
-        pruner: Option<&'a Pruner>,
-        selection: &'a mut dyn Selection,
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<()>> {
-        async move {
-            let pruner = CachingPruner { pruner, rules: &self.header.rules, reader };
-            let kept = self.kept_manifests(pruner);
-            let deletes = if kept.is_empty() { None } else { self.delete_index(reader).await? };
-            let mut manifests = self.manifests(kept.clone(), reader);
-            let mut listed = kept.iter().map(|&at| &self.data[at]);
-            while !selection.is_full()
-                && let Some((manifest, listed)) = manifests.try_next().await?.zip(listed.next())
-            {
-                let spec = self.spec(&manifest)?;
-                let files = FileRanges { manifest: &manifest, spec };
-                for at in pruner.kept((&listed.url, &listed.cached_as(&self.metadata)), &files) {
-                    if selection.is_full() {
-                        break;
-                    }
-                    let (file, rows) = self.data_file(&manifest, spec, &manifest.files[at], deletes.as_ref(), reader)?;
-                    selection.push(file, rows)?;
+    async fn select(&self, pruner: Option<&Pruner>, selection: &mut dyn Selection, reader: &MetadataReader) -> Result<()> {
+        let pruner = CachingPruner { pruner, rules: &self.header.rules, reader };
+        let kept = self.kept_manifests(pruner);
+        let deletes = if kept.is_empty() { None } else { self.delete_index(reader).await? };
+        let mut manifests = self.manifests(kept.clone(), reader);
+        let mut listed = kept.iter().map(|&at| &self.data[at]);
+        while !selection.is_full()
+            && let Some((manifest, listed)) = manifests.try_next().await?.zip(listed.next())
+        {
+            let spec = self.spec(&manifest)?;
+            let files = FileRanges { manifest: &manifest, spec };
+            for at in pruner.kept((&listed.url, &listed.cached_as(&self.metadata)), &files) {
+                if selection.is_full() {
+                    break;
                 }
-                tokio::task::coop::consume_budget().await;
+                let (file, rows) = self.data_file(&manifest, spec, &manifest.files[at], deletes.as_ref(), reader)?;
+                selection.push(file, rows)?;
             }
-            Ok(())
+            tokio::task::coop::consume_budget().await;
         }
-        .boxed()
+        Ok(())
     }
 
-    fn find<'a>(
-        &'a self,
-        urls: &'a [&'a str],
-        pruner: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<Vec<DataFile>>> {
-        async move {
-            let mut missing: HashSet<&str> = urls.iter().copied().collect();
-            let mut read: Vec<usize> = urls.iter().map_while(|url| self.read.lock().find(url)).collect();
-            read.sort_unstable();
-            read.dedup();
-            let mut files: HashMap<_, _> = self.find_in(read, &mut missing, reader).await?.into_iter().collect();
-            if !missing.is_empty() {
-                let likely =
-                    self.kept_manifests(CachingPruner { pruner: pruner().as_deref(), rules: &self.header.rules, reader });
-                let others: Vec<usize> = (0..self.data.len()).filter(|at| likely.binary_search(at).is_err()).collect();
-                for places in [likely, others] {
-                    files.extend(self.find_in(places, &mut missing, reader).await?);
-                }
+    async fn find(
+        &self,
+        urls: &[&str],
+        pruner: &(dyn Fn() -> Option<Arc<Pruner>> + Sync),
+        reader: &MetadataReader,
+    ) -> Result<Vec<DataFile>> {
+        let mut missing: HashSet<&str> = urls.iter().copied().collect();
+        let mut read: Vec<usize> = urls.iter().map_while(|url| self.read.lock().find(url)).collect();
+        read.sort_unstable();
+        read.dedup();
+        let mut files: HashMap<_, _> = self.find_in(read, &mut missing, reader).await?.into_iter().collect();
+        if !missing.is_empty() {
+            let likely = self.kept_manifests(CachingPruner { pruner: pruner().as_deref(), rules: &self.header.rules, reader });
+            let others: Vec<usize> = (0..self.data.len()).filter(|at| likely.binary_search(at).is_err()).collect();
+            for places in [likely, others] {
+                files.extend(self.find_in(places, &mut missing, reader).await?);
             }
-            Ok(urls.iter().map_while(|url| files.get(url).cloned()).collect())
         }
-        .boxed()
+        Ok(urls.iter().map_while(|url| files.get(url).cloned()).collect())
     }
 }

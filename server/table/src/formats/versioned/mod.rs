@@ -24,10 +24,10 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{Field, Schema, SchemaRef};
+use async_trait::async_trait;
 use datafusion::common::ScalarValue;
 use flightcache_proto::table::TableSummary;
 use flightcache_proto::{Error, ErrorKind, Result};
-use futures::future::BoxFuture;
 
 pub(super) use self::cache::Cached;
 pub(crate) use self::cache::MetadataCache;
@@ -65,28 +65,24 @@ pub struct TableVersion {
 }
 
 /// One state of an Iceberg, Delta or `DuckLake` table.
+#[async_trait]
 pub(crate) trait TableState: Send + Sync {
     fn header(&self) -> &StateHeader;
 
     /// Returns the snapshots of the table, the oldest first. This state must be the newest.
-    fn versions<'a>(&'a self, reader: &'a MetadataReader) -> BoxFuture<'a, Result<Vec<TableVersion>>>;
+    async fn versions(&self, reader: &MetadataReader) -> Result<Vec<TableVersion>>;
 
     /// Adds the files that may have matching rows to `selection`, until the selection is full.
-    fn select<'a>(
-        &'a self,
-        pruner: Option<&'a Pruner>,
-        selection: &'a mut dyn Selection,
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<()>>;
+    async fn select(&self, pruner: Option<&Pruner>, selection: &mut dyn Selection, reader: &MetadataReader) -> Result<()>;
 
     /// Returns the files at `urls` in order, and stops at the first URL that is not part of this state. The scan's filter has
     /// probably selected these files, so a format may use `pruner` to decide which parts of its metadata to read first.
-    fn find<'a>(
-        &'a self,
-        urls: &'a [&'a str],
-        pruner: &'a (dyn Fn() -> Option<Arc<Pruner>> + Sync),
-        reader: &'a MetadataReader,
-    ) -> BoxFuture<'a, Result<Vec<DataFile>>>;
+    async fn find(
+        &self,
+        urls: &[&str],
+        pruner: &(dyn Fn() -> Option<Arc<Pruner>> + Sync),
+        reader: &MetadataReader,
+    ) -> Result<Vec<DataFile>>;
 }
 
 /// A state of a table, as one request sees it.
