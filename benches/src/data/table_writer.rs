@@ -15,6 +15,7 @@ use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use roaring::RoaringTreemap;
+use uuid::Uuid;
 
 use data_file::Column;
 pub(crate) use data_file::DataFile;
@@ -31,7 +32,7 @@ pub(crate) struct TableWriter {
 
 /// The table-level properties that the log records.
 struct Table {
-    uuid: u128,
+    uuid: Uuid,
     /// The table's columns, taken from its first file.
     columns: Vec<Column>,
 }
@@ -49,7 +50,7 @@ type Objects = Vec<(String, Vec<u8>)>;
 impl TableWriter {
     /// Creates a writer for a new table, which has no commits yet.
     pub(crate) fn new(store: Arc<dyn ObjectStore>, directory: &str) -> Self {
-        let table = Table { uuid: random_uuid(), columns: Vec::new() };
+        let table = Table { uuid: Uuid::new_v4(), columns: Vec::new() };
         Self { store, directory: directory.to_owned(), table, log: delta::Log::default() }
     }
 
@@ -89,15 +90,4 @@ impl TableWriter {
         self.store.put(&Path::parse(format!("{}/{path}", self.directory))?, bytes.into()).await?;
         Ok(())
     }
-}
-
-/// Returns a random UUID of version 4 (RFC 9562, section 5.4).
-fn random_uuid() -> u128 {
-    let version_and_variant: u128 = (0xf << 76) | (0b11 << 62);
-    (rand::random::<u128>() & !version_and_variant) | (4 << 76) | (0b10 << 62)
-}
-
-fn uuid_text(uuid: u128) -> String {
-    let hex = format!("{uuid:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }

@@ -5,15 +5,15 @@ use datafusion::common::ScalarValue;
 use flate2::Crc;
 use roaring::RoaringTreemap;
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 use super::data_file::ColumnStatistics;
-use super::{Change, DataFile, Objects, Result, Table, random_uuid, uuid_text};
+use super::{Change, DataFile, Objects, Result, Table};
 
 /// The format version, which is the first byte of a file of deletion vectors.
 const VECTOR_FILE_VERSION: u8 = 1;
 /// The magic number that precedes a bitmap in Roaring's portable 64-bit format.
 const BITMAP_MAGIC: u32 = 1_681_511_377;
-const Z85_DIGITS: &[u8; 85] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#";
 
 #[derive(Default)]
 pub(super) struct Log {
@@ -31,14 +31,14 @@ impl Log {
         match change {
             Change::Append(files) => actions.extend(files.iter().map(|file| add(table, file, None, now_ms))),
             Change::Delete(deletes) => {
-                let uuid = random_uuid();
+                let uuid = Uuid::new_v4();
                 let mut vectors = vec![VECTOR_FILE_VERSION];
                 for (file, rows) in deletes {
                     let vector = write_vector(&mut vectors, uuid, rows)?;
                     actions.push(json!({"remove": {"path": file.path, "deletionTimestamp": now_ms, "dataChange": true}}));
                     actions.push(add(table, file, Some(vector), now_ms));
                 }
-                objects.push((format!("deletion_vector_{}.bin", uuid_text(uuid)), vectors));
+                objects.push((format!("deletion_vector_{uuid}.bin"), vectors));
             }
         }
         let mut lines = Vec::new();
@@ -67,7 +67,7 @@ fn creation(table: &Table, now_ms: u64) -> [Value; 2] {
             "writerFeatures": ["deletionVectors", "invariants"],
         }}),
         json!({"metaData": {
-            "id": uuid_text(table.uuid),
+            "id": table.uuid.to_string(),
             "format": {"provider": "parquet", "options": {}},
             "schemaString": json!({"type": "struct", "fields": fields}).to_string(),
             "partitionColumns": [],
@@ -122,7 +122,7 @@ fn bound(value: &ScalarValue) -> Option<String> {
 }
 
 /// Appends a deletion vector (its size, bitmap and checksum) to `file`, and returns the vector's descriptor.
-fn write_vector(file: &mut Vec<u8>, uuid: u128, rows: &RoaringTreemap) -> Result<Value> {
+fn write_vector(file: &mut Vec<u8>, uuid: Uuid, rows: &RoaringTreemap) -> Result<Value> {
     let mut bitmap = BITMAP_MAGIC.to_le_bytes().to_vec();
     rows.serialize_into(&mut bitmap)?;
     let mut checksum = Crc::new();
@@ -133,16 +133,9 @@ fn write_vector(file: &mut Vec<u8>, uuid: u128, rows: &RoaringTreemap) -> Result
     file.extend(checksum.sum().to_be_bytes());
     Ok(json!({
         "storageType": "u",
-        "pathOrInlineDv": z85(uuid),
+        "pathOrInlineDv": z85::encode(uuid.as_bytes()),
         "offset": offset,
         "sizeInBytes": bitmap.len(),
         "cardinality": rows.len(),
     }))
-}
-
-/// Encodes a UUID in Z85: each 32 bits become five base-85 digits, with the most significant first.
-pub(super) fn z85(uuid: u128) -> String {
-    let words = [96, 64, 32, 0].map(|shift| (uuid >> shift) as u32);
-    let digits = words.into_iter().flat_map(|word| [4, 3, 2, 1, 0].map(|place| word / 85_u32.pow(place) % 85));
-    digits.map(|digit| char::from(Z85_DIGITS[digit as usize])).collect()
 }

@@ -1,4 +1,4 @@
-//! Checks the commits and their encodings against known values.
+//! Checks the commits against known values.
 
 use arrow::array::{ArrayRef, Date32Array, Decimal128Array, Int16Array, Int64Array, RecordBatch, StringArray};
 use object_store::memory::InMemory;
@@ -63,12 +63,4 @@ async fn files_that_do_not_fit_the_table_are_refused() {
         let error = writer.put_file("1.parquet", file).await.unwrap_err().to_string();
         assert!(error.starts_with("sales/1.parquet: ") && error.contains(fault), "{error}");
     }
-}
-
-#[test]
-fn uuids_are_encoded_as_z85_and_as_text() {
-    // The test vector of Z85's specification, twice.
-    let uuid = 0x864f_d26f_b559_f75b_864f_d26f_b559_f75b;
-    assert_eq!(delta::z85(uuid), "HelloWorldHelloWorld");
-    assert_eq!(uuid_text(uuid), "864fd26f-b559-f75b-864f-d26fb559f75b");
 }
