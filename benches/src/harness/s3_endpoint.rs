@@ -22,14 +22,14 @@ use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore};
 use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 type Store = Arc<dyn ObjectStore>;
 
 /// A local S3 endpoint that serves until it is dropped. Every bucket name maps to the same store.
 pub(crate) struct S3Endpoint {
     pub(crate) address: SocketAddr,
-    task: JoinHandle<std::io::Result<()>>,
+    _task: AbortOnDropHandle<std::io::Result<()>>,
 }
 
 impl S3Endpoint {
@@ -43,19 +43,13 @@ impl S3Endpoint {
             .route("/{bucket}/", get(list))
             .route("/{bucket}/{*key}", get(object))
             .with_state(store);
-        Ok(Self { address, task: tokio::spawn(async move { axum::serve(listener, router).await }) })
+        Ok(Self { address, _task: AbortOnDropHandle::new(tokio::spawn(async move { axum::serve(listener, router).await })) })
     }
 
     /// Returns an S3 client that reads from this endpoint.
     pub(crate) fn client(&self) -> object_store::Result<Store> {
         let builder = AmazonS3Builder::new().with_endpoint(format!("http://{}", self.address)).with_allow_http(true);
         Ok(Arc::new(builder.with_bucket_name("bench").with_access_key_id("bench").with_secret_access_key("bench").build()?))
-    }
-}
-
-impl Drop for S3Endpoint {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
