@@ -50,7 +50,7 @@ impl ClusterSecrets {
     /// secret.
     pub(super) fn bearer(&self, sender: &str, receiver: &str, now: u64) -> Option<String> {
         let (sender, expiry) = (authority(sender), now + LIFETIME_SECONDS);
-        let mac = hmac::sign(&key(self.0.first()?), signed(expiry, receiver, &sender).as_bytes());
+        let mac = hmac::sign(&mac_key(self.0.first()?), signed(expiry, receiver, &sender).as_bytes());
         Some(format!("{PREFIX}{expiry}.{}.{sender}", URL_SAFE_NO_PAD.encode(mac)))
     }
 
@@ -63,7 +63,7 @@ impl ClusterSecrets {
             let (mac, sender) = rest.split_once('.')?;
             let (expiry, mac) = (expiry.parse().ok()?, URL_SAFE_NO_PAD.decode(mac).ok()?);
             let signed = signed(expiry, receiver, sender);
-            let secret = self.0.iter().find(|secret| hmac::verify(&key(secret), signed.as_bytes(), &mac).is_ok())?;
+            let secret = self.0.iter().find(|secret| hmac::verify(&mac_key(secret), signed.as_bytes(), &mac).is_ok())?;
             Some((expiry, Identity::Server { location: sender.to_owned(), secret: digest_of(secret) }))
         };
         Some(match identify() {
@@ -76,7 +76,7 @@ impl ClusterSecrets {
     }
 }
 
-fn key(secret: &str) -> hmac::Key {
+pub(super) fn mac_key(secret: &str) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())
 }
 

@@ -16,6 +16,7 @@ use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 use super::claims::Claims;
+use super::cluster_token::mac_key;
 use super::credentials::unauthenticated;
 use super::identity::Identity;
 use super::jwt::{SigningKey, User};
@@ -75,10 +76,6 @@ fn verify(parts: &str, rules: &Rules, secrets: &[String]) -> Option<Identity> {
             (rules.audience() == Some(audience.as_str())).then_some(Identity::User(user))
         }
     }
-}
-
-fn mac_key(secret: &str) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())
 }
 
 /// Builds the text to sign. Its first line distinguishes it from other messages that are signed with the cluster secret.
