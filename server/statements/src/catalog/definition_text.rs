@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
+use flightcache_postgres::quote_literal;
 use flightcache_proto::Result;
 use flightcache_proto::text::quote_identifier;
 use flightcache_table::{TableDefinition, ViewDefinition};
@@ -10,11 +11,11 @@ use flightcache_table::{TableDefinition, ViewDefinition};
 use crate::resolve::Names;
 
 pub(crate) fn create_table(name: &str, table: &TableDefinition, format: &str) -> Result<String> {
-    let location = literal(table.url());
+    let location = quote_literal(table.url());
     // `CREATE EXTERNAL TABLE` cannot pin a table to an earlier version; only the configuration file can. Such a table is shown
     // as an equivalent view.
     if let Some((keyword, value)) = table.as_of() {
-        return Ok(format!("CREATE VIEW {name} AS SELECT * FROM {location} {keyword} AS OF {}", literal(value)));
+        return Ok(format!("CREATE VIEW {name} AS SELECT * FROM {location} {keyword} AS OF {}", quote_literal(value)));
     }
     let (columns, partitions) = table.declared_in_sql()?;
     let mut statement = format!("CREATE EXTERNAL TABLE {name}{} STORED AS {format}", in_parentheses(&columns));
@@ -24,7 +25,8 @@ pub(crate) fn create_table(name: &str, table: &TableDefinition, format: &str) ->
     let options = [("allow_moved_paths", table.allow_moved_paths), ("full_schema", table.full_schema)];
     let mut options: Vec<String> = options.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| format!("{name} true")).collect();
     options.extend(table.folder_time().map(|is_on| format!("folder_time {is_on}")));
-    options.extend(table.exclude().map(|patterns| format!("exclude {}", literal(&serde_json::json!(patterns).to_string()))));
+    options
+        .extend(table.exclude().map(|patterns| format!("exclude {}", quote_literal(&serde_json::json!(patterns).to_string()))));
     let options = if options.is_empty() { String::new() } else { format!(" OPTIONS{}", in_parentheses(&options)) };
     Ok(format!("{statement} LOCATION {location}{options}"))
 }
@@ -41,10 +43,6 @@ pub(crate) fn qualified(name: &str, split: Option<(&str, &str)>) -> String {
 
 pub(crate) fn in_parentheses(items: &[String]) -> String {
     if items.is_empty() { String::new() } else { format!(" ({})", items.join(", ")) }
-}
-
-pub(crate) fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// Returns `name` as an SQL identifier, in double quotes unless the name means the same without quotes.

@@ -18,7 +18,7 @@ use flightcache_postgres::catalog::Listing;
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
-pub(crate) use self::definition_text::{create_table, identifier, in_parentheses, literal, qualified};
+pub(crate) use self::definition_text::{create_table, identifier, in_parentheses, qualified};
 pub(crate) use self::function_names::FunctionNames;
 pub(crate) use self::information_schema::{InformationSchema, ListingScope};
 pub(crate) use self::pg_catalog::default_scope;

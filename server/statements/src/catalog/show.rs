@@ -3,10 +3,11 @@
 use std::fmt::Write as _;
 
 use datafusion::common::ResolvedTableReference;
+use flightcache_postgres::quote_literal;
 use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_table::{NameKind, TableDefinition, ViewDefinition};
 
-use super::definition_text::{create_table, create_view, identifier, literal, qualified};
+use super::definition_text::{create_table, create_view, identifier, qualified};
 use super::system::{SYSTEM_SCHEMA, SYSTEM_TABLES};
 use crate::parse::{Listed, Show};
 use crate::request::settings::{DEFAULT_READ_ONLY, DIALECT, TIME_ZONE, dialect_of};
@@ -27,7 +28,7 @@ pub(crate) async fn show_query(show: &Show, tables: &Tables) -> Result<String> {
                 (DIALECT, _) => dialect_of(caller),
                 _ => setting.value,
             };
-            Ok(format!("SELECT {} AS {}", literal(value), identifier(setting.name)))
+            Ok(format!("SELECT {} AS {}", quote_literal(value), identifier(setting.name)))
         }
         Show::List { listed, catalog, schema, pattern } => {
             let catalog =
@@ -39,7 +40,7 @@ pub(crate) async fn show_query(show: &Show, tables: &Tables) -> Result<String> {
             let name = name.clone().resolve(CATALOG, SCHEMA);
             let (table, definition) = create_statement(*kind, &name, tables).await?;
             let [catalog, schema, table, definition] =
-                [&*name.catalog, &*name.schema, table.as_str(), definition.as_str()].map(literal);
+                [&*name.catalog, &*name.schema, table.as_str(), definition.as_str()].map(quote_literal);
             Ok(format!(
                 "SELECT {catalog} AS table_catalog, {schema} AS table_schema, {table} AS table_name, {definition} AS definition"
             ))
@@ -60,7 +61,7 @@ fn grants(names: &Names) -> Result<String> {
         let roles = grants.readers.iter().filter(|role| **role != grants.owner).chain([&grants.owner]);
         for role in roles.filter(|role| caller.may_manage() || caller.role_names().any(|own| own == *role)) {
             let privilege = if *role == grants.owner { "OWNER" } else { "SELECT" };
-            let _ = write!(rows, ", ({})", [schema, name, role.as_str(), privilege].map(literal).join(", "));
+            let _ = write!(rows, ", ({})", [schema, name, role.as_str(), privilege].map(quote_literal).join(", "));
         }
     }
     Ok(format!(
@@ -79,7 +80,7 @@ fn catalog_name(name: &str, tables: &Tables) -> Result<String> {
 
 fn listing(listed: Listed, catalog: Option<&str>, schema: Option<&str>, pattern: Option<&str>) -> String {
     let filter = |conditions: &[(&str, Option<&str>)]| {
-        let given = conditions.iter().filter_map(|&(condition, value)| Some(format!("{condition} {}", literal(value?))));
+        let given = conditions.iter().filter_map(|&(condition, value)| Some(format!("{condition} {}", quote_literal(value?))));
         let given: Vec<String> = given.collect();
         if given.is_empty() { String::new() } else { format!(" WHERE {}", given.join(" AND ")) }
     };

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use flightcache_base::caller::Caller;
+use flightcache_postgres::quote_literal;
 use flightcache_proto::action::{DumpPart, WarmRule};
 use flightcache_proto::write::SCRATCH_ROOT;
 use flightcache_proto::{Error, ErrorKind, Result};
@@ -15,7 +16,7 @@ use flightcache_table::{TableDefinition, ViewDefinition};
 
 use super::Definitions;
 use super::declared_views::take_in_order;
-use crate::catalog::{create_table, identifier, in_parentheses, literal, qualified};
+use crate::catalog::{create_table, identifier, in_parentheses, qualified};
 use crate::parse::locations_comment;
 
 /// The start of the line that identifies a script as a dump, in every version.
@@ -150,9 +151,9 @@ impl Definitions {
 
 fn create_warm_rule(rule: &WarmRule) -> String {
     let columns = in_parentheses(&rule.columns.iter().flatten().map(|column| identifier(column)).collect::<Vec<_>>());
-    let filter = rule.filter.as_ref().map(|filter| format!(" WHERE {}", literal(filter))).unwrap_or_default();
-    let every = literal(serde_json::json!(rule)["every"].as_str().unwrap_or_default());
+    let filter = rule.filter.as_ref().map(|filter| format!(" WHERE {}", quote_literal(filter))).unwrap_or_default();
+    let every = quote_literal(serde_json::json!(rule)["every"].as_str().unwrap_or_default());
     let pinned = if rule.pin { " PINNED" } else { "" };
     let name = identifier(&rule.name);
-    format!("CREATE OR REPLACE WARM RULE {name} ON {}{columns}{filter} EVERY {every}{pinned}", literal(&rule.table))
+    format!("CREATE OR REPLACE WARM RULE {name} ON {}{columns}{filter} EVERY {every}{pinned}", quote_literal(&rule.table))
 }
