@@ -9,9 +9,9 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use flightcache_base::private_files;
 use flightcache_proto::{Error, ErrorKind, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -56,7 +56,7 @@ fn split_record(line: &[u8]) -> Option<(u64, &str)> {
 /// `extension`.
 pub(crate) fn open_directory(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     let list = || {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        private_files::create_directory(directory)?;
         let mut paths = Vec::new();
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
@@ -77,7 +77,7 @@ pub(crate) fn temporary(path: &Path) -> PathBuf {
 
 /// Replaces a file durably.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<()> {
-    flightcache_base::private_files::replace(path, bytes).map(drop).map_err(|e| failed(path, &e))
+    private_files::replace(path, bytes).map(drop).map_err(|e| failed(path, &e))
 }
 
 /// Returns the free bytes of the file system that contains `directory`. Fails if a file cannot be written in the directory.
