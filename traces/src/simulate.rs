@@ -56,11 +56,6 @@ impl HitRates {
         share(self.request_hits, self.requests)
     }
 
-    /// Returns the fraction of item accesses that were cache hits, from 0 to 1.
-    pub fn by_items(&self) -> f64 {
-        share(self.item_hits, self.items)
-    }
-
     /// Returns the fraction of accessed bytes that were cache hits, from 0 to 1.
     pub fn by_bytes(&self) -> f64 {
         share(self.byte_hits, self.bytes)

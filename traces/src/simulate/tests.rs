@@ -116,9 +116,9 @@ fn columns_of_row_groups_are_items() {
     let rates = simulate(&trace, &mut Lru::new(23));
     let expected = HitRates { requests: 4, request_hits: 2, items: 7, item_hits: 3, bytes: 45, byte_hits: 22 };
     assert_eq!(rates, expected);
-    let shares = |rates: HitRates| [rates.by_requests(), rates.by_items(), rates.by_bytes()].map(|share| format!("{share:.3}"));
-    assert_eq!(shares(rates), ["0.500", "0.429", "0.489"]);
-    assert_eq!(shares(HitRates::default()), ["0.000"; 3]);
+    let shares = |rates: HitRates| [rates.by_requests(), rates.by_bytes()].map(|share| format!("{share:.3}"));
+    assert_eq!(shares(rates), ["0.500", "0.489"]);
+    assert_eq!(shares(HitRates::default()), ["0.000"; 2]);
 }
 
 #[test]
