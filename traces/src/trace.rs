@@ -17,10 +17,11 @@
 //! | 2 | the column's size in memory. Requests that reuse a cached result are recorded too |
 //! | none | the decoded size (servers up to 0.1.2), the size in memory (0.1.3), or the size that a generator or an import gave |
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::io::{BufRead, Write};
 use std::sync::{Arc, LazyLock};
 
+use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Problem, Result};
@@ -136,7 +137,7 @@ impl<'a> Request<'a> {
 
     /// Returns the distinct URLs of the objects that the request reads, in order of first access.
     pub fn urls(&self) -> Vec<&'a str> {
-        distinct(self.accesses.iter().map(|access| &*access.url))
+        self.accesses.iter().map(|access| &*access.url).unique().collect()
     }
 
     /// Returns the URL of each object that the request reads, with the columns that it reads from that object.
@@ -147,14 +148,9 @@ impl<'a> Request<'a> {
         for access in self.accesses {
             accesses.entry(&access.url).or_default().push(access);
         }
-        let columns = |url| distinct(accesses[url].iter().flat_map(|access| access.columns.iter().map(|column| &**column)));
-        self.urls().into_iter().map(|url| (url, columns(url))).collect()
+        let columns = |url| accesses[url].iter().flat_map(|access| access.columns.iter().map(|column| &**column));
+        self.urls().into_iter().map(|url| (url, columns(url).unique().collect())).collect()
     }
-}
-
-fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    let mut seen = HashSet::new();
-    names.filter(|name| seen.insert(*name)).collect()
 }
 
 /// A sequence of requests to a cache, ordered by start time.

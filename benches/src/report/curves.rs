@@ -6,16 +6,6 @@ use super::{LoadStep, Response, Side, SimulationPoint};
 /// Maximum number of points in a curve. This is finer than the plot's pixels, and keeps the page small.
 const MAX_POINTS: usize = 400;
 
-/// Returns the distinct names in order of first occurrence. A name's index selects its line style in every plot.
-pub(super) fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    names.fold(Vec::new(), |mut known, name| {
-        if !known.contains(&name) {
-            known.push(name);
-        }
-        known
-    })
-}
-
 /// Returns one line for each benchmarked system. The position of the system's name in `names` selects the line style.
 pub(super) fn of_sides<'a>(
     names: &[&str],

@@ -1,9 +1,9 @@
 //! The results of the dashboard benchmark, and their section of the HTML page.
 
+use itertools::Itertools as _;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
-use super::curves::distinct;
 use super::units::number;
 use crate::report::median;
 
@@ -62,7 +62,7 @@ impl DashboardSide {
 impl Dashboard {
     /// Returns the distinct categories of the panels, in order of first occurrence.
     pub fn kinds(&self) -> Vec<&str> {
-        distinct(self.panels.iter().map(|panel| panel.kind.as_str()))
+        self.panels.iter().map(|panel| panel.kind.as_str()).unique().collect()
     }
 
     /// Sums an engine's times over the panels of `kind`, or over all panels. Returns `None` if any of those panels has no time.

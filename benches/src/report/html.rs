@@ -1,9 +1,10 @@
 //! The page: its sections, tables and figures.
 
+use itertools::Itertools as _;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::axis::{Axis, Scale};
-use super::curves::{self, distinct};
+use super::curves;
 use super::figure::{self, Rendered};
 use super::plot::{Bar, BarPlot, LinePlot};
 use super::units::{bytes, count, number, percent, ratio, servers_text};
@@ -49,7 +50,7 @@ pub(super) fn page(report: &Report) -> Rendered {
 }
 
 fn replay_section(replays: &[Replay]) -> Rendered {
-    let sides = distinct(replays.iter().flat_map(|replay| &replay.sides).map(|side| side.name.as_str()));
+    let sides = replays.iter().flat_map(|replay| &replay.sides).map(|side| side.name.as_str()).unique().collect_vec();
     Ok(html! {
         section {
             h2 { "Replay" }
@@ -132,7 +133,8 @@ fn replay_table(replays: &[Replay]) -> Markup {
 }
 
 fn simulation_section(simulations: &[Simulation]) -> Rendered {
-    let policies = distinct(simulations.iter().flat_map(|simulation| &simulation.points).map(|point| point.policy.as_str()));
+    let policies =
+        simulations.iter().flat_map(|simulation| &simulation.points).map(|point| point.policy.as_str()).unique().collect_vec();
     Ok(html! {
         section {
             h2 { "Simulation" }

@@ -1,10 +1,10 @@
 //! The results of the `wire` benchmark, which measures the cost of serving data, and their section of the HTML page.
 
+use itertools::Itertools as _;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::axis::{Axis, Scale};
-use super::curves::distinct;
 use super::figure::{self, Rendered};
 use super::plot::{Bar, BarPlot, Line, LinePlot};
 use super::units::{count, number, ratio};
@@ -58,7 +58,7 @@ pub(super) fn section(wire: &Wire) -> Rendered {
         section {
             h2 { "The wire" }
             p { "Server and client are processes of their own, and the sides take turns. CPU is each process's own. Our server cuts its batches itself." }
-            @for data in distinct(wire.points.iter().map(|point| point.data.as_str())) {
+            @for data in wire.points.iter().map(|point| point.data.as_str()).unique() {
                 @let points: Vec<&WirePoint> = wire.points.iter().filter(|point| point.data == data).collect();
                 h3 { (data) }
                 div.figures {

@@ -1,6 +1,7 @@
 //! Shows the published results of Flightcache's predecessor next to the results measured here.
 
 use comfy_table::Table;
+use itertools::Itertools as _;
 
 use super::tables::{ms, table};
 use crate::report::{Replay, servers_text};
@@ -14,13 +15,8 @@ const PUBLISHED: [(&str, [f64; 2]); 4] =
 /// Returns `None` if none of the replayed traces has published results.
 pub fn beside(replays: &[Replay]) -> Option<Table> {
     let measured = |trace: &str| replays.iter().filter(|replay| replay.trace == trace).collect::<Vec<_>>();
-    let mut columns: Vec<(String, u64)> = Vec::new();
-    for (replay, side) in replays.iter().flat_map(|replay| replay.sides.iter().map(move |side| (replay, side))) {
-        let column = (side.name.clone(), replay.servers);
-        if !columns.contains(&column) {
-            columns.push(column);
-        }
-    }
+    let columns = replays.iter().flat_map(|replay| replay.sides.iter().map(move |side| (side.name.clone(), replay.servers)));
+    let mut columns: Vec<(String, u64)> = columns.unique().collect();
     // Group the columns by benchmarked system, and order each group by the number of servers.
     let order: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
     columns.sort_by_key(|(name, servers)| (order.iter().position(|other| other == name), *servers));
