@@ -130,7 +130,7 @@ impl EncodedArray {
         Self::open(joined(&parts), array.len(), &values.data_type, plain_bytes)
     }
 
-    /// Opens bytes that [`EncodedArray::bytes`] returned for an array of `rows` rows, which take `plain_bytes` as Arrow.
+    /// Opens the stored bytes of an encoded array of `rows` rows, which take `plain_bytes` as Arrow.
     ///
     /// The bytes must be exactly those that were written. A caller that receives them from outside the process must verify them.
     pub fn from_bytes(bytes: Buffer, rows: usize, data_type: &DataType, plain_bytes: usize) -> Result<Self> {

@@ -41,7 +41,7 @@ fn nanoseconds(points: &ArrayRef) -> Result<Vec<Option<i128>>> {
         _ => return plan_err!("OVERLAPS takes dates, times or timestamps"),
     };
     let ticks = arrow::compute::cast(points, &DataType::Int64)?;
-    Ok(ticks.as_primitive::<Int64Type>().iter().map(|ticks| Some(i128::from(ticks?) * tick_ns)).collect())
+    Ok(ticks.as_primitive::<Int64Type>().iter().map(|ticks| Some(i128::from(ticks?) * i128::from(tick_ns))).collect())
 }
 
 /// Evaluates `OVERLAPS` for the four endpoints of two periods.
