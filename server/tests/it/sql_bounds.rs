@@ -75,7 +75,8 @@ async fn what_does_not_fit_is_planned_so_that_it_spills() {
     }
     for statement in [
         "SELECT count(*), min(a.c2 / 8 + a.c3 / 8 + a.c4 / 8 + a.c5 / 8 + a.c6 / 8), min(b.c2 / 8 + b.c3 / 8 + b.c4 / 8 + b.c5 / 8 + b.c7 / 8) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c1 = b.c1",
-        "SELECT sum(c0), min(c7) FROM (SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3 LIMIT 390000)",
+        // All columns are read. With few, the heaps would fit whenever one partition ends before the other has filled its own.
+        "SELECT sum(c0), min(greatest(c1, c2, c4, c5, c6, c7)) FROM (SELECT * FROM 's3://lake/wide.parquet' ORDER BY c3 LIMIT 390000)",
     ] {
         let answer = ask(&mut few.client(), statement).await.unwrap();
         assert_eq!(answer, ask(&mut enough.client(), statement).await.unwrap(), "{statement}");

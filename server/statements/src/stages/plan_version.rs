@@ -13,7 +13,7 @@ use datafusion::common::hash_utils::create_hashes;
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 
 /// A digest of the code that encodes our own plan nodes. A test below prints the new value when that code changes.
-const CODEC: &str = "b5b311ad";
+const CODEC: &str = "f2b4bf29";
 /// `datafusion-distributed` exports no version, so `Cargo.toml` pins this one.
 const DISTRIBUTED_VERSION: &str = "4.0.0";
 
