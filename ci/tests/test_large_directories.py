@@ -180,7 +180,7 @@ def odd(request):
         (["t", "shop"], f"{DAY} AND t < 0", [(-1, "web")]),
         (["t"], f"{DAY} AND shop = 'web'", [(-1,)]),
         (["t"], f"day = '{date_of(7)}' AND shop = '007'", []),
-        (["t"], f"day = '{date_of(7)}' AND shop > '10' AND t = 702", [(702,)]),
+        (["t"], f"day = '{date_of(7)}' AND shop > '10' AND t = 720", [(720,)]),
         (["t"], f"day = '{date_of(7)}' AND shop IN ('web', '0') AND t < 701", [(700,)]),
         (["t", "late"], f"day = '{date_of(300)}' AND late = 1", [(-2, 1)]),
         (["t", "late"], f"day = '{date_of(7)}' AND t = 700", [(700, None)]),

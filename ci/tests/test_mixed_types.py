@@ -133,7 +133,7 @@ def test_a_padded_key_keeps_its_spelling_in_text(lake):
     months = "(SELECT array_agg(m ORDER BY m) AS ms FROM padded)"
     assert admin.rows(f"SELECT array_to_string(ms, ','), ms[1] || '' FROM {months}") == [("01,11", "01")]
     assert admin.rows(f"SELECT min(m::VARCHAR) FROM (SELECT unnest(ms) AS m FROM {months})") == [("01",)]
-    assert admin.rows("SELECT [m]::VARCHAR[], array_to_string([m, day], '') FROM padded WHERE m = 1") == [(["01"], "0111")]
+    assert admin.rows("SELECT [m]::VARCHAR[], [m]::VARCHAR, array_to_string([m, day], '') FROM padded WHERE m = 1") == [(["01"], "[01]", "0111")]
     assert admin.rows("SELECT min(m || '') FROM (SELECT m FROM padded UNION ALL SELECT NULL)") == [("01",)]
     for rows in ("SELECT m FROM padded UNION ALL SELECT id FROM t", "SELECT {'m': m}.m AS m FROM padded", "SELECT [m, m + 1] AS m FROM padded"):
         assert "month=05" in admin.refusal(f"SELECT m::VARCHAR FROM ({rows})"), rows

@@ -115,7 +115,7 @@ def test_old_times_of_another_zone_are_refused(table):
 
 def test_an_enum_is_text(table):
     file = by_pyarrow({"l": [[b"A"]], "e": [b"OPEN"]}, store_schema=False)
-    user, url = table("enum", with_schema(file, lambda elements: [leaf.update({CONVERTED_TYPE: (I32, 2 * ENUM)}) for leaf in elements[-2:]]))
+    user, url = table("enums", with_schema(file, lambda elements: [leaf.update({CONVERTED_TYPE: (I32, 2 * ENUM)}) for leaf in elements[-2:]]))
     assert user.rows(f"SELECT e, lower(e), list_contains(l, 'A') FROM {url} WHERE e = 'OPEN'") == [("OPEN", "open", True)]
 
 

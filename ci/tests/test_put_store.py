@@ -494,7 +494,7 @@ def test_writes_keep_the_spelling_of_a_padded_key(nodes, out):
     execute(nodes[0], f"COPY (FROM '{out / 'source/'}') TO '{out / 'copy'}' (PARTITION_BY month)")
     execute(nodes[0], f"COPY (SELECT 8 AS id, 2 AS month) TO '{out / 'copy'}' (PARTITION_BY month, APPEND)")
     assert sorted(name.split("/")[1] for name in out.names() if name.startswith("copy/")) == ["month=01", "month=02"]
-    execute(nodes[0], f"COPY (SELECT 'none' AS month) TO '{out / 'texts/'}'")
+    execute(nodes[0], f"COPY (SELECT 'none' AS month) TO '{out / 'texts/'}' (APPEND)")
     execute(nodes[0], f"INSERT INTO '{out / 'texts/'}' SELECT month FROM '{out / 'source/'}'")
     execute(nodes[0], f"COPY (SELECT month FROM '{out / 'copy/'}' WHERE id = 8) TO '{out / 'texts/'}' (APPEND)")
     assert sorted(nodes[1].scan(out / "texts/")["month"].to_pylist()) == ["01", "02", "none"]

@@ -11,6 +11,7 @@ import pytest
 from conftest import BIN, Server
 from doors import until
 from formats.store import is_data_file
+from putting import metric
 from released_files import unpack, unpacked
 from released_samples import Sample, assert_datasets_are_unexpired, assert_grants_and_rules, cluster_of, in_order, replay_dump, run, serving, stats
 
@@ -118,6 +119,8 @@ def test_a_refresh_reaches_the_node_that_missed_it(tmp_path):
     flags = [(*shared, "--zone", zone, "--data-directory", tmp_path / f"{at}/data", "--disk", tmp_path / f"{at}/disk") for at, zone in zones.items()]
     with SAMPLE.bucket() as store, cluster_of(store, flags) as nodes:
         until(lambda: all(node.act("slot_map")[0].get("zones", {}).get("by_node") == identities for node in nodes), "the cluster forms")
+        # Until its own zone has an active node, a node reads from the other zone.
+        until(lambda: all(metric(node, 'cluster_nodes{state="active"}') == 2 for node in nodes), "both nodes are active")
         for node in nodes:
             # An eviction waits until the disk's index is restored.
             node.act("evict", {"url": "s3://lake/none.parquet"})

@@ -13,6 +13,8 @@ use flightcache_datafusion::schema::PADDED_KEY;
 use flightcache_frontend::marks::{Mark, Marked, Share};
 
 const PADDED: Mark = Mark { key: PADDED_KEY, fits: DataType::is_integer, also_through: "", made_by: None };
+/// Functions that print the items of their first argument. A list's cast to text has become the second.
+const OF_LISTS: [&str; 2] = ["array_to_string", "_print_list"];
 
 /// This rule follows type coercion, after which every conversion to text is a cast.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ fn printed_arguments(expr: &Expr) -> std::ops::Range<usize> {
     let Expr::ScalarFunction(call) = expr else { return 0..0 };
     let pattern = call.args.first().and_then(|it| it.as_literal()?.try_as_str()?);
     match (call.name(), pattern) {
-        ("array_to_string", _) => 0..1,
+        (name, _) if OF_LISTS.contains(&name) => 0..1,
         ("printf", Some(pattern)) if !pattern.replace("%%", "").replace("%s", "").contains('%') => 1..call.args.len(),
         ("format", Some(pattern))
             if pattern.split('{').skip(1).all(|it| it.find(':').is_none_or(|at| it[..at].contains('}'))) =>
@@ -59,7 +61,7 @@ fn spelled(expr: Expr, keys: &Marked<'_>) -> Result<Transformed<Expr>> {
         }
         let positions = printed_arguments(&expr);
         let Expr::ScalarFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
-        let to = if call.name() == "array_to_string" { DataType::new_list(DataType::Utf8, true) } else { DataType::Utf8 };
+        let to = if OF_LISTS.contains(&call.name()) { DataType::new_list(DataType::Utf8, true) } else { DataType::Utf8 };
         let mut is_changed = false;
         for key in call.args[positions].iter_mut().filter(|it| keys.has(it)) {
             *key = as_text(key, &to, keys)?;
@@ -76,7 +78,11 @@ fn is_text(data_type: &DataType) -> bool {
 
 /// Casts a key, or a list of keys, to the type `to` of text. Fails if it is not known which of the values are keys.
 fn as_text(key: &Expr, to: &DataType, keys: &Marked<'_>) -> Result<Expr> {
-    if keys.share(key) == Share::Part || key.get_type(&*keys.schema)?.is_nested() != to.is_nested() {
+    let is_alike = match key.get_type(&*keys.schema)? {
+        DataType::List(item) => to.is_nested() && item.data_type().is_integer(),
+        other => !to.is_nested() && !other.is_nested(),
+    };
+    if keys.share(key) == Share::Part || !is_alike {
         return plan_err!(
             "the text of {key} is not clear, because it may hold partition values such as month=05 beside other values. Cast the \
              partition column first: to VARCHAR for 05, or to INTEGER for 5"
