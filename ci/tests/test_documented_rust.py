@@ -33,7 +33,8 @@ PROGRAMS = programs()
 
 def check_types(source, directory):
     externs = [f"--extern={crate}={BIN}/lib{crate}.rlib" for crate in CRATES]
-    command = ["rustc", "-", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--cap-lints=allow", f"-Ldependency={BIN}/deps", *externs]
+    dependencies = [f"-Ldependency={folder}" for folder in BIN.glob("build/*/*/out")]
+    command = ["rustc", "-", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--cap-lints=allow", *dependencies, *externs]
     return subprocess.run([*command, "--out-dir", directory], input=source, cwd=ROOT, capture_output=True, text=True)
 
 

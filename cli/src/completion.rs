@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::keywords::{ALL_KEYWORDS, ALL_KEYWORDS_INDEX, RES
 use flightcache::text::{is_unprintable, quote_identifier};
 use flightcache::{Client, Result};
 use parking_lot::Mutex;
-use reedline::{Completer, Hinter, History, Span, Suggestion};
+use reedline::{Completer, CompletionResult, Hinter, History, Span, Suggestion};
 
 use crate::progress::Progress;
 use crate::rows::Rows;
@@ -154,7 +154,7 @@ impl Completion {
 impl Completer for Completion {
     /// Returns exactly one suggestion, which the editor applies without opening a menu. A menu would stay open during further
     /// typing, and would swallow the Enter that ends the statement.
-    fn complete(&mut self, line: &str, end: usize) -> Vec<Suggestion> {
+    fn complete(&mut self, line: &str, end: usize) -> CompletionResult {
         let word = words(&line[..end]).pop().filter(|word| word.end == end).unwrap_or(end..end);
         let found = self.candidates(line, word.clone());
         let common = found.iter().cloned().reduce(|common, next| {
@@ -164,7 +164,7 @@ impl Completer for Completion {
         let is_longer = |common: &String| found.len() == 1 || plain(common).contains(&plain(typed));
         let value = common.filter(is_longer).unwrap_or_else(|| typed.to_owned());
         self.known.lock().listed = (format!("{}{value}{}", &line[..word.start], &line[end..]), list(&found));
-        vec![Suggestion { value, span: Span::new(word.start, end), ..Suggestion::default() }]
+        CompletionResult::fresh(vec![Suggestion { value, span: Span::new(word.start, end), ..Suggestion::default() }])
     }
 }
 

@@ -44,13 +44,13 @@ pub(crate) async fn as_json(client: &Client, url: Option<&str>) -> Result<()> {
 
 /// Formats milliseconds since the Unix epoch as a readable UTC time.
 pub(crate) fn time(at_ms: i64) -> String {
-    timestamp_ms_to_datetime(at_ms).map(|at| at.format("%Y-%m-%d %H:%M:%SZ").to_string()).unwrap_or_default()
+    timestamp_ms_to_datetime(at_ms).map_or_default(|at| at.format("%Y-%m-%d %H:%M:%SZ").to_string())
 }
 
 fn line(entry: &ListEntry) -> String {
-    let size = entry.size_bytes.map(|bytes| ByteSize(bytes).to_string()).unwrap_or_default();
-    let modified = entry.modified_ms.map(time).unwrap_or_default();
-    let location = entry.location.as_ref().map(|location| format!(" -> {location}")).unwrap_or_default();
+    let size = entry.size_bytes.map_or_default(|bytes| ByteSize(bytes).to_string());
+    let modified = entry.modified_ms.map_or_default(time);
+    let location = entry.location.as_ref().map_or_default(|location| format!(" -> {location}"));
     let dataset = entry.dataset.as_ref().map(|DatasetInfo { owner, redundancy, expires_ms, health, .. }| {
         format!("  {}, redundancy {redundancy}, expires {}, owner {owner}", health.as_str(), time(*expires_ms as i64))
     });

@@ -263,7 +263,7 @@ fn nodes_table(zones: &Zones, left_to_move: &BTreeMap<String, u64>, set_aside: &
             if owned.total == owned.preferred { owned.total.to_string() } else { format!("{}/{}", owned.preferred, owned.total) };
         let mut cells = vec![
             node.id.clone(),
-            location(&node) + &zone.map(|zone| format!(" in {zone}")).unwrap_or_default(),
+            location(&node) + &zone.map_or_default(|zone| format!(" in {zone}")),
             if set_aside.contains_key(&node.id) { "set aside" } else { node.state.as_str() }.to_owned(),
             node.weight.to_string(),
             slots,

@@ -258,7 +258,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn node_notes(&self) -> Result<(std::collections::BTreeMap<String, u64>, crate::health::SetAside)> {
         let mut map: serde_json::Value = self.act_once(action::SLOT_MAP, &action::SlotMapRequest::default()).await?;
-        let mut field = |name: &str| map.get_mut(name).map(serde_json::Value::take).unwrap_or_default();
+        let mut field = |name: &str| map.get_mut(name).map_or_default(serde_json::Value::take);
         let left_to_move = serde_json::from_value(field("left_to_move")).unwrap_or_default();
         Ok((left_to_move, serde_json::from_value(field("set_aside")).unwrap_or_default()))
     }

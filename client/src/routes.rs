@@ -127,7 +127,7 @@ impl Routes {
         let options = options.within(&location);
         let seed = Connection::new(&location, &options, SEED_CONNECT_TIMEOUT)?;
         Ok(Self {
-            zone: options.zone.clone().map(OnceLock::from).unwrap_or_default(),
+            zone: options.zone.clone().map_or_default(OnceLock::from),
             health: options.health.clone().unwrap_or_else(|| PeerHealth::new(&options.for_probes())),
             first_in_zone: rand::random::<u16>().into(),
             options,
@@ -531,7 +531,7 @@ fn set_aside_in(slot_map: &[u8]) -> SetAside {
     struct Fields {
         set_aside: SetAside,
     }
-    serde_json::from_slice::<Fields>(slot_map).map(|fields| fields.set_aside).unwrap_or_default()
+    serde_json::from_slice::<Fields>(slot_map).map_or_default(|fields| fields.set_aside)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! Each request reads a whole object. Objects have rows like the original traces' files: 20 float64 columns.
 
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rand_distr::{Distribution as _, Exp1, Zipf};
 
 use crate::error::{Error, Result};

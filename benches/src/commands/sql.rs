@@ -328,7 +328,7 @@ fn notes(options: &Options, name: &str, queries: usize) -> Vec<String> {
                 let limit = |size: ByteSize| {
                     format!(" A statement runs on all servers if a scan returns more than {}.", size.display().iec())
                 };
-                options.sql_one_node.map(limit).unwrap_or_default()
+                options.sql_one_node.map_or_default(limit)
             },
         ),
         format!(

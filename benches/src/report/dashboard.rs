@@ -1,7 +1,7 @@
 //! The results of the dashboard benchmark, and their section of the HTML page.
 
 use itertools::Itertools as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::units::number;
@@ -88,7 +88,7 @@ impl Dashboard {
     }
 }
 
-pub(super) fn section(title: &str, dashboard: &Dashboard) -> Markup {
+pub(super) fn section(title: &str, dashboard: &Dashboard) -> Html {
     html! {
         section {
             h2 { (title) }

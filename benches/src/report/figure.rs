@@ -1,12 +1,12 @@
 //! Wraps plots in HTML figures, each with a title, an HTML legend, and a text description for screen readers.
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 use super::ReportError;
 use super::plot::{BarPlot, LinePlot, line_property, part_property};
 
 /// A rendered fragment of the page, or the error from drawing one of its plots.
-pub(super) type Rendered = Result<Markup, ReportError>;
+pub(super) type Rendered = Result<Html, ReportError>;
 
 pub(super) fn lines(plot: &LinePlot) -> Rendered {
     let legend = html! {
@@ -36,13 +36,13 @@ pub(super) fn bars(plot: &BarPlot) -> Rendered {
     Ok(figure(&plot.title, &legend, &plot.description(), plot.svg()?))
 }
 
-fn figure(title: &str, legend: &Markup, description: &str, svg: Option<String>) -> Markup {
+fn figure(title: &str, legend: &Html, description: &str, svg: Option<String>) -> Html {
     html! {
         figure {
             figcaption { (title) }
             @if let Some(svg) = svg {
                 ul.legend { (legend) }
-                div.plot role="img" aria-label=(description) { (PreEscaped(svg)) }
+                div.plot role="img" aria-label=(description) { (Html::from_already_escaped(svg)) }
             } @else {
                 p.muted { "Nothing to plot." }
             }

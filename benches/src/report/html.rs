@@ -1,7 +1,7 @@
 //! The page: its sections, tables and figures.
 
 use itertools::Itertools as _;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::axis::{Axis, Scale};
 use super::curves;
@@ -22,7 +22,7 @@ pub(super) fn page(report: &Report) -> Rendered {
                 meta http-equiv="Content-Security-Policy" content=(POLICY);
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (report.title) }
-                style { (PreEscaped(include_str!("style.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("style.css"))) }
             }
             body {
                 header {
@@ -88,7 +88,7 @@ fn replay_section(replays: &[Replay]) -> Rendered {
     })
 }
 
-fn replay_table(replays: &[Replay]) -> Markup {
+fn replay_table(replays: &[Replay]) -> Html {
     html! {
         div.scroll { table {
             thead {
@@ -162,7 +162,7 @@ fn simulation_section(simulations: &[Simulation]) -> Rendered {
     })
 }
 
-fn simulation_table(policies: &[&str], points: &[SimulationPoint]) -> Markup {
+fn simulation_table(policies: &[&str], points: &[SimulationPoint]) -> Html {
     let mut capacities: Vec<(u64, f64)> = points.iter().map(|point| (point.capacity_bytes, point.capacity_share)).collect();
     capacities.sort_by(|one, other| one.0.cmp(&other.0).then(one.1.total_cmp(&other.1)));
     capacities.dedup_by_key(|capacity| capacity.0);
@@ -197,7 +197,7 @@ fn simulation_table(policies: &[&str], points: &[SimulationPoint]) -> Markup {
     }
 }
 
-fn two_tier_table(points: &[TwoTierPoint]) -> Markup {
+fn two_tier_table(points: &[TwoTierPoint]) -> Html {
     html! {
         div.scroll { table {
             thead { tr {
@@ -249,7 +249,7 @@ fn load_section(loads: &[Load]) -> Rendered {
     })
 }
 
-fn load_table(load: &Load) -> Markup {
+fn load_table(load: &Load) -> Html {
     html! {
         div.scroll { table {
             thead {
@@ -285,7 +285,7 @@ fn response_times(side: &Side) -> [f64; 6] {
     [side.mean_ms, side.p50_ms, side.p99_ms, cold_ms, joined_ms, repeat_ms]
 }
 
-fn errors(errors: u64) -> Markup {
+fn errors(errors: u64) -> Html {
     html! { td.failed[errors > 0] { (count(errors)) } }
 }
 

@@ -80,7 +80,7 @@ pub(crate) fn table(header: impl Iterator<Item = String>) -> Table {
 /// Like [`table`], but the first `labels` columns are left-aligned.
 pub(crate) fn labelled_table(header: impl Into<Row>, labels: usize) -> Table {
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
+    table.load_style(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
     table.set_header(header);
     table.column_iter_mut().skip(labels).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     table

@@ -1,6 +1,6 @@
 //! The results of the SQL benchmark, and their section of the HTML page.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::axis::{Axis, Scale};
@@ -182,7 +182,7 @@ fn lines(sql: &Sql, value: fn(&SqlQuery) -> f64) -> Vec<Line> {
     sql.sides.iter().enumerate().map(line).collect()
 }
 
-fn table(sql: &Sql) -> Markup {
+fn table(sql: &Sql) -> Html {
     let totals: Vec<SqlQuery> = sql.sides.iter().map(SqlSide::total).collect();
     html! {
         div.scroll { table {
@@ -218,7 +218,7 @@ fn table(sql: &Sql) -> Markup {
     }
 }
 
-fn cells(query: &SqlQuery) -> Markup {
+fn cells(query: &SqlQuery) -> Html {
     if let Some(failure) = query.short_failure() {
         return html! { td colspan="4" { (failure) } };
     }

@@ -1,7 +1,7 @@
 //! The results of the `wire` benchmark, which measures the cost of serving data, and their section of the HTML page.
 
 use itertools::Itertools as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Deserialize, Serialize};
 
 use super::axis::{Axis, Scale};
@@ -124,7 +124,7 @@ fn name(point: &WirePoint) -> String {
     }
 }
 
-fn point_table(points: &[&WirePoint]) -> Markup {
+fn point_table(points: &[&WirePoint]) -> Html {
     html! {
         div.scroll { table {
             thead { tr {
@@ -146,7 +146,7 @@ fn point_table(points: &[&WirePoint]) -> Markup {
     }
 }
 
-fn rate_table(rates: &[WireRate]) -> Markup {
+fn rate_table(rates: &[WireRate]) -> Html {
     html! {
         div.scroll { table {
             thead { tr {

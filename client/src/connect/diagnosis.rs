@@ -101,6 +101,7 @@ async fn greet(addresses: &[SocketAddr], greeting: &[u8]) -> Listener {
 }
 
 fn client_hello(host: &str) -> Option<Vec<u8>> {
+    #[expect(deprecated, reason = "deny.toml allows no other provider than ring")]
     let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().ok()?.with_root_certificates(RootCertStore::empty());
     let name = ServerName::try_from(host.to_owned()).ok()?;

@@ -65,6 +65,7 @@ impl TlsFiles {
         if roots.is_empty() {
             return Err(Error::invalid("TLS: this system trusts no CA certificates, and there is no `ca`"));
         }
+        #[expect(deprecated, reason = "deny.toml allows no other provider than ring")]
         let mut provider = rustls::crypto::ring::default_provider();
         // Prefers the fastest cipher suite. Servers follow the client's order.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);

@@ -38,6 +38,7 @@ impl TlsFront {
         let ca = directory.path().join("ca.crt");
         std::fs::write(&ca, ca_certificate.pem()).unwrap();
 
+        #[expect(deprecated, reason = "deny.toml allows no other provider than ring")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let private = PrivateKeyDer::Pkcs8(key.serialize_der().into());

@@ -124,13 +124,13 @@ impl Integers {
     /// Returns the integer value of a row.
     #[inline]
     pub fn value(&self, row: usize) -> i64 {
-        self.base.wrapping_add(each_lane!(Offsets, &self.offsets, offsets => offsets[row].widen()) as i64)
+        self.base.wrapping_add(each_lane!(Offsets, &self.offsets, offsets => offsets[row].widen_unsigned()) as i64)
     }
 
     /// Returns the integer values of all rows.
     pub fn to_i64(&self) -> Vec<i64> {
         let base = self.base;
-        each_lane!(Offsets, &self.offsets, offsets => offsets.iter().map(|offset| base.wrapping_add(offset.widen() as i64)).collect())
+        each_lane!(Offsets, &self.offsets, offsets => offsets.iter().map(|offset| base.wrapping_add(offset.widen_unsigned() as i64)).collect())
     }
 
     /// Returns the rows as an array of `data_type`, which must be an integer-like type that can hold all the values.

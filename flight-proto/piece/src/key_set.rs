@@ -140,7 +140,7 @@ impl KeySet {
             move || {
                 let Some(outside) = words.len().checked_sub(1) else { return };
                 for (flag, offset) in flags.iter_mut().zip(offsets) {
-                    let bit = base.wrapping_add(offset.widen());
+                    let bit = base.wrapping_add(offset.widen_unsigned());
                     *flag = (words[(bit >> 6).min(outside as u64) as usize] >> (bit & 63)) as u8 & 1;
                 }
             },

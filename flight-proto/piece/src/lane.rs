@@ -12,7 +12,7 @@ pub(crate) trait Lane: ArrowNativeType + Ord + BitAnd<Output = Self> + BitOr<Out
     const BITS: usize;
 
     fn truncate(value: u64) -> Self;
-    fn widen(self) -> u64;
+    fn widen_unsigned(self) -> u64;
     /// Sign-extends the value to 64 bits, treating it as a two's complement number.
     fn widen_signed(self) -> u64;
     fn plus(self, other: Self) -> Self;
@@ -33,7 +33,7 @@ macro_rules! lanes {
                 value as Self
             }
             #[inline(always)]
-            fn widen(self) -> u64 {
+            fn widen_unsigned(self) -> u64 {
                 self as u64
             }
             #[inline(always)]

@@ -128,7 +128,7 @@ impl Cluster {
     /// Creates a cluster with a fixed slot map and no gossip, as for a standalone node. This node is the first node of
     /// `map`.
     pub fn fixed(map: SlotMap) -> Self {
-        let id = map.nodes().first().map(|node| node.id.clone()).unwrap_or_default();
+        let id = map.nodes().first().map_or_default(|node| node.id.clone());
         Self {
             id,
             zone: None,
@@ -431,7 +431,7 @@ impl Cluster {
             metrics.cluster_nodes.with_label_values(&[state.as_str()]).set(count as i64);
         }
         let owned = map.nodes().iter().zip(map.slots_owned()).find(|(node, _)| node.id == self.id);
-        let owned = owned.map(|(_, owned)| owned).unwrap_or_default();
+        let owned = owned.map_or_default(|(_, owned)| owned);
         metrics.cluster_epoch.set(map.epoch() as i64);
         metrics.cluster_slots_preferred.set(i64::from(owned.preferred));
         metrics.cluster_slots_owned.set(i64::from(owned.total));

@@ -241,7 +241,7 @@ fn member(id: &ChitchatId, state: &chitchat::NodeState) -> Option<Member> {
         replicas: state.get(REPLICAS)?.parse().ok().filter(|replicas| (1..=MAX_REPLICAS).contains(replicas))?,
         published: state.get(MAP).and_then(published),
         rate: state.get(RATE).and_then(|rate| rate.parse().ok()).unwrap_or(0),
-        extra_owners: state.get(HOT).map(extra_owners).unwrap_or_default(),
+        extra_owners: state.get(HOT).map_or_default(extra_owners),
         profile: state.get(PROFILE).and_then(|profile| serde_json::from_str(profile).ok()).map(Arc::new),
     })
 }

@@ -113,7 +113,7 @@ async fn watch(source: Arc<Source>) {
         flightcache_base::log!(warn, source = source.root(), %error, "the source cannot be listed");
     }
     let watched = Arc::downgrade(&source);
-    let denied = source.health.admission.as_ref().map(|admission| Arc::clone(&admission.denied)).unwrap_or_default();
+    let denied = source.health.admission.as_ref().map_or_default(|admission| Arc::clone(&admission.denied));
     drop(source);
     loop {
         // A denial may concern one object, so only a check can tell whether the source fails. Denials cause one check in each interval.

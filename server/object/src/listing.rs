@@ -151,7 +151,7 @@ pub fn list_in_parallel<'a>(
         let batch = |objects: Vec<_>| ListedBatch { is_last: objects.len() < PAGE_KEYS, objects, ..ListedBatch::default() };
         return list(pattern).try_chunks(PAGE_KEYS).map_ok(batch).map_err(|error| error.1).boxed();
     };
-    let earlier = earlier.map(Listing::listed).unwrap_or_default();
+    let earlier = earlier.map_or_default(Listing::listed);
     let rounds =
         ranges::rounds(&**pages, key_beginning(pattern), even_starts(earlier.len(), |at| earlier[at].key()), unsplit_pages);
     let batches = rounds.map_ok(move |ranges::Round { objects, passed }| ListedBatch {

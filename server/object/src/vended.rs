@@ -60,5 +60,5 @@ impl<C: Clone> VendedClients<C> {
 }
 
 pub(crate) fn prefix_of(directory: Option<&Path>) -> String {
-    directory.map(|directory| format!("{directory}/")).unwrap_or_default()
+    directory.map_or_default(|directory| format!("{directory}/"))
 }

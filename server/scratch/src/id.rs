@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rand::Rng;
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 const RANDOM_BITS: u32 = 80;
@@ -15,7 +15,7 @@ pub(crate) struct Id(u128);
 
 impl Id {
     /// Returns a new id that is greater than `self`, even if `now_ms` is earlier than the time in `self`.
-    pub(crate) fn successor(self, now_ms: u64, random: &mut impl Rng) -> Self {
+    pub(crate) fn successor(self, now_ms: u64, random: &mut impl RngExt) -> Self {
         let by_clock = u128::from(now_ms) << RANDOM_BITS | random.random::<u128>() >> (u128::BITS - RANDOM_BITS);
         Self(by_clock.max(self.0.saturating_add(1 + u128::from(random.random::<u64>()))))
     }

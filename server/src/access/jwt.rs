@@ -115,7 +115,7 @@ impl Issuer {
         if claims["aud"].is_null() {
             self.check_client(&claims)?;
         }
-        let email = claims["email"].as_str().map(|email| format!(" ({email})")).unwrap_or_default();
+        let email = claims["email"].as_str().map_or_default(|email| format!(" ({email})"));
         Ok(User {
             issuer: self.url.clone(),
             name: claims["sub"].as_str().unwrap_or_default().to_owned() + &email,

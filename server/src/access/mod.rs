@@ -203,7 +203,7 @@ impl Access {
 
     /// Returns the current cluster secrets. The first is used for outgoing messages, and all are accepted for incoming ones.
     pub(crate) fn cluster_secrets(&self) -> Arc<[String]> {
-        self.rules().map(|rules| Arc::clone(rules.cluster.lines())).unwrap_or_default()
+        self.rules().map_or_default(|rules| Arc::clone(rules.cluster.lines()))
     }
 
     /// Returns whether the Flight and admin ports use TLS. A reload cannot change this.

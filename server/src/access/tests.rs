@@ -71,6 +71,7 @@ impl Files {
     async fn connect(&self, address: &str, identity: Option<(String, String)>) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.ca.der().clone()).unwrap();
+        #[expect(deprecated, reason = "deny.toml allows no other provider than ring")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let config = config.with_root_certificates(roots);

@@ -45,6 +45,7 @@ impl TlsAcceptors {
         let expires_at = certificates.first().and_then(|certificate| expires_at(certificate));
         // The parser's error is discarded, because it may quote the private key.
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| invalid("the key is not in PEM format"))?;
+        #[expect(deprecated, reason = "deny.toml allows no other provider than ring")]
         let provider = Arc::new(ring::default_provider());
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let config = config.map_err(Error::internal_from)?;

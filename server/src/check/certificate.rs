@@ -68,6 +68,7 @@ fn check_chain(path: &Path, ca: &Path) -> Result<()> {
     let (certificate, intermediates) = read_chain(path)?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(read_certificates(ca)?);
+    #[expect(deprecated, reason = "deny.toml allows no other provider than ring")]
     let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
     verify_server_cert_signed_by_trust_anchor(&parse(&certificate)?, &roots, &intermediates, UnixTime::now(), algorithms)
         .map_err(|e| Error::invalid(format!("other nodes verify it against {}, and would refuse it: {e}", ca.display())))

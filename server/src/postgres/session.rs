@@ -158,7 +158,7 @@ impl Session {
 
     fn take_requests(&self) -> Vec<(String, String, bool)> {
         let session = self.shown.as_ref().and_then(|(session, _)| session.postgres());
-        session.map(|session| std::mem::take(&mut *session.requests.lock())).unwrap_or_default()
+        session.map_or_default(|session| std::mem::take(&mut *session.requests.lock()))
     }
 
     /// Aborts the transaction after an error. If earlier writes remain in effect, it adds that to the error's message.

@@ -75,7 +75,7 @@ pub(super) fn check(tables: &BTreeMap<String, String>) -> Result<(), Error> {
 /// Converts the paths in the config file's `[tables]` section to URLs. Fails if an entry does not define a table, such as a
 /// top-level setting that was misplaced in the section.
 pub(super) fn resolve_urls(root: &mut Node, base: &BaseDirectory) -> Result<(), FileError> {
-    let catalogs = root.get("catalog").map(Node::items).unwrap_or_default();
+    let catalogs = root.get("catalog").map_or_default(Node::items);
     let catalogs: Vec<String> = catalogs.iter().filter_map(|catalog| catalog.get("name")?.text()).collect();
     let Some(Node { value: Value::Table(tables), .. }) = root.get_mut("tables") else { return Ok(()) };
     for (name, table) in tables {

@@ -47,7 +47,7 @@ impl Written {
     pub(super) fn in_file(root: &Node) -> Self {
         let mut written = Self::default();
         written.add_table("", root);
-        for (index, source) in root.get("source").map(Node::items).unwrap_or_default().iter().enumerate() {
+        for (index, source) in root.get("source").map_or_default(Node::items).iter().enumerate() {
             written.add_table(&format!("source {}: ", index + 1), source);
         }
         written

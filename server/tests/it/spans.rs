@@ -236,6 +236,7 @@ async fn a_collector_may_want_a_key_and_have_an_authority_of_its_own() {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let ca = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(ca.path(), made.cert.pem()).unwrap();
+    #[expect(deprecated, reason = "deny.toml allows no other provider than ring")]
     let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider())).with_safe_default_protocol_versions();
     let tls = tls.unwrap().with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], made.signing_key.into());
     let mut tls = tls.unwrap();

@@ -127,7 +127,7 @@ impl WriteLayout {
         let appended = self.appended_to(table)?;
         let leaves = |column: &Column| leaf_types(column.field.data_type()).into_iter().map(representative).collect::<Vec<_>>();
         for column in self.columns.iter().filter(|column| column.input.is_some()) {
-            let wanted = appended.columns.iter().find(|other| other.input == column.input).map(leaves).unwrap_or_default();
+            let wanted = appended.columns.iter().find(|other| other.input == column.input).map_or_default(leaves);
             if leaves(column).iter().any(|leaf| !leaf.is_null() && !wanted.contains(leaf)) {
                 let name = column.field.name();
                 return Err(Error::invalid(format!(

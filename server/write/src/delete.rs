@@ -66,7 +66,7 @@ pub(super) async fn in_scratch(scratch: &Arc<Scratch>, request: &DeleteRequest) 
     let url = request.url.as_str();
     let named = (url != SCRATCH_ROOT).then(|| DatasetName::from_url(url)).transpose()?;
     scratch.caught_up().await?;
-    let mut names = scratch.names(&named.as_ref().map(|name| as_directory(name.as_str())).unwrap_or_default());
+    let mut names = scratch.names(&named.as_ref().map_or_default(|name| as_directory(name.as_str())));
     if !request.recursive {
         return match named.filter(|name| names.is_empty() || scratch.schema_tag(name).is_some()) {
             Some(name) => scratch.delete(&name).await,

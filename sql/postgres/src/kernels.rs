@@ -324,5 +324,5 @@ fn type_oid(name: &str) -> Option<String> {
 fn size_pretty(bytes: i64) -> String {
     let units = ["bytes", "kB", "MB", "GB", "TB", "PB"].into_iter().zip(0..);
     let mut sizes = units.map(|(unit, power)| ((bytes as f64 / 1024_f64.powi(power)).round(), unit));
-    sizes.find(|(size, _)| size.abs() < 10_240.0).map(|(size, unit)| format!("{size} {unit}")).unwrap_or_default()
+    sizes.find(|(size, _)| size.abs() < 10_240.0).map_or_default(|(size, unit)| format!("{size} {unit}"))
 }

@@ -15,7 +15,7 @@ use arrow::compute::{cast, take};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use arrow::error::ArrowError;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 type Result<T> = std::result::Result<T, ArrowError>;
 

@@ -9,7 +9,7 @@ use flightcache::Client;
 use flightcache_proto::write::{Redundancy, Written};
 use futures::{Stream, TryStreamExt as _};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::Result;
 use crate::data;

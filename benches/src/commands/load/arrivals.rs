@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 /// How requests are spread over time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

@@ -8,7 +8,7 @@ use crate::report::{Load, servers_text};
 /// Returns a table with one row for each offered rate.
 pub(super) fn table(tallies: &[Tally]) -> Table {
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_BORDERS_ONLY);
+    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
     table.set_header([
         "offered/s",
         "answered/s",
@@ -37,7 +37,7 @@ pub(super) fn table(tallies: &[Tally]) -> Table {
 /// Returns a table of the highest throughput that each cluster size achieved.
 pub(super) fn growth(loads: &[Load]) -> Table {
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_BORDERS_ONLY);
+    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
     table.set_header(["", "answered/s", "MB/s", "to the first"]);
     table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     let most = |load: &Load| load.steps.iter().map(|step| step.mb_per_s).fold(0.0, f64::max);

@@ -1,7 +1,7 @@
 //! Formats the results of a replay as terminal tables.
 
 use bytesize::ByteSize;
-use comfy_table::{Row, Table, TableComponent};
+use comfy_table::{LineStyle, Row, Table};
 
 use super::statistics::ratio;
 use crate::report::output::labelled_table;
@@ -74,7 +74,7 @@ const NONE: &str = "–";
 pub(super) fn table(header: impl Into<Row>) -> Table {
     let mut table = labelled_table(header, 1);
     // Lines around the table and below its header only.
-    table.remove_style(TableComponent::HorizontalLines).remove_style(TableComponent::MiddleIntersections);
+    table.style_mut().row_separator = LineStyle::none();
     table
 }
 

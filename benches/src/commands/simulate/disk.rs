@@ -78,7 +78,7 @@ pub(super) fn measure(name: String, trace: &Trace, percents: &[f64], options: &O
 /// Returns a table with one row for each pair of capacities.
 pub(super) fn table(simulation: &Simulation) -> Table {
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_BORDERS_ONLY);
+    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
     table.set_header(["memory", "disk", "hits"].into_iter().chain(DiskRule::ALL.map(DiskRule::name)));
     table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     let percent = |share: f64| format!("{:.1}", share * 100.0);

@@ -1,6 +1,6 @@
 use flightcache_traces::{Access, Belady, ItemKey, Lru, Policy, Trace, footprint_bytes, simulate};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 

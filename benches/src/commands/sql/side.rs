@@ -526,7 +526,7 @@ impl Side {
     }
 
     pub(super) async fn stop(self) {
-        let servers = self.cache.map(|cache| cache.servers).unwrap_or_default();
+        let servers = self.cache.map_or_default(|cache| cache.servers);
         futures::future::join_all(servers.into_iter().map(|(server, client)| {
             drop(client);
             server.shutdown()

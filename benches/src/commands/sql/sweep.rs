@@ -12,7 +12,7 @@ use std::collections::HashMap;
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::suite::{Query, QuerySet, Suite};
 use super::{Options, side};

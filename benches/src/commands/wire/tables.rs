@@ -16,7 +16,7 @@ use flightcache_server::settings::SourceSettings;
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use url::Url;
 
 use crate::data::write_parquet;

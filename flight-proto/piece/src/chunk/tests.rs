@@ -32,7 +32,7 @@ fn long_values_are_encoded_some_at_a_time() {
     // The values take 64 MiB, which one step must not decode at once.
     assert!(!encoding.step().unwrap());
     while !encoding.step().unwrap() {}
-    assert!(encoding.finish().read(&Selection::all(500), &DataType::Utf8).unwrap() == texts);
+    assert_eq!(&encoding.finish().read(&Selection::all(500), &DataType::Utf8).unwrap(), &texts);
 }
 
 #[test]

@@ -74,12 +74,12 @@ impl Plain {
 
 #[inline(always)]
 fn extended<W: Lane>(word: W, is_signed: bool) -> u64 {
-    if is_signed { word.widen_signed() } else { word.widen() }
+    if is_signed { word.widen_signed() } else { word.widen_unsigned() }
 }
 
 impl Packed {
     pub(super) fn get(&self, row: usize) -> u64 {
-        each_lane!(Words, &self.words, words => unpack_one(words, self.width, row).widen())
+        each_lane!(Words, &self.words, words => unpack_one(words, self.width, row).widen_unsigned())
     }
 
     pub(super) fn decode<T: Lane>(&self, start: usize, add: T, out: &mut [T]) {
@@ -97,7 +97,7 @@ impl Packed {
             let words: &[_] = words;
             vectorized(#[inline(always)] move || {
                 for (out, &row) in out.iter_mut().zip(rows) {
-                    *out = T::truncate(unpack_one(words, width, row as usize).widen()).plus(add);
+                    *out = T::truncate(unpack_one(words, width, row as usize).widen_unsigned()).plus(add);
                 }
             });
         });
@@ -176,7 +176,7 @@ fn unpack_segments<W: Lane, T: Lane, const LANES: usize>(
             for segment in segments {
                 let values = unpack_segment(words, width, row);
                 for lane in 0..LANES {
-                    segment[lane] = T::truncate(values[lane].widen()).plus(add);
+                    segment[lane] = T::truncate(values[lane].widen_unsigned()).plus(add);
                 }
                 row = row.wrapping_add(LANES);
             }

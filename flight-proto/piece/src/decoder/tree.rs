@@ -197,11 +197,11 @@ impl Tree {
             }
             (&Node::Doubles { ref integers, factors: [up, down] }, _) => {
                 integers.evaluate(step, 0, out);
-                convert(out, move |value| T::truncate((value.widen() as i64 as f64 * up * down).to_bits()));
+                convert(out, move |value| T::truncate((value.widen_unsigned() as i64 as f64 * up * down).to_bits()));
             }
             (&Node::Singles { ref integers, factors: [up, down] }, _) => {
                 integers.evaluate(step, 0, out);
-                convert(out, move |value| T::truncate((value.widen() as i32 as f32 * up * down).to_bits().into()));
+                convert(out, move |value| T::truncate((value.widen_unsigned() as i32 as f32 * up * down).to_bits().into()));
             }
         }
     }

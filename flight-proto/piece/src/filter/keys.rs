@@ -146,7 +146,7 @@ fn narrow_offsets<T: Lane>(members: &Members<'_>, tree: &Tree, rows: usize, base
             }
             Members::Ranges(ranges) => {
                 for (flag, offset) in flags.iter_mut().zip(offsets) {
-                    let key = base.wrapping_add(offset.widen() as i64);
+                    let key = base.wrapping_add(offset.widen_unsigned() as i64);
                     let next = ranges.get(ranges.partition_point(|&(_, high)| high < key));
                     *flag = next.is_some_and(|&(low, _)| low <= key).into();
                 }

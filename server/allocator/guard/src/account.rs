@@ -175,9 +175,7 @@ impl Account {
     /// Records that a stopped job allocates `bytes` more to finish a `Once` or `LazyLock` initializer. Returns false and
     /// records nothing if the total of such allocations would exceed `max_bytes`.
     pub(crate) fn try_spare(&self, bytes: usize, max_bytes: usize) -> bool {
-        self.spared_bytes
-            .fetch_update(Relaxed, Relaxed, |spared| spared.checked_add(bytes).filter(|&sum| sum <= max_bytes))
-            .is_ok()
+        self.spared_bytes.try_update(Relaxed, Relaxed, |spared| spared.checked_add(bytes).filter(|&sum| sum <= max_bytes)).is_ok()
     }
 
     /// Returns how much the job would have grown since it was stopped, if it allocated `bytes` more.
@@ -202,7 +200,7 @@ impl Account {
             if self.bytes().saturating_add(growth) > limit && growth > 0 {
                 self.stop(Stop::Memory);
             } else if is_small || growth == 0 || self.owner_has_room(growth) {
-                if TOTAL_BYTES.fetch_update(Relaxed, Relaxed, add).is_ok() {
+                if TOTAL_BYTES.try_update(Relaxed, Relaxed, add).is_ok() {
                     self.bytes.fetch_add(bytes, Relaxed);
                     return Some(Charge { account: Arc::clone(self), bytes });
                 }

@@ -148,7 +148,7 @@ impl RequestTrace {
         let is_fault = FAULTS.contains(&code);
         let span = Span {
             span_id: bytes_of(self.context.span_id),
-            parent_span_id: self.parent.map(bytes_of).unwrap_or_default(),
+            parent_span_id: self.parent.map_or_default(bytes_of),
             name: excerpt(method).to_owned(),
             kind: otlp::SERVER,
             attributes,

@@ -45,6 +45,7 @@ pub(super) fn client_config(address: &PostgresAddress) -> Result<ClientConfig> {
         None
     };
 
+    #[expect(deprecated, reason = "deny.toml allows no other provider than ring")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let checks_name = address.ssl_mode == SslMode::VerifyFull;
     let verifier = Verifier { roots, checks_name, algorithms: provider.signature_verification_algorithms };
@@ -147,11 +148,12 @@ impl Verifier {
         host: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
-        let signed = &certificate.tbs_certificate;
+        let signed = certificate.tbs_certificate();
         let bytes = signed.to_der().map_err(|_| CertificateError::BadEncoding)?;
-        let is_issuer = |root| has_signed(root, self.algorithms.all, &bytes, certificate.signature.raw_bytes());
-        let [from, until] = [signed.validity.not_before, signed.validity.not_after].map(|time| time.to_unix_duration().as_secs());
-        let mut names = signed.subject.0.iter().flat_map(|names| names.0.iter());
+        let is_issuer = |root| has_signed(root, self.algorithms.all, &bytes, certificate.signature().raw_bytes());
+        let [from, until] =
+            [signed.validity().not_before, signed.validity().not_after].map(|time| time.to_unix_duration().as_secs());
+        let mut names = signed.subject().iter();
         if !roots.certificates.iter().any(is_issuer) {
             Err(CertificateError::UnknownIssuer)
         } else if !(from..=until).contains(&now.as_secs()) {
@@ -185,7 +187,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let version_1 = Certificate::from_der(end_entity).ok().filter(|it| it.tbs_certificate.version == Version::V1);
+        let version_1 = Certificate::from_der(end_entity).ok().filter(|it| it.tbs_certificate().version() == Version::V1);
         if let (Some(roots), Some(certificate)) = (&self.roots, version_1) {
             self.verify_version_1(&certificate, roots, server_name, now)?;
         } else if let Some(roots) = &self.roots {
@@ -232,5 +234,5 @@ impl ServerCertVerifier for Verifier {
 
 /// Returns the public key of a certificate of any X.509 version. `openssl x509 -req` has long made version 1.
 fn public_key(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
-    Some(Certificate::from_der(certificate).ok()?.tbs_certificate.subject_public_key_info.to_der().ok()?.into())
+    Some(Certificate::from_der(certificate).ok()?.tbs_certificate().subject_public_key_info().to_der().ok()?.into())
 }

@@ -120,7 +120,8 @@ impl Encoder {
         }
         // Read the invalidation counter before checking that the chunk is in memory. An invalidation removes the chunk first
         // and increments the counter afterwards, so this order cannot miss one.
-        let forget_count = Some(self.tiers.disk.forget_count()).filter(|_| self.tiers.is_in_memory(key, entry));
+        let forget_count = self.tiers.disk.forget_count();
+        let forget_count = self.tiers.is_in_memory(key, entry).then_some(forget_count);
         entry.awaits_encoding.store(true, Ordering::Relaxed);
         let (encoder, key, entry) = (Arc::clone(self), key.clone(), Arc::downgrade(entry));
         let field = file.field(key.file_column())?.clone();

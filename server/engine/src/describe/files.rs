@@ -259,7 +259,7 @@ impl Files {
 impl Description {
     /// Returns the table's definition as text.
     pub(super) fn table(&self) -> String {
-        self.snapshot.definition.as_ref().map(ToString::to_string).unwrap_or_default()
+        self.snapshot.definition.as_ref().map_or_default(ToString::to_string)
     }
 
     /// Returns a hash of the snapshot, its schema and the versions of its files, or `None` if a file has no version.

@@ -150,7 +150,7 @@ impl Opener {
             return Ok(Vec::new());
         }
         let snapshot = table.snapshot(Wanted::default(), &footers).await?;
-        let location = snapshot.summary.map(|summary| summary.location).unwrap_or_default();
+        let location = snapshot.summary.map_or_default(|summary| summary.location);
         // The caller may be allowed to read a table through its catalog without having access to the table's storage location.
         let whole = self.tables.sources().resolve(&location, caller).ok();
         let mut elsewhere = snapshot.files;

@@ -160,7 +160,7 @@ impl Mover {
                     if !moves.is_empty() {
                         self.cluster.until_heard().await;
                     }
-                    self.move_all(moves, Some(&rate).filter(|_| state == NodeState::Active), false).await;
+                    self.move_all(moves, (state == NodeState::Active).then_some(&rate), false).await;
                     self.owed_slots.lock().retain(|&slot| map.owner(slot).id == self.cluster.node_id());
                     is_disk_unchecked = false;
                 }

@@ -148,7 +148,7 @@ impl Aggregate {
             let mut aggregation = self.aggregation.clone();
             let mut states: Vec<_> = self.schema.fields().iter().cloned().collect();
             for sum in self.plan.missing_counts().filter(|missing| !missing.is_empty() && self.plan.is_immutable())? {
-                let operands = sum.map(|at| aggregation.aggregates[at].clone()).unwrap_or_default();
+                let operands = sum.map_or_default(|at| aggregation.aggregates[at].clone());
                 aggregation.aggregates.push(aggregation::Aggregate { function: "count".to_owned(), ..operands });
                 states.push(Arc::new(Field::new("", DataType::Int64, false)));
             }

@@ -34,7 +34,7 @@ impl Reports {
     /// Copies the scratch space's counts to the metrics. The metrics are all 0 if there is no scratch space.
     pub(super) fn publish_scratch_gauges(&self) {
         let metrics = self.parts.store.metrics();
-        let datasets = self.parts.tables.sources().scratch().map(|scratch| scratch.datasets("")).unwrap_or_default();
+        let datasets = self.parts.tables.sources().scratch().map_or_default(|scratch| scratch.datasets(""));
         for health in DatasetHealth::ALL {
             let count = datasets.iter().filter(|dataset| dataset.health == health).count();
             metrics.scratch_datasets.with_label_values(&[health.as_str()]).set(count as i64);

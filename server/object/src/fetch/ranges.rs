@@ -265,7 +265,7 @@ impl ObjectRef {
 /// while the request is waiting for the store anyway.
 async fn map_pages(mut parts: Vec<RangePart>, has_responded: &AtomicBool) -> Vec<RangePart> {
     'parts: for part in &mut parts {
-        for step in part.bytes.spare_capacity_mut().chunks_exact_mut(MAP_STEP_BYTES) {
+        for step in part.bytes.spare_capacity_mut().as_chunks_mut::<MAP_STEP_BYTES>().0 {
             tokio::task::yield_now().await;
             if has_responded.load(Ordering::Relaxed) {
                 break 'parts;

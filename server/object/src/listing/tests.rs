@@ -41,7 +41,7 @@ impl Bucket {
     async fn list(&self, starts: Vec<String>) -> (usize, usize) {
         let rounds: Vec<_> = ranges::rounds(self, "t/", starts, 0).try_collect().await.unwrap();
         let found: Vec<&str> = rounds.iter().flat_map(|round| &round.objects).map(|meta| meta.location.as_ref()).collect();
-        assert!(found.iter().copied().collect::<BTreeSet<_>>() == self.keys.iter().map(String::as_str).collect());
+        assert_eq!(found.iter().copied().collect::<BTreeSet<_>>(), self.keys.iter().map(String::as_str).collect());
         assert_eq!(found.len(), self.keys.len());
         (self.requests.swap(0, Ordering::Relaxed), rounds.len())
     }

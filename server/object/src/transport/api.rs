@@ -114,7 +114,7 @@ impl ApiClient {
 
     /// Converts a transport error to a failure. A timeout is not retried, because the caller has already waited long enough.
     fn unreached(&self, uri: &Uri, error: &HttpError) -> Failure {
-        let server = Url::parse(&uri.to_string()).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
+        let server = Url::parse(&uri.to_string()).map_or_default(|url| url.origin().ascii_serialization());
         let is_timeout = error.kind() == HttpErrorKind::Timeout;
         let message = if is_timeout {
             format!("{server} did not respond within {}", humantime::format_duration(self.timeout))
@@ -165,7 +165,7 @@ fn refusal(head: &Parts, body: &[u8], secrets: &Secrets) -> Failure {
     // Keep only the first line of the message, because further lines are a stack trace.
     let texts = [secrets.redact(&code), secrets.redact_before(stated, "\n")];
     let text = texts.into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(": ");
-    let retry_after = head.headers.get(RETRY_AFTER).and_then(number).map(Duration::from_secs).unwrap_or_default();
+    let retry_after = head.headers.get(RETRY_AFTER).and_then(number).map_or_default(Duration::from_secs);
     Failure {
         is_transient: kind == ErrorKind::Unavailable,
         retry_after: retry_after.min(MAX_RETRY_AFTER),

@@ -273,7 +273,7 @@ pub(super) fn xml_field(xml: &[u8], name: &str) -> Option<String> {
     let mut reader = quick_xml::Reader::from_reader(xml);
     loop {
         match reader.read_event().ok()? {
-            Event::Start(start) if start.local_name().as_ref() == name.as_bytes() => {
+            Event::Start(start) if start.local_name().as_ref() == name => {
                 let text = reader.read_text(start.name()).ok()?;
                 return Some(quick_xml::escape::unescape(&text).map_or_else(|_| text.to_string(), String::from));
             }
@@ -366,7 +366,7 @@ fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (
 
 /// Formats the innermost cause of `error` as one line of bounded length.
 pub(super) fn root_cause(error: &(dyn StdError + 'static)) -> String {
-    Secrets::default().redact(&causes(error).last().map(ToString::to_string).unwrap_or_default())
+    Secrets::default().redact(&causes(error).last().map_or_default(ToString::to_string))
 }
 
 /// Formats `error` and its causes as one line of bounded length, omitting repeated causes.

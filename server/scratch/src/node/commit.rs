@@ -120,7 +120,7 @@ impl Scratch {
             upload.iter_mut().for_each(Upload::keep);
             let edited = scratch.change(&name, if_unstored, edit).await;
             let unused = upload.take_if(|_| !edited.as_ref().is_ok_and(|edited| edited.has_added));
-            let holders = edited.as_ref().map(|edited| edited.holders.clone()).unwrap_or_default();
+            let holders = edited.as_ref().map_or_default(|edited| edited.holders.clone());
             let replicated = scratch.replicate(&name, &holders, &arbiter, claim).await;
             if let Some(unused) = unused {
                 unused.discard().await;

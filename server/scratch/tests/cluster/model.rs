@@ -13,7 +13,7 @@ use flightcache_proto::write::{DatasetHealth, PutMode};
 use flightcache_scratch::PutOptions;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::simulation::{REPAIR_DELAY_S, Simulation, data, flip_byte, name, on_disk, pass, replace};
 

@@ -14,7 +14,7 @@ use flightcache_scratch::{Config, DatasetName, Host, PutOptions, Scratch, Usage}
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use object_store::{ObjectMeta, ObjectStoreExt as _};
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 

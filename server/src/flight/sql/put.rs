@@ -111,7 +111,7 @@ async fn write(mut call: PutCall, prepared: PreparedStatement) -> Result<u64> {
     let parameters =
         schema.filter(|schema| !schema.fields().is_empty()).map(|schema| call.into_batches(schema, planned.request()));
     let written = sql.write(planned, parameters, &caller, &meter).await;
-    let question = Question::Statement { text, urls: written.as_ref().map(|(_, urls)| urls.clone()).unwrap_or_default() };
+    let question = Question::Statement { text, urls: written.as_ref().map_or_default(|(_, urls)| urls.clone()) };
     let mut report = AnswerReport::new(question, sql.engine().metrics(), sql.engine().history(), &caller, &meter);
     report.ended(written.as_ref().err().map(|error| error.kind));
     written.map(|(rows, _)| rows)
@@ -129,7 +129,7 @@ async fn parameters(mut messages: BoxStream<'static, Result<FlightData>>) -> Res
         let message = root_as_message(&data_header).map_err(|e| unreadable(&e))?;
         if let Some(told) = message.header_as_schema() {
             let has_columns = told.fields().is_some_and(|fields| !fields.is_empty());
-            schema = Some(data_header.clone()).filter(|_| has_columns);
+            schema = has_columns.then(|| data_header.clone());
             continue;
         }
         let Some(batch) = message.header_as_record_batch() else {

@@ -157,7 +157,7 @@ impl StatementCatalog {
             };
             let mut listing = Listing::new(&scope, &tables);
             listing.databases = std::iter::once(CATALOG.to_owned()).chain(self.tables.catalogs.names()).collect();
-            listing.settings = names.caller.postgres().map(|session| session.settings.clone()).unwrap_or_default();
+            listing.settings = names.caller.postgres().map_or_default(|session| session.settings.clone());
             Arc::new(listing)
         };
         Arc::clone(self.listing.get_or_init(list).await)

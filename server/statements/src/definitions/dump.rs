@@ -151,7 +151,7 @@ impl Definitions {
 
 fn create_warm_rule(rule: &WarmRule) -> String {
     let columns = in_parentheses(&rule.columns.iter().flatten().map(|column| identifier(column)).collect::<Vec<_>>());
-    let filter = rule.filter.as_ref().map(|filter| format!(" WHERE {}", quote_literal(filter))).unwrap_or_default();
+    let filter = rule.filter.as_ref().map_or_default(|filter| format!(" WHERE {}", quote_literal(filter)));
     let every = quote_literal(serde_json::json!(rule)["every"].as_str().unwrap_or_default());
     let pinned = if rule.pin { " PINNED" } else { "" };
     let name = identifier(&rule.name);

@@ -27,7 +27,7 @@ impl RecordedLocations {
         let mut visited = HashSet::new();
         let mut pending = vec![text.to_owned()];
         while let Some(text) = pending.pop() {
-            for (name, urls) in ViewDefinition::parse(&text).map(|view| view.names).unwrap_or_default() {
+            for (name, urls) in ViewDefinition::parse(&text).map_or_default(|view| view.names) {
                 if visited.insert(name.clone()) {
                     pending.extend(tables.get(&name, &everybody).map(|named| named.text));
                 }

@@ -61,7 +61,7 @@ impl Kept {
         let bytes = (ENTRY_BYTES + text_bytes) as u64 + listing_bytes;
         let max_bytes = self.max_node_bytes;
         let add = |used: u64| Some(used + bytes).filter(|&used| used <= max_bytes);
-        if self.node_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if self.node_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
             let message =
                 format!("the snapshots of open transactions may take {max_bytes} bytes: end some, or use READ COMMITTED");
             return Err(Error::new(ErrorKind::ResourceExhausted, message));

@@ -250,7 +250,7 @@ impl TimedRun {
 impl Drop for TimedRun {
     fn drop(&mut self) {
         let own = ScanMeter::as_ref(&self.meter).used_by_jobs().saturating_sub(self.before);
-        let time = own.max(self.reports.as_deref().map(Reports::longest_time).unwrap_or_default());
+        let time = own.max(self.reports.as_deref().map_or_default(Reports::longest_time));
         let is_spread = self.reports.is_some();
         exempt(|| {
             let mut history = self.history.lock();

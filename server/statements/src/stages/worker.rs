@@ -105,7 +105,7 @@ impl WorkerSessionBuilder for TaskSessions {
         // There is no gRPC call context if this node coordinates the statement itself. The task's plan then already holds the
         // usage counters and the cancellation token.
         let call = CALL.try_with(TaskCall::clone).ok();
-        self.connect(config, &call.as_ref().map(|call| Arc::clone(&call.meter)).unwrap_or_default(), Reporter::default());
+        self.connect(config, &call.as_ref().map_or_default(|call| Arc::clone(&call.meter)), Reporter::default());
         if let Some(TaskCall { ended, .. }) = call {
             config.set_distributed_worker_plan_rewrite_handler(move |event: WorkerPlanRewriteEvent<'_>| {
                 flightcache_pipeline::end_joins_with(&ended, event.plan).map(WorkerPlanRewriteEventResponse::new)

@@ -206,7 +206,7 @@ impl Catalogs {
     }
 
     fn ducklakes(&self) -> &[DuckLakeCatalog] {
-        self.2.get().map(Vec::as_slice).unwrap_or_default()
+        self.2.get().map_or_default(Vec::as_slice)
     }
 
     pub(crate) fn ducklake(&self, name: &str) -> Option<&DuckLakeCatalog> {
@@ -224,7 +224,7 @@ impl Catalogs {
     }
 
     fn all(&self) -> &[Arc<Catalog>] {
-        self.0.get().map(Vec::as_slice).unwrap_or_default()
+        self.0.get().map_or_default(Vec::as_slice)
     }
 
     fn named(&self, name: &str) -> Option<&Arc<Catalog>> {

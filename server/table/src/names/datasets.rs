@@ -46,7 +46,7 @@ impl Datasets {
 
     /// Returns the names and URLs of all datasets that are exposed as tables.
     pub(super) fn tables(&self, caller: &Caller) -> Vec<(String, String)> {
-        let names = self.0.as_ref().map(|scratch| exempt(|| scratch.names(""))).unwrap_or_default();
+        let names = self.0.as_ref().map_or_default(|scratch| exempt(|| scratch.names("")));
         names
             .iter()
             .filter(|name| is_table_name(name.as_str(), caller))

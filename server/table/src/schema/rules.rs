@@ -78,7 +78,7 @@ impl MappingRules {
 
     /// Returns the error for a file that lacks a required column, or has NULLs in it.
     pub fn lacks_values(&self, field: &Field) -> Error {
-        let table = self.table.as_deref().map(|table| format!(" {table}")).unwrap_or_default();
+        let table = self.table.as_deref().map_or_default(|table| format!(" {table}"));
         let message =
             format!("the table{table} requires a value in column {:?}, and this file has rows without one", field.name());
         // An inferred schema requires a value only if the files had no NULLs at the time. So this file must have been

@@ -27,7 +27,7 @@ pub(crate) fn common(heads: &[&Arc<FileHead>]) -> Metadata {
 fn agreed(heads: &[&Arc<FileHead>]) -> Metadata {
     let with_rows: Vec<_> = heads.iter().filter(|head| head.rows > 0).collect();
     let Some((first, others)) = with_rows.split_first() else {
-        return heads.first().map(|head| head.schema.metadata().clone()).unwrap_or_default();
+        return heads.first().map_or_default(|head| head.schema.metadata().clone());
     };
     let mut metadata = first.schema.metadata().clone();
     if others.is_empty() {

@@ -93,7 +93,7 @@ impl Tables {
     async fn catch_up_for(&self, table: &str, caller: &Caller) {
         if !table.contains("://") && !self.names.is_configured(table) {
             self.names.catch_up().await;
-            let name = TableDefinition::parse(table).map(|asked| asked.url().to_owned()).unwrap_or_default();
+            let name = TableDefinition::parse(table).map_or_default(|asked| asked.url().to_owned());
             self.names.discover_if_gone(&name, caller).await;
             if self.catalogs.parse(&name).is_none() && matches!(self.names.find(&name, &Caller::everybody()), Ok(None)) {
                 self.names.discover_missing(&[name], caller).await;

@@ -112,7 +112,7 @@ impl Table {
     /// Returns the URLs of a directory's files. For a large directory, these are only the files that its snapshots have listed.
     /// The result is empty for other formats, which have no listing.
     pub fn listed_urls(&self) -> Vec<Arc<str>> {
-        self.directory().and_then(Directory::listed).map(ListedDirectory::listed_urls).unwrap_or_default()
+        self.directory().and_then(Directory::listed).map_or_default(ListedDirectory::listed_urls)
     }
 
     /// Returns the modification time of a directory's file, in milliseconds since 1970.

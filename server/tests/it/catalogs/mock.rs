@@ -67,7 +67,7 @@ impl Asked {
     /// Returns a field of the query or of a form in the body, or an empty string if the field is absent.
     pub(super) fn field(&self, name: &str) -> String {
         let mut fields = self.query().chain(form_urlencoded::parse(&self.body));
-        fields.find(|(key, _)| key == name).map(|(_, value)| value.into_owned()).unwrap_or_default()
+        fields.find(|(key, _)| key == name).map_or_default(|(_, value)| value.into_owned())
     }
 
     fn query(&self) -> form_urlencoded::Parse<'_> {

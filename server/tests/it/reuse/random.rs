@@ -4,7 +4,7 @@
 use object_store::path::Path;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::pair::{Pair, Reused, events};
 use super::window;
@@ -43,7 +43,7 @@ const AGGREGATES: [&str; 9] = [
 /// Returns a random statement with the placeholder `{filter}` for its filter.
 fn panel(random: &mut StdRng) -> String {
     let key = KEYS.choose(random).unwrap();
-    let aggregates = AGGREGATES.choose_multiple(random, 2).copied().collect::<Vec<_>>().join(", ");
+    let aggregates = AGGREGATES.sample(random, 2).copied().collect::<Vec<_>>().join(", ");
     match random.random_range(0..7) {
         0 => format!("SELECT {aggregates} FROM events WHERE {{filter}}"),
         1 => format!("SELECT id, {key} FROM events WHERE {{filter}}"),
@@ -60,7 +60,7 @@ async fn compare(seed: u64) {
     let pair = Pair::start(0).await;
     // Use only a few distinct queries and filters, so that they repeat and hit the cache.
     let panels: Vec<String> = (0..4).map(|_| panel(&mut random)).collect();
-    let conjuncts: Vec<&str> = CONJUNCTS.choose_multiple(&mut random, 2).copied().collect();
+    let conjuncts: Vec<&str> = CONJUNCTS.sample(&mut random, 2).copied().collect();
     let mut files: Vec<String> = Vec::new();
     for step in 0..STEPS {
         let rows = |random: &mut StdRng| events(random.random_range(0..SECONDS), random.random_range(1..1_500));
@@ -76,7 +76,7 @@ async fn compare(seed: u64) {
             }
             _ => {}
         }
-        let mut filter = conjuncts.choose_multiple(&mut random, 1 + step % 2).map(ToString::to_string).collect::<Vec<_>>();
+        let mut filter = conjuncts.sample(&mut random, 1 + step % 2).map(ToString::to_string).collect::<Vec<_>>();
         if random.random() {
             filter.push(window(random.random_range(0..SECONDS / 4), random.random_range(SECONDS..2 * SECONDS)));
         }

@@ -11,7 +11,7 @@ use flightcache_aggregate::Path;
 use flightcache_piece::held_bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::oracle::{Oracle, Reading};
 use self::table::{Form, table};
@@ -147,10 +147,10 @@ const FILTERS: &[&str] = &["flag", "word = 'beta'", "small > 7 OR kind LIKE 'a%'
 
 fn statement(rng: &mut StdRng) -> String {
     let count = *[0, 1, 1, 1, 2, 2, 3].choose(rng).unwrap();
-    let keys: Vec<&str> = KEYS.choose_multiple(rng, count).copied().collect();
+    let keys: Vec<&str> = KEYS.sample(rng, count).copied().collect();
     let mut columns: Vec<String> = keys.iter().map(ToString::to_string).collect();
     let count = rng.random_range(usize::from(keys.is_empty())..5);
-    for aggregate in AGGREGATES.choose_multiple(rng, count) {
+    for aggregate in AGGREGATES.sample(rng, count) {
         let filter = FILTERS.choose(rng).filter(|_| rng.random_bool(0.3) && !aggregate.starts_with("round"));
         columns.push(filter.map_or_else(|| aggregate.to_string(), |filter| format!("{aggregate} FILTER (WHERE {filter})")));
     }

@@ -13,7 +13,7 @@ use flightcache_piece::{ByteSegments, Chunk, ParquetChunk, Piece};
 use parquet::arrow::ArrowWriter;
 use parquet::file::metadata::ParquetMetaDataReader;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 const HOUR_US: i64 = 3_600_000_000;
 /// 2024-10-26 12:00 UTC, half a day before the clocks of Europe go back.

@@ -156,7 +156,7 @@ impl ScalarUDFImpl for Castable {
     }
 
     fn schema_name(&self, arguments: &[Expr]) -> Result<String> {
-        Ok(arguments.first().map(|value| value.schema_name().to_string()).unwrap_or_default())
+        Ok(arguments.first().map_or_default(|value| value.schema_name().to_string()))
     }
 
     fn signature(&self) -> &Signature {

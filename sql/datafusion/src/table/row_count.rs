@@ -19,7 +19,7 @@ impl CachedTable {
             return Ok(None);
         }
         let columns = filter.into_iter().flat_map(Expr::column_refs).map(|column| column.name.clone()).collect();
-        let filters = self.physical_filters(state, filter.map(std::slice::from_ref).unwrap_or_default())?;
+        let filters = self.physical_filters(state, filter.map_or_default(std::slice::from_ref))?;
         let predicate = predicate::write([], &filters, &self.schema).flatten().map(|predicate| predicate.to_bytes());
         let counted = self.cache.rows_by_partition(&self.url, columns, predicate).await.map_err(to_datafusion)?;
         let Some((values, rows)) = counted else { return Ok(None) };

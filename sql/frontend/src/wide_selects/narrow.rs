@@ -99,7 +99,7 @@ pub(super) fn narrow(query: &mut Query) -> Vec<Run> {
         let union = nodes::query(std::mem::replace(&mut *query.body, nodes::no_rows()));
         *query.body = SetExpr::Select(Box::new(select_all(derived(union))));
     }
-    plain_select(query).map(|(select, order)| narrow_select(select, order)).unwrap_or_default()
+    plain_select(query).map_or_default(|(select, order)| narrow_select(select, order))
 }
 
 pub(crate) fn query_of(statement: &mut Statement) -> Option<&mut Query> {

@@ -49,7 +49,7 @@ pub(super) fn parts(json: &str) -> Vec<&str> {
 /// Returns the unquoted keys and the value texts of an object, in document order. The result is empty for any other value.
 pub(super) fn members(json: &str) -> Result<Vec<(Cow<'_, str>, &str)>> {
     let parts = if json.starts_with('{') { parts(json) } else { Vec::new() };
-    parts.chunks_exact(2).map(|pair| Ok((unquoted(pair[0])?, pair[1]))).collect()
+    parts.as_chunks::<2>().0.iter().map(|pair| Ok((unquoted(pair[0])?, pair[1]))).collect()
 }
 
 /// Joins JSON texts into an array or an object. `layout` holds the opening bracket, two separators that alternate, and the

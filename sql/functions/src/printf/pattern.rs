@@ -119,7 +119,8 @@ impl<'a> Fields<'a> {
         let mut count = self.number();
         if count.is_none() && self.skip('{') {
             let index = self.number();
-            count = Some(self.integer(index)?).filter(|_| self.skip('}'));
+            let argument = self.integer(index)?;
+            count = self.skip('}').then_some(argument);
         }
         count.map(bounded).transpose()
     }

@@ -139,7 +139,7 @@ impl Spec {
         }
         let (whole, fraction) = digits.split_at(digits.find('.').unwrap_or(digits.len()));
         let fraction = if self.separator == Some('.') { fraction.replace('.', ",") } else { fraction.to_owned() };
-        let exponent = exponent.map(|exponent| format!("e{exponent:+03}")).unwrap_or_default();
+        let exponent = exponent.map_or_default(|exponent| format!("e{exponent:+03}"));
         let sign = if value.is_sign_negative() && !value.is_nan() { "-" } else { self.plus };
         Some((Some(sign.to_owned()), format!("{}{fraction}{exponent}", self.grouped(whole))))
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use arrow::array::{AsArray as _, BooleanArray, Decimal128Array, Int64Array, StringArray};
 use arrow::datatypes::Int64Type;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::NONE;

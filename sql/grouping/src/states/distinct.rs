@@ -159,8 +159,7 @@ impl GroupsAccumulator for DistinctValues {
     fn merge_batch(&mut self, states: &[ArrayRef], ids: &[usize], groups: usize) -> Result<()> {
         self.counts.resize(groups, 0);
         let values = items(&states[0]);
-        let frequencies =
-            states.get(1).map(|lists| items(lists).as_primitive::<Int64Type>().values().clone()).unwrap_or_default();
+        let frequencies = states.get(1).map_or_default(|lists| items(lists).as_primitive::<Int64Type>().values().clone());
         let lengths = states[0].as_list::<i32>().offsets().lengths();
         let mut owners = lengths.zip(ids).flat_map(|(length, &id)| std::iter::repeat_n(id, length));
         for start in (0..values.len()).step_by(STEP_VALUES) {

@@ -45,7 +45,7 @@ pub enum Statistic {
 impl Statistic {
     /// Returns the statistic of a call, or `None` for another function or a fraction that is not a constant from 0 to 1.
     pub fn of(function: &str, arguments: &[Arc<dyn PhysicalExpr>], order: &[PhysicalSortExpr]) -> Option<Self> {
-        let order = order.first().map(|key| key.options).unwrap_or_default();
+        let order = order.first().map_or_default(|key| key.options);
         let fraction = || match arguments.get(1)?.downcast_ref::<Literal>()?.value() {
             ScalarValue::Float64(Some(fraction @ 0.0..=1.0)) => Some(*fraction),
             _ => None,

@@ -8,7 +8,7 @@ use datafusion::datasource::memory::MemorySourceConfig;
 use datafusion::physical_plan::collect;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache_size::held_bytes;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::harness::{Session, Table, pick, seeded};
 use crate::{CompactBatchesExec, own};

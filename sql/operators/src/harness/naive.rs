@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use arrow::compute::SortOptions;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{Cell, Rows, StdRng, Table, rounded};
 

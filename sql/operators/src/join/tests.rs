@@ -11,7 +11,7 @@ use datafusion::physical_expr::expressions::col;
 use datafusion::physical_plan::joins::{HashJoinExecBuilder, PartitionMode};
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use futures::{FutureExt as _, TryStreamExt as _};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::HashJoin;
 use crate::Batches;

@@ -43,8 +43,8 @@ impl Records {
     /// Computes the record layout for `keys`. Each key must have one array per batch, and there must be at least one row.
     pub(super) async fn of(keys: Vec<(Vec<ArrayRef>, SortOptions)>) -> Result<Self> {
         let lengths: Vec<usize> = keys[0].0.iter().map(Array::len).collect();
-        let row_bits = bits_of(lengths.iter().max().map_or(0, |&rows| rows as u64));
-        let position_bits = row_bits + bits_of(lengths.len() as u64 - 1);
+        let row_bits = lengths.iter().max().map_or(0, |rows| rows.bit_width());
+        let position_bits = row_bits + (lengths.len() - 1).bit_width();
         let mut fields = Vec::new();
         let bits = |fields: &[Field]| position_bits + fields.iter().map(|field| field.bits).sum::<u32>();
         for (at, (arrays, options)) in keys.iter().enumerate() {
@@ -107,10 +107,6 @@ impl Records {
     }
 }
 
-fn bits_of(greatest: u64) -> u32 {
-    u64::BITS - greatest.leading_zeros()
-}
-
 /// Appends the fields that encode a key. A constant key needs no field.
 fn add_fields(fields: &mut Vec<Field>, arrays: Vec<ArrayRef>, options: SortOptions) -> Result<()> {
     let mut least = u64::MAX;
@@ -126,7 +122,7 @@ fn add_fields(fields: &mut Vec<Field>, arrays: Vec<ArrayRef>, options: SortOptio
     }
     if least < greatest {
         let first = if options.descending { greatest } else { least };
-        fields.push(Field { arrays, bits: bits_of(greatest - least), code: Code::Value { first } });
+        fields.push(Field { arrays, bits: (greatest - least).bit_width(), code: Code::Value { first } });
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ fn random_order(rng: &mut StdRng) -> Order {
 /// Selects the keys, so that the result is the same for any order of ties.
 fn check(session: &Session, table: &Table, order: &Order, offset: usize, limit: Option<usize>) -> Run {
     let columns: Vec<_> = order.0.iter().map(|(key, _)| *key).collect();
-    let page = limit.map(|limit| format!("LIMIT {limit} OFFSET {offset}")).unwrap_or_default();
+    let page = limit.map_or_default(|limit| format!("LIMIT {limit} OFFSET {offset}"));
     let rows = order.sorted(table, table.rows()).into_iter().skip(offset).take(limit.unwrap_or(usize::MAX));
     let run = session.run(&[table], &format!("SELECT {} FROM t {order} {page}", columns.join(", ")));
     run.has_rows_in_order(&columns, &rows.map(|row| table.row(row, &columns)).collect())

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use arrow::compute::SortOptions;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::harness::{Call, Cell, Order, Rows, SUM, Session, Table, groups, seeded};
 

@@ -1,6 +1,6 @@
 //! Window functions have the results of their definitions, which are evaluated for one row at a time.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::harness::{
     AGGREGATES, ANY_FRAME, COUNT_DISTINCT, Call, Cell, KEYS, Order, Rows, Run, SUM, Session, StdRng, Table, for_cases, groups,

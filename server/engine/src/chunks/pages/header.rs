@@ -34,7 +34,7 @@ pub(super) fn parse_header(bytes: &[u8]) -> Option<(Content, u64)> {
         usize::try_from(i32::try_from(found?).ok()?).ok()
     };
     // The header is the shortest prefix that is a complete Thrift structure.
-    let mut length = 0..Some(bytes.len()).filter(|_| thrift::is_plausible(bytes))?;
+    let mut length = 0..thrift::is_plausible(bytes).then_some(bytes.len())?;
     while !length.is_empty() {
         let middle = length.start.midpoint(length.end);
         length = if thrift::is_plausible(&bytes[..middle]) { length.start..middle } else { middle + 1..length.end };

@@ -69,7 +69,7 @@ impl PageReader {
     ) -> Result<(Vec<PinnedChunk>, usize)> {
         let group = &group;
         let first_row = rows.range().start + rows.mask().and_then(|mask| mask.set_indices().next()).unwrap_or(0);
-        let mut leaves = group.kept_state().map(|mut state| std::mem::take(&mut state.leaves)).unwrap_or_default();
+        let mut leaves = group.kept_state().map_or_default(|mut state| std::mem::take(&mut state.leaves));
         let mut blocks = Blocks::new();
         let (whole, paged, windows) = loop {
             let (whole, paged): (Vec<usize>, Vec<usize>) =

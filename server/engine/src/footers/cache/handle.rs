@@ -88,7 +88,7 @@ impl FooterCache {
         if let Some(packed) = footer.packed.upgrade() {
             return packed.open().await;
         }
-        let version = footer.version().map(ToString::to_string).unwrap_or_default();
+        let version = footer.version().map_or_default(ToString::to_string);
         let of_peers = self.of_peers(&footer.object, None, meter);
         let packed = self.of_version(&footer.object, &version, of_peers, meter).await?;
         if packed.id != footer.id {

@@ -114,7 +114,7 @@ impl Run {
             }
         }
         let states = run.of_members(&members, name, &span, true).await?;
-        Ok(states.map(|states| (states, members.into_iter().map(|(unit, _)| unit).collect())).unwrap_or_default())
+        Ok(states.map_or_default(|states| (states, members.into_iter().map(|(unit, _)| unit).collect())))
     }
 
     /// Returns the number of rows from which on a row group begins a shorter span. It is a pseudorandom number, such that each row

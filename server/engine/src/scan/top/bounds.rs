@@ -52,7 +52,7 @@ impl TopScan {
         }
         let bounds = self.reader.scanner.store.encoder.float_bounds(footer, unit.row_group, column, &self.reader.meter).await?;
         let first = if key.options.descending { bounds.greatest } else { bounds.least };
-        let first = Float64Array::from(vec![Some(first).filter(|_| !(bounds.has_nulls && key.options.nulls_first))]);
+        let first = Float64Array::from(vec![(!bounds.has_nulls || !key.options.nulls_first).then_some(first)]);
         Some(key.encode(cast(&first, footer.field(column).data_type()).ok()?).ok()?.row(0).data().to_vec())
     }
 }

@@ -209,7 +209,7 @@ async fn receive(
             values: take_rows(&mut batches, rows.len()).ok_or_else(inconsistent)?,
             rows: rows.into_iter().map(leader).collect(),
             rest: rest.map(leader),
-            demand: demand.map(Demand::from_message).unwrap_or_default(),
+            demand: demand.map_or_default(Demand::from_message),
         };
         if let Some((permit, keys)) = wanted.as_ref().filter(|_| is_reusable)
             && let Some(key) = keys.get(&position)

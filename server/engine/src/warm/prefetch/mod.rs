@@ -333,7 +333,7 @@ impl Prefetcher {
                 (file.is_some() && std::mem::take(&mut history.is_unstored)).then_some(())?;
                 let tables = history.tables.values().map(|table| (table.record.clone(), self.credit(table))).collect();
                 // Only other nodes can bring a removed scan back.
-                let removals = self.cluster().gossip_addr().map(|_| history.removals.clone()).unwrap_or_default();
+                let removals = self.cluster().gossip_addr().map_or_default(|_| history.removals.clone());
                 let states =
                     history.tables.iter().filter_map(|(name, table)| Some((name.clone(), table.progress.seen_state?))).collect();
                 Stored { format: FORMAT, nodes: self.nodes.load(Ordering::Relaxed), tables, removals, states }

@@ -327,7 +327,7 @@ impl FileSearch<'_> {
         // that the statement depends on the columns of every file.
         needs.extend(open.clone().into_iter().filter(|(_, need)| *need == Need::ALL));
         statement.files.needs = needs;
-        statement.needs_key = Some(self.needs_key(statement)?).filter(|_| !is_for_one_request);
+        statement.needs_key = (!is_for_one_request).then_some(self.needs_key(statement)?);
         Ok(Some(statement.files.needs == open))
     }
 

@@ -88,7 +88,7 @@ impl Write for UnnamedFile {
         let OpenFile { file, size_bytes, quota } = &*self.0;
         let count = bytes.len() as u64;
         let add = |used: u64| used.checked_add(count).filter(|used| *used <= quota.limit_bytes);
-        if quota.used_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if quota.used_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
             // Begin the message like DataFusion's own error for this limit. The error must be recognisable by its text, because
             // it loses its type when it is sent between nodes.
             let limit = ByteSize(quota.limit_bytes);

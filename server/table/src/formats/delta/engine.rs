@@ -12,14 +12,13 @@ use delta_kernel::engine::arrow_expression::ArrowEvaluationHandler;
 use delta_kernel::engine::{arrow_utils, reader_options};
 use delta_kernel::log_segment::LogSegment;
 use delta_kernel::log_segment_files::LogSegmentFiles;
-use delta_kernel::path::ParsedLogPath;
 use delta_kernel::schema::SchemaRef;
 use delta_kernel::snapshot::SnapshotBuilder;
 use delta_kernel::table_configuration::TableConfiguration;
 use delta_kernel::{
     Engine, EngineData, EvaluationHandler, FileDataReadResultIterator, FileMeta, FileSlice, FilteredEngineData, JsonHandler,
-    KernelError, KernelResult, KernelResultIterator, KernelResultIteratorStatic, ParquetFooter, ParquetHandler, PredicateRef,
-    Snapshot, SnapshotRef, StorageHandler,
+    KernelError, KernelResult, KernelResultIterator, LogPath, ParquetFooter, ParquetHandler, PredicateRef, Snapshot, SnapshotRef,
+    StorageHandler,
 };
 use flightcache_object::ListedName;
 use flightcache_proto::{Error, ErrorKind, Result, thrift};
@@ -102,8 +101,8 @@ impl LogEngine {
     }
 
     fn replay(&self, version: Option<u64>) -> Result<SnapshotRef> {
-        let build =
-            |engine: &Self| version.into_iter().fold(Snapshot::builder_for(ROOT), SnapshotBuilder::at_version).build(engine);
+        let builder = || version.into_iter().fold(Snapshot::builder_for(ROOT), SnapshotBuilder::at_version);
+        let build = |engine: &Self| builder().build(engine).map_err(cause);
         let snapshot = match build(self) {
             // Retry without `_last_checkpoint`, which may name a deleted checkpoint, or a checkpoint of a dropped table.
             Err(KernelError::InvalidCheckpoint(_)) => build(&Self { ignores_hint: true, ..self.clone() }),
@@ -123,14 +122,15 @@ impl LogEngine {
         let listing = self.listing();
         let commit = |version: u64| {
             let listed = listing.find(&format!("{version:020}.json")).map(file_meta).transpose()?;
-            listed.map(ParsedLogPath::try_from).transpose()?.flatten().ok_or(KernelError::MissingVersion(version))
+            LogPath::try_new(listed.ok_or(KernelError::MissingVersion(version))?).map(Into::into)
         };
-        let snapshot = || {
+        let snapshot = || -> delta_kernel::Result<Snapshot> {
+            let [root, log] = [ROOT, &format!("{ROOT}{DELTA_LOG}/")].map(|url| Url::parse(url).expect("the URLs are constant"));
             let ascending_commit_files = (after + 1..=version).map(commit).collect::<KernelResult<Vec<_>>>()?;
             let latest_commit_file = ascending_commit_files.last().cloned();
             let files = LogSegmentFiles { ascending_commit_files, latest_commit_file, ..LogSegmentFiles::default() };
-            let segment = LogSegment::try_new(files, Url::parse(&format!("{ROOT}{DELTA_LOG}/"))?, Some(version), None)?;
-            Snapshot::new(segment, TableConfiguration::try_new(metadata.clone(), protocol.clone(), Url::parse(ROOT)?, version)?)
+            let segment = LogSegment::try_new(files, log, Some(version), None)?;
+            Snapshot::new(segment, TableConfiguration::try_new(metadata.clone(), protocol.clone(), root, version)?)
         };
         snapshot().map(Arc::new).map_err(|error| self.error(error))
     }
@@ -159,14 +159,14 @@ impl LogEngine {
     }
 
     /// Converts a kernel error to this crate's error. If a read has failed, returns that read's error instead.
-    pub(super) fn error(&self, error: KernelError) -> Error {
+    pub(super) fn error(&self, error: impl Into<delta_kernel::Error>) -> Error {
         if let Err(failure) = self.check() {
             return failure;
         }
         let location = self.reader.location();
         let text = |error: &dyn std::fmt::Display| error.to_string().replace(ROOT, location);
+        let error = cause(error.into());
         match error {
-            KernelError::Backtraced { source, .. } => self.error(*source),
             KernelError::Unsupported(_) | KernelError::InvalidProtocol(_) => FORMAT.unsupported(location, text(&error)),
             KernelError::MaxCatalogVersion(_) => {
                 FORMAT.unsupported(location, "it is catalog-managed (catalogManaged), so its log may lack commits")
@@ -238,6 +238,18 @@ impl LogEngine {
     }
 }
 
+/// Returns the kernel's own error, without the layers around it.
+fn cause(error: delta_kernel::Error) -> KernelError {
+    match error {
+        delta_kernel::Error::Kernel(KernelError::Backtraced { source, .. }) => cause((*source).into()),
+        delta_kernel::Error::Kernel(error) => error,
+        delta_kernel::Error::Delta(error) => {
+            error.try_into_kernel_error().map_or_else(KernelError::generic, |own| cause(own.into()))
+        }
+        other => KernelError::generic(other),
+    }
+}
+
 fn file_meta(file: &ListedName) -> KernelResult<FileMeta> {
     Ok(FileMeta::new(Url::parse(&format!("{ROOT}{DELTA_LOG}/{}", file.name))?, file.modified_ms, file.size))
 }
@@ -275,13 +287,15 @@ impl Engine for LogEngine {
 }
 
 impl StorageHandler for LogEngine {
-    fn list_from(&self, path: &Url) -> KernelResult<KernelResultIteratorStatic<FileMeta>> {
+    fn list_from(&self, path: &Url, end: Option<&Url>) -> KernelResult<Box<dyn KernelResultIterator<FileMeta>>> {
         let listing = self.wait(async { LogListing::of_store(&self.reader, self.name(path)?).await })?;
         self.use_listing(Arc::clone(&listing));
-        Ok(Box::new(listing.files.iter().map(file_meta).collect::<Vec<_>>().into_iter()))
+        let end = end.map(|end| self.wait(async { self.name(end) })).transpose()?;
+        let files = listing.files.iter().filter(|file| end.as_ref().is_none_or(|end| file.name < *end));
+        Ok(Box::new(files.map(file_meta).collect::<Vec<_>>().into_iter()))
     }
 
-    fn read_files(&self, files: Vec<FileSlice>) -> KernelResult<KernelResultIteratorStatic<Bytes>> {
+    fn read_files(&self, files: Vec<FileSlice>) -> KernelResult<Box<dyn KernelResultIterator<Bytes>>> {
         let engine = self.clone();
         Ok(Box::new(files.into_iter().map(move |(url, range)| match range {
             None if engine.ignores_hint && url.path().ends_with(HINT) => Err(KernelError::FileNotFound(HINT.to_owned())),
@@ -337,7 +351,7 @@ impl JsonHandler for LogEngine {
         }))
     }
 
-    fn write_json_file(&self, _: &Url, _: KernelResultIterator<'_, FilteredEngineData>, _: bool) -> KernelResult<u64> {
+    fn write_json_file(&self, _: &Url, _: Box<dyn KernelResultIterator<FilteredEngineData> + '_>, _: bool) -> KernelResult<u64> {
         read_only()
     }
 }
@@ -368,7 +382,7 @@ impl ParquetHandler for LogEngine {
         Ok(ParquetFooter { schema: Arc::new(metadata.schema().as_ref().try_into_kernel()?) })
     }
 
-    fn write_parquet_file(&self, _: Url, _: KernelResultIteratorStatic<Box<dyn EngineData>>) -> KernelResult<u64> {
+    fn write_parquet_file(&self, _: Url, _: FileDataReadResultIterator) -> KernelResult<u64> {
         read_only()
     }
 }

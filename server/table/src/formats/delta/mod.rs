@@ -112,7 +112,7 @@ async fn load_head(reader: MetadataReader, before: Option<Cached<Head>>) -> Resu
             if has_grown && listing.files.len() == before.listing.files.len() {
                 Some(before)
             } else {
-                read_latest(&reader, Some(listing), Some(before).filter(|_| has_grown)).await?
+                read_latest(&reader, Some(listing), has_grown.then_some(before)).await?
             }
         }
         None => read_latest(&reader, None, None).await?,

@@ -29,7 +29,7 @@ pub(super) fn replay(engine: &LogEngine, snapshot: &SnapshotRef, header: &StateH
     let (partitions, others): (Vec<_>, Vec<_>) = columns.partition(|(field, _)| header.partitions.contains(field.name()));
     let mut blocks = BlockBuilder::new(&engine.reader, header.partitions.len());
     for part in scan.scan_metadata(engine).map_err(|error| engine.error(error))? {
-        let live = part.and_then(|part| ArrowEngineData::try_from_engine_data(part.scan_files.apply_selection_vector()?));
+        let live = part.and_then(|part| Ok(ArrowEngineData::try_from_engine_data(part.scan_files.apply_selection_vector()?)?));
         let batch = RecordBatch::from(live.map_err(|error| engine.error(error))?);
         let files = LogFile::all(&StructArray::from(batch.clone()), location)
             .ok_or_else(|| FORMAT.damaged(location, "a file of the log lacks a valid field"))?;

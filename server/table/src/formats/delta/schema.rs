@@ -67,6 +67,7 @@ impl Conversion<'_> {
                 Some(DataType::Map(Arc::new(Field::new("key_value", DataType::Struct(entry), false)), false))
             }
             Delta::Variant(_) => return Ok(extension_types::variant(name, is_nullable)),
+            Delta::File(_) => None,
         };
         let data_type =
             data_type.ok_or_else(|| FORMAT.unsupported(self.location, format_args!("column {name:?} has the type {kind}")))?;

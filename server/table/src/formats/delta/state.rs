@@ -223,7 +223,7 @@ fn header(engine: &LogEngine, snapshot: &SnapshotRef) -> Result<StateHeader> {
         format: "delta".to_owned(),
         location: location.to_owned(),
         snapshot: Some(version.to_string()),
-        committed_at_ms: snapshot.get_timestamp(engine).ok(),
+        committed_at_ms: snapshot.reader().get_timestamp(engine).ok(),
         partitioning,
         ..TableSummary::default()
     };

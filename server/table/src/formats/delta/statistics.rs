@@ -189,7 +189,7 @@ impl Containers for Rows<'_> {
     fn ranges(&self, path: &[&Field]) -> Vec<ValueRange> {
         let ranges = self.0.iter().flat_map(|(statistics, rows)| {
             let field = statistics.field(|names| names.iter().eq(path.iter().map(|field| field.name())));
-            rows.clone().map(move |row| field.map(|field| field.range(row)).unwrap_or_default())
+            rows.clone().map(move |row| field.map_or_default(|field| field.range(row)))
         });
         ranges.collect()
     }

@@ -53,7 +53,7 @@ pub(super) fn in_checksum(bytes: Bytes) -> Bytes {
     for ([action, field], rewrite) in REWRITES {
         let texts = match checksum.pointer_mut(&format!("/{}/{field}", action.to_lowercase())) {
             Some(Value::Array(texts)) => &mut texts[..],
-            text => text.map(std::slice::from_mut).unwrap_or_default(),
+            text => text.map_or_default(std::slice::from_mut),
         };
         for text in texts {
             if let Some(rewritten) = text.as_str().and_then(rewrite) {

@@ -131,7 +131,7 @@ async fn of_named(files: Vec<DataFile>, definition: &TableDefinition, footers: &
         let head = footers.head(file, files.len() > FEW_FILES).await?;
         id.update(file.object.url().as_bytes());
         id.update(&head.id.as_ref().map_or(0, |id| id.footer).to_le_bytes());
-        id.update(head.id.as_ref().map(|id| id.version.to_string()).unwrap_or_default().as_bytes());
+        id.update(head.id.as_ref().map_or_default(|id| id.version.to_string()).as_bytes());
         opened.push((file.clone(), head));
     }
     let partitions = partitions_of(&files.iter().map(|file| &file.object).collect::<Vec<_>>(), definition);

@@ -176,7 +176,7 @@ impl<'a> KeySorter<'a> {
         };
         let mut kinds: Vec<SortedKeys> = self.by_match.into_values().collect();
         let at = kinds.iter().position(has_files).or_else(|| kinds.iter().position(|keys| !keys.objects.is_empty()));
-        let SortedKeys { mut objects, mut facts, refusal } = at.map(|at| kinds.remove(at)).unwrap_or_default();
+        let SortedKeys { mut objects, mut facts, refusal } = at.map_or_default(|at| kinds.remove(at));
         refusal.map_or(Ok(()), Err)?;
         for url in
             objects.iter().take(if self.tables_within.is_empty() { 0 } else { usize::MAX }).map(|it| self.pattern.url_of(it))

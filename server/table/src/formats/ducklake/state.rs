@@ -175,7 +175,7 @@ impl LakeState {
             );
         }
         let after = before.map_or(-1, |before| before.head.snapshot);
-        let mut files = before.map(|before| Files::clone(&before.files)).unwrap_or_default();
+        let mut files = before.map_or_default(|before| Files::clone(&before.files));
         files.extend(&mut reading, table, after, snapshot).await?;
         let added = inlined::read(&mut reading, table.id, &history, after, snapshot).await?;
         let partitioning = match before {
@@ -184,7 +184,7 @@ impl LakeState {
         };
         reading.transaction.finish().await;
 
-        let inlined = before.map(|before| before.inlined.clone()).unwrap_or_default();
+        let inlined = before.map_or_default(|before| before.inlined.clone());
         let version = head.lineage.version;
         let encoder = reader.clone();
         let inlined = reader.parse(reader.location(), move || inlined.append(added, version, &encoder)).await?;

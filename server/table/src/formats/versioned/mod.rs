@@ -178,7 +178,7 @@ fn may_match<'a>(
     };
     let (fields, (values, unknown)): (Vec<_>, (Vec<_>, Vec<_>)) = header.partitions.iter().filter_map(column).unzip();
     let values = RecordBatch::try_new(Arc::new(Schema::new(fields)), values);
-    values.map(|values| filter.may_match(&values, &unknown).files.iter().collect()).unwrap_or_default()
+    values.map_or_default(|values| filter.may_match(&values, &unknown).files.iter().collect())
 }
 
 fn stated_value(file: &DataFile, column: &str) -> Option<ScalarValue> {

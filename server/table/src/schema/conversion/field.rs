@@ -32,7 +32,7 @@ impl ColumnSource {
             Self::Unreadable(..) => return self.clone(),
         };
         let (steps, conversion) = whole.of_field(&path.steps);
-        let keys = path.extraction.as_ref().map(|extraction| extraction.leading_keys()).unwrap_or_default();
+        let keys = path.extraction.as_ref().map_or_default(|extraction| extraction.leading_keys());
         match (&conversion.step, &path.extraction, find(root, &steps, &keys)) {
             (ConversionKind::Nulls, ..) => null(),
             (ConversionKind::Keep, None, Some((column, _))) => Self::File(column),

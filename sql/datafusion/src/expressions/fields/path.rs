@@ -56,7 +56,7 @@ impl FieldPath {
 
     /// Returns the name that [`FieldPath::parse`] reads as this path, or `None` if duplicate field names make that impossible.
     pub fn name(&self, columns: &Fields) -> Option<String> {
-        let extraction = self.extraction.as_ref().map(ToString::to_string).unwrap_or_default();
+        let extraction = self.extraction.as_ref().map_or_default(ToString::to_string);
         let joined = |spell: fn(&str) -> String| {
             self.fields(columns).map(|field| spell(field.name())).collect::<Vec<_>>().join(".") + &extraction
         };

@@ -48,7 +48,7 @@ fn of_integers(integers: &ArrayRef) -> Option<ArrayRef> {
     let wide = cast(integers, &DataType::Int64).ok()?;
     let values = wide.as_primitive::<Int64Type>().values();
     texts(integers, |row, out| {
-        write_prefix(out, [b'-'], usize::from(values[row] < 0));
+        write_prefix(out, *b"-", usize::from(values[row] < 0));
         write_padded(out, values[row].unsigned_abs(), 1);
     })
 }

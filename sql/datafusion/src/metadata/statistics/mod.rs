@@ -44,7 +44,7 @@ pub fn write(table: &Schema, objects: &[Statistics]) -> Result<Vec<u8>> {
             fields.push(Field::new(format!("{number}.{what}"), column.data_type().clone(), true));
             columns.push(column);
         }
-        let distinct = distinct.iter().map(|count| count.map(|count| count.to_string()).unwrap_or_default());
+        let distinct = distinct.iter().map(|count| count.map_or_default(|count| count.to_string()));
         let distinct = distinct.collect::<Vec<_>>().join(",");
         fields[FIGURES * number].set_metadata(HashMap::from([(DISTINCT.to_owned(), distinct)]));
     }

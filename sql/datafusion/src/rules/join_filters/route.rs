@@ -86,7 +86,7 @@ fn route(plan: Arc<dyn ExecutionPlan>, routes: &[Route], config: &ConfigOptions)
     }
     let origins: Vec<_> = routes.iter().map(|(column, _)| origins(&*plan, *column, config)).collect();
     let join = plan.downcast_ref::<HashJoinExec>();
-    let own = join.map(own_routes).unwrap_or_default();
+    let own = join.map_or_default(own_routes);
     let scans = |at: usize| routes[at].1.scans.get();
     let mut is_covered = vec![false; routes.len()];
     let mut rechecks = Vec::new();

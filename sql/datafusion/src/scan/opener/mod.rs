@@ -175,7 +175,7 @@ impl Opener {
         let stats = SharedScanStats::of_plan(&self.metrics, self.partition);
         let mut metrics = RequestMetrics { scan: metrics.clone(), stats: stats.clone(), counted: ScanStats::default() };
         let (schema, url) = (Arc::clone(schema), url.to_owned());
-        let mut rows_left_out = Some(rows).filter(|_| limit.is_none() && aggregation.is_none());
+        let mut rows_left_out = (limit.is_none() && aggregation.is_none()).then_some(rows);
         let mut history = self.history.clone();
         let mut bytes_returned = 0;
         let batches = cache.read_typed(share, predicate, self.top.clone(), stats);

@@ -256,7 +256,8 @@ impl<'a> Writer<'a> {
             Kind::Case(Box::new(self.case(case, deeper)?))
         } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == "cast_in_zone") {
             self.cast_in_zone(call, deeper)?
-        } else if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
+        } else {
+            let call = expr.downcast_ref::<ScalarFunctionExpr>()?;
             // A user-defined function may have the name of a built-in, so compare the functions too.
             BUILT_IN
                 .get(call.fun().name())
@@ -272,8 +273,6 @@ impl<'a> Writer<'a> {
             }
             let arguments = call.args().iter().map(|argument| self.exact(argument, deeper)).collect::<Option<_>>()?;
             Kind::Call(Call { function: call.fun().name().to_owned(), arguments })
-        } else {
-            return None;
         };
         Some(Expression::new(kind))
     }

@@ -106,7 +106,7 @@ impl Pass<'_> {
         }
         let replaces_columns = matches!(plan, P::Projection(_) | P::Aggregate(_) | P::Distinct(Distinct::On(_)));
         let makes_columns = replaces_columns || matches!(plan, P::Window(_));
-        let visible = self.scopes.last().map(|(_, columns)| columns.clone()).unwrap_or_default();
+        let visible = self.scopes.last().map_or_default(|(_, columns)| columns.clone());
         let mut columns = if replaces_columns { Columns::new() } else { visible.clone() };
         let names = NamePreserver::new(&plan);
         let plan = plan.map_expressions_dyn(|mut expr| {

@@ -150,7 +150,7 @@ impl ScalarUDFImpl for CastInZone {
 
     /// Names the result column after the operand, as an ordinary cast does.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
-        Ok(args.first().map(|value| value.schema_name().to_string()).unwrap_or_default())
+        Ok(args.first().map_or_default(|value| value.schema_name().to_string()))
     }
 
     fn signature(&self) -> &Signature {

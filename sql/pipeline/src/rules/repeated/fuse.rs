@@ -38,7 +38,7 @@ impl Names {
             is_known &= !matches!(part, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_));
             Ok(name.flatten().map_or(Transformed::no(part), |name| Transformed::yes(name.clone().into())))
         });
-        Some(renamed.ok()?.data).filter(|_| is_known)
+        is_known.then_some(renamed.ok()?.data)
     }
 
     /// Appends the expressions of `second` that `first` lacks, and returns the position in `first` of every expression of

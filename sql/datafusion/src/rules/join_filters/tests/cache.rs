@@ -122,7 +122,7 @@ impl Cache for TestCache {
 
     fn read(&self, share: Share, _: SharedScanStats) -> BoxStream<'static, Result<RecordBatch>> {
         let predicate = share.scan.predicate.as_deref().map(|bytes| Predicate::parse(bytes).unwrap());
-        let (exact, hints) = predicate.as_ref().map(|predicate| read_parts(predicate).unwrap()).unwrap_or_default();
+        let (exact, hints) = predicate.as_ref().map_or_default(|predicate| read_parts(predicate).unwrap());
         let mut batches = Vec::new();
         for object in &share.objects {
             let (table, number) = object.url.split_once('/').unwrap();
