@@ -30,6 +30,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: .github/prepare-runner
       - run: .ci/run
 
@@ -43,6 +46,9 @@ jobs:
           persist-credentials: false
           # The last release is built from the history.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: .github/prepare-runner
       - run: ci/test-upgrade
 
@@ -56,6 +62,9 @@ jobs:
           persist-credentials: false
           # The last release's docs are taken from the history.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: .github/prepare-runner
       - run: ci/test-examples
 
@@ -71,6 +80,9 @@ jobs:
         run: |
           grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           grep -Fx "## ${GITHUB_REF_NAME#v}" CHANGELOG.md
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: .github/prepare-runner
       - run: ci/release
       - run: ci/smoke dist
@@ -112,6 +124,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Install the tools
         run: |
           rust=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)

@@ -55,6 +55,7 @@ def confine_this_process() -> None:
     start = subprocess.Popen.__init__
 
     def start_confined(self: Any, *args: Any, env: Mapping[str, str] | None = None, **options: Any) -> None:
-        start(self, *args, **options | {"env": confined(os.environ if env is None else env)})
+        options["env"] = confined(os.environ if env is None else env)
+        start(self, *args, **options)
 
     subprocess.Popen.__init__ = start_confined  # type: ignore[assignment,method-assign]

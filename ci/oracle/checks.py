@@ -40,7 +40,7 @@ class Case:
     zone: str | None
 
     @staticmethod
-    def of(seed: int, is_postgres: bool = False) -> "Case":
+    def of(seed: int, is_postgres: bool = False) -> Case:
         rng = random.Random(f"statement {seed}")
         check = rng.choices(list(SECOND_CHECKS), list(SECOND_CHECKS.values()))[0]
         zone = rng.choice([COLUMN_ZONE, COLUMN_ZONE, "America/New_York", "UTC", *[None] * (0 if is_postgres else 4)])

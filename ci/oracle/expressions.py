@@ -24,11 +24,11 @@ class Scope:
     names: frozenset[str] = frozenset()
     allows_subqueries: bool = True
 
-    def inner(self) -> "Scope":
+    def inner(self) -> Scope:
         """The scope of a correlated subquery, before its `FROM`."""
         return Scope((), self.outer + tuple(value for value in self.values if value.template == COLUMN), self.names)
 
-    def local(self) -> "Scope":
+    def local(self) -> Scope:
         """The scope of an aggregate's argument. An aggregate of outer columns would belong to the outer query."""
         return Scope(self.values, allows_subqueries=False)
 

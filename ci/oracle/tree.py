@@ -12,19 +12,19 @@ class Node(NamedTuple):
 
     type: str
     template: str
-    children: tuple["Node", ...] = ()
+    children: tuple[Node, ...] = ()
 
     def sql(self, spellings: Mapping[str, str] | None = None) -> str:
         """`spellings` maps templates to format strings that are written in their place."""
         spelled = (spellings or {}).get(self.template) or HOLE.sub("{}", self.template)
         return spelled.format(*(child.sql(spellings) for child in self.children))
 
-    def walk(self) -> Iterator["Node"]:
+    def walk(self) -> Iterator[Node]:
         yield self
         for child in self.children:
             yield from child.walk()
 
-    def replace(self, old: "Node", new: "Node") -> "Node":
+    def replace(self, old: Node, new: Node) -> Node:
         """Replaces every occurrence, so that a key of `GROUP BY` stays equal to its uses."""
         return new if self == old else self._replace(children=tuple(child.replace(old, new) for child in self.children))
 

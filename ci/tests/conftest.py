@@ -50,16 +50,17 @@ def built(command):
     return re.sub(r"cargo run --locked --bin (\S+)( --)?", r"\1", command)
 
 
-def installed(name):
+def installed(name, python=sys.executable):
     """A directory with the packages of `ci/requirements-NAME.txt`, which are installed apart from those of the other tests."""
     requirements = ROOT / f"ci/requirements-{name}.txt"
     tools = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]).parent / "tools"
-    directory = tools / f"{name}-{hashlib.sha256(requirements.read_bytes()).hexdigest()[:12]}"
+    version = subprocess.check_output([python, "--version"])
+    directory = tools / f"{name}-{hashlib.sha256(version + requirements.read_bytes()).hexdigest()[:12]}"
     if not directory.exists():
         tools.mkdir(exist_ok=True)
         with tempfile.TemporaryDirectory(dir=tools) as temporary:
             target = pathlib.Path(temporary) / "packages"
-            subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", target, "-r", requirements], check=True)
+            subprocess.run([python, "-m", "pip", "install", "--quiet", "--no-deps", "--target", target, "-r", requirements], check=True)
             target.rename(directory)
     return directory
 

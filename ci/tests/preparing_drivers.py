@@ -51,7 +51,7 @@ def by_pgjdbc(url):
         except JdbcError as error:
             raise Outdated if "cached plan" in str(error) else error from None
 
-    jvm = Jvm("42.7.8", "postgresql")
+    jvm = Jvm("42.7.15", "postgresql")
     try:
         jvm("connect", f"jdbc:postgresql://127.0.0.1:{urllib.parse.urlsplit(url).port}/flightcache?user=analyst")
         yield call

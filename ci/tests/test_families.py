@@ -86,7 +86,7 @@ client = functools.cache(lambda node, zone, user: connect(node.uri, zone, f"fct_
 
 def differs(found, right):
     if isinstance(found, list | tuple) and isinstance(right, list | tuple):
-        return len(found) != len(right) or any(map(differs, found, right))
+        return len(found) != len(right) or any(map(differs, found, right, strict=True))
     # Floats without a fraction arrive as integers.
     if {type(found), type(right)} <= {int, float} and (float in (type(found), type(right)) or abs(right) > 2**53):
         return not math.isclose(found, right, rel_tol=1e-9, abs_tol=1e-6)

@@ -99,7 +99,7 @@ def warm(size: int, directory: pathlib.Path, last_env: dict[str, str] | None = N
 
 def suspendable_clock(directory: pathlib.Path) -> dict[str, str]:
     """Returns the variables that let `absent` stop a server's monotonic clock."""
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", directory / "clock.so", conftest.ROOT / "ci/tests/suspended_clock.c"], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-shared", "-fPIC", "-o", directory / "clock.so", conftest.ROOT / "ci/tests/suspended_clock.c"], check=True)
     (directory / "suspended").write_bytes(bytes(8))
     return {"LD_PRELOAD": str(directory / "clock.so"), "SUSPENDED_NS": str(directory / "suspended")}
 

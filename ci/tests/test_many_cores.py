@@ -37,7 +37,7 @@ def serve(directory: pathlib.Path, nodes: int, *flags: str) -> Iterator[Pair]:
     # The padding makes the files large enough to be split into 16 partitions.
     t = {"id": chance.permutation(ROWS), "key": keys(ROWS), "padding": [chance.bytes(80) for _ in range(ROWS)]}
     u = {"id": chance.permutation(20_000), "key": keys(20_000), "name": [f"name {row}" for row in range(20_000)]}
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", directory / "cores.so", pathlib.Path(__file__).with_name("many_cores.c")], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-shared", "-fPIC", "-o", directory / "cores.so", pathlib.Path(__file__).with_name("many_cores.c")], check=True)
     with contextlib.ExitStack() as stack:
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("LD_PRELOAD", str(directory / "cores.so"))

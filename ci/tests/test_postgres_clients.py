@@ -210,7 +210,7 @@ def test_pgjdbc(sides):
         assert {"getSchemas", "getTypeInfo"} < set(getters) and [name for name, it in getters.items() if isinstance(it, dict)] == ["getRowIdLifetime"], getters
         return found
 
-    jvm = Jvm("42.7.8", "postgresql")
+    jvm = Jvm("42.7.15", "postgresql")
     try:
         sides.agree(call)
     finally:

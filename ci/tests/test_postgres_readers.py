@@ -131,7 +131,7 @@ def test_a_dump_restores_into_postgresql(sides, other_database):
 @pytest.mark.slow
 @pytest.mark.long
 def test_spark_reads_through_jdbc(sides, tmp_path):
-    driver = jar("42.7.8", "postgresql")
+    driver = jar("42.7.15", "postgresql")
     env = {"PYTHONPATH": str(installed("spark")), "SPARK_LOCAL_IP": "127.0.0.1", "JAVA_TOOL_OPTIONS": "-XX:TieredStopAtLevel=1"}
     env["SPARK_HOME"] = env["PYTHONPATH"] + "/pyspark"
     arguments = [driver, port(sides.ours), port(sides.reference), *(sql.format("") for sql in QUERIES)]

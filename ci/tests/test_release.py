@@ -56,7 +56,7 @@ def packed(built, tmp_path_factory):
 
 
 def test_files_and_checksums(packed):
-    wheel = f"flightcache-{VERSION}-cp310-abi3-manylinux_2_28_{platform.machine()}.whl"
+    wheel = f"flightcache-{VERSION}-cp314-abi3-manylinux_2_28_{platform.machine()}.whl"
     program = f"flightcache_server-{VERSION}-py3-none-manylinux_2_28_{platform.machine()}.whl"
     published = {f"{NAME}-linux.tar.gz", f"{NAME}-linux-debug.tar.gz", f"{NAME}-image.tar.gz", wheel, program, f"flightcache-{VERSION}.tgz"}
     assert {path.name for path in packed.iterdir()} == published | {"SHA256SUMS", "NOTES.md"}

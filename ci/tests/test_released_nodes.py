@@ -100,7 +100,7 @@ def masked(value, recorded):
     if isinstance(recorded, dict) and isinstance(value, dict):
         return {key: masked(value[key], inner) for key, inner in recorded.items() if key in value}
     if isinstance(recorded, list) and isinstance(value, list) and len(value) == len(recorded):
-        return list(map(masked, value, recorded))
+        return list(map(masked, value, recorded, strict=True))
     return "*" if recorded == "*" else value
 
 

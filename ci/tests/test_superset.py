@@ -8,7 +8,6 @@ import os
 import pathlib
 import socket
 import subprocess
-import sys
 import urllib.parse
 
 import pytest
@@ -49,28 +48,28 @@ CHARTS = [
 
 
 @pytest.fixture(scope="module")
-def packages():
-    """A directory with the packages of `ci/requirements-superset.txt`."""
-    if sys.version_info >= (3, 13):
-        pytest.skip("Superset's pandas needs Python 3.12 or older")
-    return installed("superset")
+def python():
+    """A Python 3.12 from conda-forge. Superset's version of pandas has no build for a newer one."""
+    prefix = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]).parent / "tools/python-3.12"
+    if not (prefix / "bin/pip").exists():
+        channel = ["--override-channels", "--channel", "conda-forge"]
+        subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", prefix, *channel, "python=3.12", "pip"], check=True)
+    return prefix / "bin/python"
 
 
 @pytest.fixture(scope="module")
-def superset(packages, tmp_path_factory):
+def superset(python, tmp_path_factory):
     """The URL of a new Superset, with the user `admin`."""
-    home = tmp_path_factory.mktemp("superset")
+    packages, home = installed("superset", python), tmp_path_factory.mktemp("superset")
     (home / "config.py").write_text(CONFIG)
     env = os.environ | {"PYTHONPATH": str(packages), "SUPERSET_HOME": str(home), "SUPERSET_CONFIG_PATH": str(home / "config.py"), "HOME": str(home)}
-    # `-S` hides the packages of the other tests.
-    python = [sys.executable, "-S"]
     admin = [f"--{name}=admin" for name in ("username", "password", "firstname", "lastname", "email")]
     for command in (["db", "upgrade"], ["fab", "create-admin", *admin], ["init"]):
-        subprocess.run([*python, packages / "bin/superset", *command], env=env, check=True)
+        subprocess.run([python, packages / "bin/superset", *command], env=env, check=True)
     # Requests wait in the socket's queue until Superset has started.
     with socket.create_server(("127.0.0.1", 0)) as listener:
         serve = ["-m", "gunicorn", f"--bind=fd://{listener.fileno()}", "--threads=4", "--timeout=0", "superset.app:create_app()"]
-        with subprocess.Popen([*python, *serve], env=env, pass_fds=[listener.fileno()]) as process:
+        with subprocess.Popen([python, *serve], env=env, pass_fds=[listener.fileno()]) as process:
             yield f"http://127.0.0.1:{listener.getsockname()[1]}"
             process.terminate()
 

@@ -40,14 +40,14 @@ class RemoteTable:
     def schema_of(self, columns: list[str]) -> pa.Schema:
         return pa.schema([self.schema.field(name) for name in columns])
 
-    def batches(self, columns: list[str], predicate: bytes | None, limit: int | None) -> Generator[pa.RecordBatch, None, None]:
+    def batches(self, columns: list[str], predicate: bytes | None, limit: int | None) -> Generator[pa.RecordBatch]:
         """Starts a scan when the first batch is requested, and yields its batches. Closing the generator stops the work on the
         server.
         """
         if limit != 0:
             yield from self.conformed(iter(self.cache._scan(self.text, columns, predicate, limit)), self.schema_of(columns))
 
-    def conformed(self, batches: Batches, schema: pa.Schema) -> Generator[pa.RecordBatch, None, None]:
+    def conformed(self, batches: Batches, schema: pa.Schema) -> Generator[pa.RecordBatch]:
         """Yields the batches, cast to ``schema``. A scan that reads only some of a table's files may return narrower types."""
         try:
             for batch in batches:

@@ -1,8 +1,6 @@
 """What the server answers, as it comes: JSON."""
 
-from __future__ import annotations
-
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 
 class Evicted(TypedDict):
@@ -93,27 +91,26 @@ class ScratchStats(TypedDict):
     """At most 100 of them: those in the worst health first, then the largest."""
 
 
-class _ListEntry(TypedDict):
+class ListEntry(TypedDict):
+    """A source, a prefix, an object, a table or a dataset."""
+
     kind: Literal["source", "prefix", "object", "table", "dataset", "other"]
     """What it is. ``other`` is a kind that a newer server knows."""
     name: str
     """Its URL, or a table's name. The URLs of sources and prefixes end in ``/``."""
-
-
-class ListEntry(_ListEntry, total=False):
-    """A source, a prefix, an object, a table or a dataset."""
-
-    size_bytes: int
+    size_bytes: NotRequired[int]
     """The size of an object."""
-    modified_ms: int
+    modified_ms: NotRequired[int]
     """When an object was written, in milliseconds since 1970."""
-    location: str
+    location: NotRequired[str]
     """The URL of a table's files."""
-    dataset: DatasetInfo
+    dataset: NotRequired[DatasetInfo]
     """The owner, expiry and health of a scratch dataset."""
 
 
-class _WarmRule(TypedDict):
+class WarmRule(TypedDict):
+    """A rule that keeps a table warm, with the figures of all nodes."""
+
     name: str
     """The rule's name, by default that of its table."""
     table: str
@@ -144,14 +141,9 @@ class _WarmRule(TypedDict):
     """The age of the newest listing that is loaded as far as it fits."""
     error: str | None
     """Why the last turn failed."""
-
-
-class WarmRule(_WarmRule, total=False):
-    """A rule that keeps a table warm, with the figures of all nodes."""
-
-    columns: list[str]
+    columns: NotRequired[list[str]]
     """Absent for all."""
-    filter: str
+    filter: NotRequired[str]
     """Absent for all rows."""
 
 
@@ -170,14 +162,11 @@ class WarmProgress(TypedDict):
     """Bytes read from the object store."""
 
 
-class _OptionalStats(TypedDict, total=False):
-    scratch: ScratchStats
-    """Missing without `--scratch-capacity`."""
-
-
-class Stats(_OptionalStats):
+class Stats(TypedDict):
     """A server's figures."""
 
+    scratch: NotRequired[ScratchStats]
+    """Missing without `--scratch-capacity`."""
     version: str
     """Version of the server."""
     instruction_set: str
@@ -339,18 +328,7 @@ class TableSummary(TypedDict):
     """The bytes that they take there."""
 
 
-class _OptionalObjectInfo(TypedDict, total=False):
-    """The keys that an `ObjectInfo` may lack. Python 3.10 has no `NotRequired`."""
-
-    left_out: dict[str, int]
-    """With the first object of a prefix or a glob: how many files there are no part of the table, by reason. Missing if there are none."""
-    deleted_rows: int
-    """Rows of the object that its table has deleted. ``rows`` does not count them. Missing if there are none."""
-    table: TableSummary
-    """With the first object of an Iceberg or Delta table: its snapshot."""
-
-
-class ObjectInfo(_OptionalObjectInfo):
+class ObjectInfo(TypedDict):
     """One object."""
 
     url: str
@@ -363,6 +341,12 @@ class ObjectInfo(_OptionalObjectInfo):
     """Rows."""
     columns: list[ColumnInfo]
     """Columns, as the schema announces them."""
+    left_out: NotRequired[dict[str, int]]
+    """With the first object of a prefix or a glob: how many files there are no part of the table, by reason. Missing if there are none."""
+    deleted_rows: NotRequired[int]
+    """Rows of the object that its table has deleted. ``rows`` does not count them. Missing if there are none."""
+    table: NotRequired[TableSummary]
+    """With the first object of an Iceberg or Delta table: its snapshot."""
     row_groups: list[RowGroupInfo]
     """Row groups."""
     resident_bytes: int

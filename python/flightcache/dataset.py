@@ -87,7 +87,7 @@ class Scanner:
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
         return self.to_reader().__arrow_c_stream__(requested_schema)
 
-    def _batches(self, limit: int | None) -> Generator[pa.RecordBatch, None, None]:
+    def _batches(self, limit: int | None) -> Generator[pa.RecordBatch]:
         """Yields up to ``limit`` rows in batches. The limit is pushed down only if the server evaluates the whole filter."""
         fetched = self._fetched_columns()
         is_finished = self._residual is None and fetched == self._columns

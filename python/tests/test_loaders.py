@@ -36,7 +36,7 @@ def run(tmp_path_factory):
     prefix = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]).parent / f"tools/loaders-{hashlib.sha256(requirements.read_bytes()).hexdigest()[:12]}"
     if not (prefix / "complete").exists():
         channel = ["--override-channels", "--channel", "conda-forge"]
-        subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", prefix, *channel, "python=3.13", "pytorch-cpu=2.14.1", "pip"], check=True)
+        subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", prefix, *channel, "python=3.14", "pytorch-cpu=2.14.1", "pip"], check=True)
         subprocess.run([prefix / "bin/python", "-m", "pip", "install", "--quiet", "-r", requirements], check=True)
         (prefix / "complete").touch()
     folder = tmp_path_factory.mktemp("loaders")
