@@ -14,7 +14,7 @@ class Authority:
     def __init__(self, directory):
         self.directory = directory
         self.ca = directory / "ca.crt"
-        self.make("ca", "test CA")
+        self.make("ca", "test CA", "-addext", "keyUsage=keyCertSign")
         self.certificate, self.key = self.sign("server", "DNS:localhost,IP:127.0.0.1")
 
     def make(self, name, subject, *options):

@@ -131,10 +131,13 @@ WRITTEN = {
 }
 
 
+PLAIN = {"compression": "none", "use_dictionary": False, "write_statistics": False, "data_page_version": "1.0"}
+
+
 def thousand(**options):
     """A file of one optional INT64 column `v` with the values 0..1000, uncompressed and plain unless the options say otherwise."""
     out = io.BytesIO()
-    pq.write_table(pa.table({"v": range(1_000)}), out, **{"compression": "none", "use_dictionary": False, "write_statistics": False} | options)
+    pq.write_table(pa.table({"v": range(1_000)}), out, **PLAIN | options)
     return out.getvalue()
 
 

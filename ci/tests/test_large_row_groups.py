@@ -42,7 +42,7 @@ FILES = {f"{name}.parquet": parquet(TABLE, **OPTIONS, **options) for name, optio
 def oracle(text, table=TABLE):
     with duckdb.connect() as connection:
         connection.register("t", table)
-        return connection.execute(text).to_arrow_table()
+        return connection.sql(text).to_arrow_table()
 
 
 def column_bytes(data, *columns):

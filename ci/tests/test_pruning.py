@@ -30,7 +30,7 @@ FOOTER_BYTES = 140_000
 def events(first, rows):
     """A row group has one day, from 2026-01-01."""
     ids = np.arange(first, first + rows)
-    times = np.datetime64("2026-01-01", "us") + ids * (86_400_000_000 // GROUP_ROWS)
+    times = np.datetime64("2026-01-01", "us") + ids * np.timedelta64(86_400_000_000 // GROUP_ROWS, "us")
     return pa.table({"id": ids, "ts": times, "at": pa.array(times).cast(pa.timestamp("us", "UTC")), "a": ids / 1000})
 
 

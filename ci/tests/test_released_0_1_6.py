@@ -115,7 +115,8 @@ def test_a_refresh_reaches_the_node_that_missed_it(tmp_path):
     unpack(SAMPLE / "nodes", tmp_path)
     zones = dict(enumerate(["east", "west"]))
     identities = {SAMPLE.json(f"nodes/{at}/data/node.json")["uuid"]: zone for at, zone in zones.items()}
-    shared = ("--source", "s3://lake/", "--cluster", "kept", "--freshness", "immutable", "--disk-capacity", "256MiB")
+    # The sample's stored scans would let prefetching read the chunks from disk before the test does.
+    shared = ("--source", "s3://lake/", "--cluster", "kept", "--freshness", "immutable", "--disk-capacity", "256MiB", "--prefetch", "off")
     flags = [(*shared, "--zone", zone, "--data-directory", tmp_path / f"{at}/data", "--disk", tmp_path / f"{at}/disk") for at, zone in zones.items()]
     with SAMPLE.bucket() as store, cluster_of(store, flags) as nodes:
         until(lambda: all(node.act("slot_map")[0].get("zones", {}).get("by_node") == identities for node in nodes), "the cluster forms")

@@ -37,6 +37,7 @@ fn a_flag_and_a_key_take_the_same_spellings() {
     for (key, written, printed) in [
         ("capacity", "1500MiB", "\"1500 MiB\""),
         ("capacity", " 4 gi ", "\"4.0 GiB\""),
+        ("capacity", "4\u{a0}GiB", "\"4.0 GiB\""),
         ("reserve", "4GB", "\"4 GB\""),
         ("sql_spill", "1234567891", "\"1234567891 B\""),
         ("peer_bandwidth", "1500MiB/s", "\"1500 MiB\""),
@@ -85,6 +86,7 @@ fn what_is_ambiguous_is_refused_with_its_cause() {
     for (key, written, cause) in [
         ("capacity", "1.5", "unit is missing"),
         ("capacity", "1,5GiB", "comma"),
+        ("disk_write_limit", "1.5", "such as 200MiB"),
         ("capacity", "150%", "100%"),
         ("disk_capacity", "50%", "only a size of memory"),
         ("peer_bandwidth", "10Gb/s", "not bits"),

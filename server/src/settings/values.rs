@@ -34,7 +34,9 @@ pub(super) fn share(text: &str) -> Result<f64, String> {
 
 pub(super) fn size(text: &str) -> Result<ByteSize, String> {
     let text = text.trim();
-    text.parse().map_err(|_| {
+    // The library would read `1.5` as one byte, and refuse a no-break space before the unit.
+    let is_bare_decimal = text.contains('.') && text.parse::<f64>().is_ok();
+    text.replace(char::is_whitespace, " ").parse().ok().filter(|_| !is_bare_decimal).ok_or_else(|| {
         let cause = if text.ends_with('%') {
             ": only a size of memory can be a percentage"
         } else if text.contains(',') {
@@ -84,8 +86,10 @@ pub(super) fn rate(text: &str) -> Result<ByteSize, String> {
 
 /// Parses a write limit per second and optionally per day: `200MiB`, `200MiB,5TiB` or `200MiB/s,5TiB/day`.
 pub(super) fn write_limit(text: &str) -> Result<WriteLimit, String> {
-    let limit = text.replace("B/s", "B").replace("B/day", "B").parse::<WriteLimit>();
-    limit.map_err(|_| "expected a write limit such as 200MiB a second, or 200MiB,5TiB a second and a day".to_owned())
+    let text = text.replace("B/s", "B").replace("B/day", "B");
+    let sizes: Option<Vec<String>> = text.split(',').map(|part| size(part).ok().map(exact_size)).collect();
+    let limit = sizes.and_then(|sizes| sizes.join(",").parse().ok());
+    limit.ok_or_else(|| "expected a write limit such as 200MiB a second, or 200MiB,5TiB a second and a day".to_owned())
 }
 
 /// Formats a size so that it parses back to exactly the same number of bytes.

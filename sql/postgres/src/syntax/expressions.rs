@@ -161,11 +161,10 @@ pub(super) fn rewrite(expr: &mut Expr) {
             }
         }
         Expr::BinaryOp { left, op, right } => {
-            if let Op::PGCustomBinaryOperator(name) = op {
-                let known = [Op::PGRegexMatch, Op::PGRegexIMatch, Op::PGRegexNotMatch, Op::PGRegexNotIMatch, Op::Eq, Op::NotEq];
-                if let Some(known) = known.into_iter().find(|known| name.last() == Some(&known.to_string())) {
-                    *op = known;
-                }
+            if let Op::PGCustomBinaryOperator(name) = op
+                && let Some(known) = name.last().and_then(|name| operator(name))
+            {
+                *op = known;
             }
             if matches!(op, Op::Plus | Op::Minus | Op::Multiply | Op::Divide | Op::Modulo | Op::BitwiseAnd | Op::BitwiseOr) {
                 narrow(left);
@@ -339,4 +338,13 @@ fn function(expr: &mut Expr) {
         _ if is_among(HOOKED) || is_among(PASSING) => hooked(expr, CALL),
         _ => {}
     }
+}
+
+/// Returns the operator that `OPERATOR(pg_catalog.NAME)` stands for.
+fn operator(name: &str) -> Option<Op> {
+    let comparisons = [Op::Eq, Op::NotEq, Op::Lt, Op::LtEq, Op::Gt, Op::GtEq];
+    let arithmetic = [Op::Plus, Op::Minus, Op::Multiply, Op::Divide, Op::Modulo, Op::StringConcat];
+    let likes = [Op::PGLikeMatch, Op::PGILikeMatch, Op::PGNotLikeMatch, Op::PGNotILikeMatch];
+    let patterns = [Op::PGRegexMatch, Op::PGRegexIMatch, Op::PGRegexNotMatch, Op::PGRegexNotIMatch];
+    comparisons.into_iter().chain(arithmetic).chain(likes).chain(patterns).find(|known| known.to_string() == name)
 }

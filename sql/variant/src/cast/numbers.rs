@@ -1,5 +1,7 @@
 //! Casts to numbers and booleans. Each returns `None` for a value that cannot be cast.
 
+use std::borrow::Cow;
+
 use crate::read::Value;
 
 /// All integers up to this bound are exact in an `f32`. `EXACT_DOUBLES` is the same bound for an `f64`.
@@ -9,15 +11,18 @@ const EXACT_DOUBLES: u128 = 1 << 53;
 pub(super) fn to_boolean(value: &Value<'_>) -> Option<bool> {
     match *value {
         Value::Text(text) => {
-            let is_any = |words: [&str; 3]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
-            if is_any(["true", "t", "yes"]) { Some(true) } else { is_any(["false", "f", "no"]).then_some(false) }
+            let is_any = |words: [&str; 5]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
+            if is_any(["true", "t", "yes", "y", "1"]) {
+                Some(true)
+            } else {
+                is_any(["false", "f", "no", "n", "0"]).then_some(false)
+            }
         }
         _ => to_double(value).map(|number| number != 0.0),
     }
 }
 
-/// Casts a value to an integer. Floats round half to even, and decimals round half away from zero. A string with a fraction is
-/// rejected.
+/// Casts a value to an integer. Floats round half to even, and decimals and strings round half away from zero.
 pub(super) fn to_integer(value: &Value<'_>) -> Option<i128> {
     match *value {
         Value::Bool(value) => Some(value.into()),
@@ -31,17 +36,20 @@ pub(super) fn to_integer(value: &Value<'_>) -> Option<i128> {
             let (digits, radix) = match text.split_at_checked(2) {
                 Some(("0x" | "0X", digits)) => (digits, 16),
                 Some(("0b" | "0B", digits)) => (digits, 2),
-                _ => return plain_number(text)?.parse().ok(),
+                _ => return parse_decimal(text, 0),
             };
-            i128::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with(['+', '-']))
+            i128::from_str_radix(&without_underscores(digits, radix)?, radix).ok().filter(|_| !digits.starts_with(['+', '-']))
         }
         _ => None,
     }
 }
 
-/// Returns `text`, unless it begins with a plus sign or a redundant leading zero.
-fn plain_number(text: &str) -> Option<&str> {
-    (!matches!(text.as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..])).then_some(text)
+/// Removes the underscores from a number. Returns `None` unless each of them stands between two digits.
+fn without_underscores(text: &str, radix: u32) -> Option<Cow<'_, str>> {
+    let is_digit = |character: char| character.is_digit(radix);
+    let is_between = |(at, _): (usize, &str)| text[..at].ends_with(is_digit) && text[at + 1..].starts_with(is_digit);
+    let plain = if text.contains('_') { text.replace('_', "").into() } else { text.into() };
+    text.match_indices('_').all(is_between).then_some(plain)
 }
 
 pub(crate) fn to_double(value: &Value<'_>) -> Option<f64> {
@@ -55,7 +63,7 @@ pub(crate) fn to_double(value: &Value<'_>) -> Option<f64> {
         }
         Value::Float(value) => Some(value.into()),
         Value::Double(value) => Some(value),
-        Value::Text(text) => plain_number(text.trim_ascii_start())?.parse().ok(),
+        Value::Text(text) => without_underscores(text.trim_ascii(), 10)?.parse().ok(),
         _ => None,
     }
 }
@@ -68,7 +76,7 @@ pub(super) fn to_float(value: &Value<'_>) -> Option<f32> {
             let (whole, rest) = if digits.unsigned_abs() <= EXACT_FLOATS { (0, digits) } else { (digits / one, digits % one) };
             Some(whole as f32 + rest as f32 / one as f32)
         }
-        Value::Text(text) => plain_number(text.trim_ascii_start())?.parse().ok(),
+        Value::Text(text) => without_underscores(text.trim_ascii(), 10)?.parse().ok(),
         _ => to_double(value).filter(|wide| (*wide as f32).is_finite() == wide.is_finite()).map(|wide| wide as f32),
     }
 }
@@ -98,19 +106,17 @@ fn parse_decimal(text: &str, scale: u8) -> Option<i128> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (number, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    // An underscore may stand between two digits.
-    let is_digits = |part: &str| {
-        part.is_empty() || part.split('_').all(|run| !run.is_empty() && run.bytes().all(|byte| byte.is_ascii_digit()))
-    };
-    if !is_digits(whole) || !is_digits(fraction) || whole.is_empty() && fraction.is_empty() {
+    let [whole, fraction] = [without_underscores(whole, 10)?, without_underscores(fraction, 10)?];
+    let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_digits(&whole) || !is_digits(&fraction) || whole.is_empty() && fraction.is_empty() {
         return None;
     }
-    let digits = |part: &str| part.bytes().filter(u8::is_ascii_digit).map(|digit| i128::from(digit - b'0')).collect::<Vec<_>>();
-    let whole = digits(whole);
+    let digits = |part: &str| part.bytes().map(|digit| i128::from(digit - b'0')).collect::<Vec<_>>();
+    let whole = digits(&whole);
     // `kept` is the number of leading digits in the result. The digit after them decides the rounding.
     let kept = whole.len() as i64 + i64::from(exponent.parse::<i16>().ok()?) + i64::from(scale);
     let Ok(kept) = usize::try_from(kept) else { return Some(0) };
-    let mut all = whole.into_iter().chain(digits(fraction)).chain(std::iter::repeat(0));
+    let mut all = whole.into_iter().chain(digits(&fraction)).chain(std::iter::repeat(0));
     let size = all.by_ref().take(kept).try_fold(0_i128, |size, digit| size.checked_mul(10)?.checked_add(digit))?;
     let size = size.checked_add((all.next()? >= 5).into())?;
     Some(if text.starts_with('-') { -size } else { size })

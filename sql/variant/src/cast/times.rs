@@ -59,10 +59,10 @@ fn to_instant(local: i128, zone: Option<Tz>) -> i128 {
 
 pub(super) fn to_date(value: &Value<'_>, zone: Option<Tz>) -> Option<i32> {
     let nanos = match *value {
-        Value::Text(text) => parse_infinity(text).or_else(|| {
-            let mut rest = text.trim_ascii();
-            parse_date(&mut rest).filter(|_| rest.is_empty())
-        })?,
+        Value::Text(text) => {
+            parse_timestamp(text, TimeUnit::Microsecond)?;
+            parse_infinity(text).or_else(|| parse_date(&mut text.trim_ascii()))?
+        }
         Value::Time(_) => return None,
         _ => nanos_of(value)?,
     };
@@ -74,13 +74,15 @@ pub(super) fn to_date(value: &Value<'_>, zone: Option<Tz>) -> Option<i32> {
 }
 
 pub(super) fn to_time(value: &Value<'_>, unit: TimeUnit) -> Option<i64> {
+    let clock_of = |nanos: i128| (nanos.abs() != INFINITY).then(|| nanos.rem_euclid(DAY));
     let nanos = match *value {
         Value::Text(text) => {
             let mut rest = text.trim_ascii();
-            parse_clock(&mut rest, unit).filter(|_| rest.is_empty())?
+            let clock = parse_clock(&mut rest, unit).filter(|_| rest.is_empty() || parse_zone(rest).is_some());
+            clock.or_else(|| clock_of(parse_timestamp(text, unit)?.0))?
         }
         Value::Time(_) => nanos_of(value)?,
-        Value::Timestamp { is_instant: false, .. } => nanos_of(value).filter(|nanos| nanos.abs() != INFINITY)?.rem_euclid(DAY),
+        Value::Timestamp { is_instant: false, .. } => clock_of(nanos_of(value)?)?,
         _ => return None,
     };
     rescale(nanos, places(unit) - 9)?.try_into().ok()
@@ -162,10 +164,13 @@ fn parse_timestamp(text: &str, unit: TimeUnit) -> Option<(i128, Option<Tz>)> {
     }
     rest = rest.strip_prefix([' ', 'T'])?.trim_ascii_start();
     let local = date + parse_clock(&mut rest, unit)?;
-    match rest.trim_ascii_start() {
-        "" => Some((local, None)),
-        "Z" | "UTC" => Some((local, Some("+00:00".parse().ok()?))),
-        zone => Some((local, Some(zone.parse().ok()?))),
+    Some((local, if rest.is_empty() { None } else { Some(parse_zone(rest)?) }))
+}
+
+fn parse_zone(text: &str) -> Option<Tz> {
+    match text.trim_ascii_start() {
+        "Z" | "UTC" => "+00:00".parse().ok(),
+        zone => zone.parse().ok(),
     }
 }
 

@@ -111,7 +111,9 @@ impl LogEngine {
         let snapshot = snapshot.map_err(|error| self.error(error))?;
         // Reject a log that has neither a checkpoint nor commit 0. `delta_kernel` would treat the oldest remaining commit as the
         // first, and silently omit the files that earlier commits added.
-        if snapshot.log_segment().checkpoint_version.is_none() && self.listing().find(&format!("{:020}.json", 0)).is_none() {
+        let segment = snapshot.log_segment();
+        let first_commit = segment.listed.ascending_commit_files.first().map(|commit| commit.version);
+        if segment.checkpoint_version.is_none() && first_commit != Some(0) {
             return Err(FORMAT.damaged(self.reader.location(), "its log has neither a checkpoint nor its first commit"));
         }
         Ok(snapshot)
