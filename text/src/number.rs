@@ -78,15 +78,20 @@ impl<'a> Number<'a> {
         (self.whole.len() + self.fraction.len() <= f64::DIGITS as usize && self.exponent.is_none()) || self.fits::<f64>()
     }
 
-    /// Returns whether the number survives a round trip through the float type `F` with all its digits.
+    /// Returns whether the number survives a round trip through the float type `F` with all its digits. An integer must be exact.
     pub fn fits<F: FromStr + fmt::LowerExp>(&self) -> bool {
         let digits = [&self.whole, self.fraction].concat();
         let digits = digits.trim_matches('0');
         let Some(decimals) = digits.len().checked_sub(1) else { return true };
         let (Ok(value), ..1000) = (self.to_string().parse::<F>(), decimals) else { return false };
-        let has_digits =
-            |text: String| text.bytes().take_while(|byte| *byte != b'e').filter(u8::is_ascii_digit).eq(digits.bytes());
-        has_digits(format!("{value:e}")) || has_digits(format!("{value:.decimals$e}"))
+        let has_digits = |text: String, digits: &str| {
+            text.bytes().take_while(|byte| *byte != b'e').filter(u8::is_ascii_digit).eq(digits.bytes())
+        };
+        if self.is_integer() {
+            let whole = self.whole.trim_start_matches('0');
+            return has_digits(format!("{value:.*e}", whole.len() - 1), whole);
+        }
+        has_digits(format!("{value:e}"), digits) || has_digits(format!("{value:.decimals$e}"), digits)
     }
 
     /// Formats the number without an exponent, and with at most `scale` fractional digits. Returns `None` if that would round it.
@@ -139,4 +144,17 @@ fn ungroup(whole: &str, group_mark: char) -> Option<String> {
     is_grouped_well
         .then(|| [first].into_iter().chain(middle).chain([last]).collect::<String>())
         .filter(|digits| is_digits(digits))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_integer_fits_a_float_only_exactly() {
+        let fits = |text| Number::parse(text, DecimalMark::Point).unwrap().fits_f64();
+        // The first number is 2^60, and the second is the shortest text that is parsed as that float.
+        assert!(fits("-1152921504606846976") && !fits("1152921504606847000"));
+        assert!(fits("100000000000000000000") && !fits("100000000000000000000000") && fits("1.152921504606847e18"));
+    }
 }
