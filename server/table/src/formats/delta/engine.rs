@@ -116,6 +116,8 @@ impl LogEngine {
         if segment.checkpoint_version.is_none() && first_commit != Some(0) {
             return Err(FORMAT.damaged(self.reader.location(), "its log has neither a checkpoint nor its first commit"));
         }
+        // The kernel may have listed the log in several parts. Changes are detected in the last listing, so that must cover them.
+        self.list_after(&format!("{:020}", segment.checkpoint_version.unwrap_or(0)))?;
         Ok(snapshot)
     }
 
