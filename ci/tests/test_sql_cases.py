@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 def run(engine, file):
     """Cargo names a test program with a hash, and keeps those of earlier builds."""
-    runner = max((path for path in BIN.glob("deps/cases-*") if not path.suffix), key=os.path.getmtime)
+    runner = max((path for path in BIN.glob("build/flightcache-pipeline/*/out/cases-*") if not path.suffix), key=os.path.getmtime)
     env = {name: value for name, value in os.environ.items() if name != "SQL_RECORD"} | {"SQL_ENGINE": engine}
     result = subprocess.run([runner, "--exact", file], cwd=CRATE, env=env, capture_output=True, text=True)
     assert result.returncode == 0 and " 1 passed" in result.stdout, result.stdout + result.stderr

@@ -54,8 +54,9 @@ class Newcomer:
         self.folder, self.ran, self.started = folder, {}, []
         for name in ("examples", "python"):
             (folder / name).symlink_to(ROOT / name)
-        # There pip finds the other packages that it is asked for.
-        self.env = {**os.environ, **env, "PATH": f"{servers.BIN}:{os.environ['PATH']}", "PYTHONPATH": sysconfig.get_path("purelib")}
+        # There pip finds the other packages that it is asked for. They are built for this Python, whichever the system prefers.
+        path = f"{servers.BIN}:{sys.base_prefix}/bin:{os.environ['PATH']}"
+        self.env = {**os.environ, **env, "PATH": path, "PYTHONPATH": sysconfig.get_path("purelib")}
 
     def words(self, command):
         command = servers.built(command)

@@ -162,6 +162,8 @@ def test_pyarrow_gets_its_own_results(cache, edges, served):
     ours = cache.dataset(edges.as_uri())
     plain = ds.dataset(edges)
     assert values(ours.to_table(filter=f("id") + 1 > 0)) == values(plain.to_table())
+    # pyarrow 27 fails on string views if a filter rules out all row groups.
+    plain = ds.dataset(edges, schema=ours.schema)
     for is_exact, filters in [(True, ARROW_EXACT), (False, ARROW_PARTLY)]:
         # A negation tells NULL from false.
         for condition in [*filters, *(~each for each in filters)]:

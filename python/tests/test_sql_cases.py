@@ -14,6 +14,6 @@ FILES = sorted(str(path.relative_to(CRATE / "cases")) for path in CRATE.glob("ca
 @pytest.mark.seconds(6)
 @pytest.mark.parametrize("file", FILES)
 def test_the_package_has_the_recorded_rows(file):
-    runner = max((path for path in servers.BIN.glob("deps/cases-*") if not path.suffix), key=os.path.getmtime)
+    runner = max((path for path in servers.BIN.glob("build/flightcache-pipeline/*/out/cases-*") if not path.suffix), key=os.path.getmtime)
     result = subprocess.run([runner, "--exact", file], cwd=CRATE, env=os.environ | {"SQL_ENGINE": "python"}, capture_output=True, text=True)
     assert result.returncode == 0 and " 1 passed" in result.stdout, result.stdout + result.stderr
