@@ -114,7 +114,7 @@ impl LogEngine {
         let segment = snapshot.log_segment();
         let first_commit = segment.listed.ascending_commit_files.first().map(|commit| commit.version);
         if segment.checkpoint_version.is_none() && first_commit != Some(0) {
-            return Err(FORMAT.damaged(self.reader.location(), "its log has neither a checkpoint nor its first commit"));
+            return Err(self.error(KernelError::MissingVersion(0)));
         }
         // The kernel may have listed the log in several parts. Changes are detected in the last listing, so that must cover them.
         self.list_after(&format!("{:020}", segment.checkpoint_version.unwrap_or(0)))?;
@@ -175,6 +175,7 @@ impl LogEngine {
             KernelError::MaxCatalogVersion(_) => {
                 FORMAT.unsupported(location, "it is catalog-managed (catalogManaged), so its log may lack commits")
             }
+            KernelError::MissingVersion(0) => FORMAT.damaged(location, "its log has neither a checkpoint nor its first commit"),
             KernelError::FileNotFound(message) => Error::new(ErrorKind::NotFound, message),
             KernelError::LogHistory(_) => Error::new(
                 ErrorKind::NotFound,
