@@ -9,7 +9,7 @@ import sys
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from conftest import servers
+from conftest import ROOT, servers
 
 PROGRAM = """
 import sys
@@ -40,7 +40,8 @@ assert load(filter="id < 0").collect() == []
 def test_spark_reads_a_partition_for_each_shard(table, tmp_path):
     environment = {**os.environ, "PYSPARK_PYTHON": sys.executable, "SPARK_LOCAL_IP": "127.0.0.1"}
     if not importlib.util.find_spec("pyspark"):
-        subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", tmp_path / "packages", "pyspark==4.1.*"], check=True)
+        requirements = ROOT / "ci/requirements-spark.txt"
+        subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", tmp_path / "packages", "-r", requirements], check=True)
         environment["PYTHONPATH"] = str(tmp_path / "packages")
     (tmp_path / "t").mkdir()
     for part in range(2):
