@@ -1,4 +1,4 @@
-"""A data source for Spark 4.1, whose partitions are the shards of a scan.
+"""A data source for Spark 4.1 and later, whose partitions are the shards of a scan.
 
 >>> spark.dataSource.register(flightcache.spark.FlightcacheDataSource)
 >>> spark.read.format("flightcache").options(server="grpc://cache:50051", columns="payer,fare", filter="fare > 100").load("s3://lake/trips/")
@@ -11,6 +11,7 @@ then lack rows. So this source accepts no filters from Spark.
 from __future__ import annotations
 
 import contextlib
+import inspect
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -67,7 +68,9 @@ class FlightcacheDataSource(DataSource):  # type: ignore[misc]
         return from_arrow_schema(pa.schema([with_leaves(field, _for_spark) for field in schema]), prefer_timestamp_ntz=True)
 
     def reader(self, schema: StructType) -> DataSourceReader:
-        return _Reader(_Scan(self.options), to_arrow_schema(schema))
+        # Spark 4.1 has no such argument, and always uses UTC.
+        zone = {"timezone": "UTC"} if "timezone" in inspect.signature(to_arrow_schema).parameters else {}
+        return _Reader(_Scan(self.options), to_arrow_schema(schema, **zone))
 
 
 class _Scan:
