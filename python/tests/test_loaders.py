@@ -4,8 +4,8 @@ import hashlib
 import os
 import pathlib
 import re
-import shutil
 import subprocess
+import sys
 
 import flightcache
 import pyarrow as pa
@@ -13,13 +13,13 @@ import pyarrow.parquet as pq
 import pytest
 from conftest import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.skipif(not shutil.which("micromamba"), reason="PyTorch is installed by micromamba")]
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 ROWS = 5_000
 # Each example, by the module that it imports, and how its fares are had.
 FARES = {
     "torch": "torch.cat(list(loader)).tolist()",
-    "datasets": "[row['fare'] for row in torch.utils.data.DataLoader(trips, batch_size=None, num_workers=2)]",
+    "datasets": "[row['fare'] for row in torch.utils.data.DataLoader(trips, batch_size=None, num_workers=2, multiprocessing_context='fork')]",
     "dask.dataframe": "trips['fare'].compute(scheduler='processes').tolist()",
     "ray": "[row['fare'] for row in trips.take_all()]",
 }
@@ -35,8 +35,7 @@ def run(tmp_path_factory):
     requirements = ROOT / "ci/requirements-loaders.txt"
     prefix = pathlib.Path(os.environ["FLIGHTCACHE_VENV"]).parent / f"tools/loaders-{hashlib.sha256(requirements.read_bytes()).hexdigest()[:12]}"
     if not (prefix / "complete").exists():
-        channel = ["--override-channels", "--channel", "conda-forge"]
-        subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", prefix, *channel, "python=3.14", "pytorch-cpu=2.14.1", "pip"], check=True)
+        subprocess.run([sys.executable, "-m", "venv", prefix], check=True)
         subprocess.run([prefix / "bin/python", "-m", "pip", "install", "--quiet", "-r", requirements], check=True)
         (prefix / "complete").touch()
     folder = tmp_path_factory.mktemp("loaders")
@@ -46,8 +45,6 @@ def run(tmp_path_factory):
 
     def run(program):
         env = os.environ | OFFLINE | {"PYTHONPATH": str(folder), "HOME": str(folder), "HF_HOME": str(folder / "hf")}
-        # pyarrow would load the system's C++ library, which may be too old for this PyTorch.
-        env["LD_PRELOAD"] = str(prefix / "lib/libstdc++.so.6")
         done = subprocess.run([prefix / "bin/python", "-c", program], env=env, cwd=folder, capture_output=True, text=True, stdin=subprocess.DEVNULL)
         assert done.returncode == 0, done.stderr[-4_000:]
 
@@ -75,7 +72,7 @@ def test_an_example_has_each_row_once(run, example, module):
 def test_a_stateful_loader_resumes(run, example):
     run(f"""{example("torch")}
 from torchdata.stateful_dataloader import StatefulDataLoader
-first, second = (StatefulDataLoader(Fares(), batch_size=None, num_workers=4) for _ in range(2))
+first, second = (StatefulDataLoader(Fares(), batch_size=None, num_workers=4, multiprocessing_context="fork") for _ in range(2))
 seen = [batch for _, batch in zip(range(7), first)]
 second.load_state_dict(first.state_dict())
 assert torch.equal(torch.cat(seen + list(second)), torch.cat(list(loader)))

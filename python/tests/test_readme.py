@@ -74,7 +74,6 @@ def test_an_example_for_a_large_package_defines_its_names(name):
 
 @pytest.mark.slow
 @pytest.mark.long
-@pytest.mark.skipif(not shutil.which("micromamba"), reason="PyTorch is installed by micromamba")
 @pytest.mark.parametrize("module", FARES)
 def test_an_example_for_a_data_loader(localised, run, module):  # noqa: F811
     start = START_RAY if module == "ray" else ""
