@@ -198,6 +198,12 @@ def test_a_json_array_is_read_in_parts(cli, encoding, indent):
     assert cli.put(pages.encode(encoding), "--encoding", encoding)[0].to_pylist() == rows + rows[:1]
 
 
+@pytest.mark.parametrize("text", ["b\n1152921504606847000\n0.5\n", '{"b": 1152921504606847000}\n{"b": 0.5}\n'], ids=["csv", "json"])
+def test_an_integer_that_a_float_would_round_makes_a_decimal(cli, text):
+    # The nearest float is 2^60, which is smaller by 24, and whose shortest text has the same digits.
+    assert cli.put(text)[0]["b"].to_pylist() == [Decimal(1152921504606847000), Decimal("0.5")]
+
+
 def test_a_word_that_is_null_in_some_columns_only(cli):
     text = "delay,tail,note,wait\nNULL,N1,x,1\nNA,NA,None,NA\n2,N2,y,3\n"
     table, notes = cli.put(text)

@@ -6,6 +6,7 @@
 import json
 import os
 import pathlib
+import shutil
 import socket
 import subprocess
 import urllib.parse
@@ -17,7 +18,7 @@ from test_page import CHROMIUM, DRIVER
 
 # ruff: noqa: F811
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.skipif(not shutil.which("micromamba"), reason="micromamba installs Superset's Python")]
 
 # The policy keeps the browser from loading Superset's telemetry pixel, or anything else from outside.
 CONFIG = """
