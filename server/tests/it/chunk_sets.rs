@@ -113,8 +113,7 @@ async fn raw(cache: &Cache, json: String) -> tonic::Streaming<FlightData> {
 #[tokio::test(flavor = "multi_thread")]
 async fn values_and_types_are_those_of_arrow_as_read_and_encoded() {
     let table = many_types(150_000);
-    let cache = Cache::with(Settings { capacity: ByteSize::mib(256), ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", to_parquet(&table, 40_000)).await;
+    let cache = Cache::serving_with(Settings { capacity: ByteSize::mib(256), ..settings() }, to_parquet(&table, 40_000)).await;
     let picked: &[&[&str]] = &[&["list", "id"], &["nested", "id"], &["view", "text", "view"], &["money", "fixed", "time"], &[]];
     for columns in std::iter::once(None).chain(picked.iter().copied().map(Some)) {
         // The column chunks are uncached in the first round, cached as Parquet in the second, and in the cache's own encoding
@@ -163,13 +162,12 @@ async fn what_is_cut_picked_made_up_or_short_comes_as_arrow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_row_groups_take_at_most_twice_their_bytes_in_the_file() {
-    let cache = Cache::start().await;
     let codes: ArrayRef = Arc::new(Int64Array::from(numbers(100_000, |row| row * row % 101)));
     let nested = StructArray::from(vec![(Arc::new(Field::new("code", DataType::Int64, false)), Arc::clone(&codes))]);
     let table = RecordBatch::try_from_iter([("plain", Arc::clone(&codes)), ("nested", Arc::new(nested))]).unwrap();
     let file = to_parquet(&table, 5_000);
     let file_bytes_of_a_column = file.len() as u64 / 2;
-    cache.store.put("t.parquet", file).await;
+    let cache = Cache::serving(file).await;
     for column in ["plain", "nested.code"].repeat(3) {
         let (rows, stats) = read(&cache, URL, Some(&[column]), Transfer::Chunks).await.unwrap();
         assert_eq!(rows.column(0), &codes);
@@ -340,8 +338,7 @@ async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
     // Of the 24 cached columns, either half or all are in the cache's own encoding. The rest are cached as Parquet.
     for encoded in [12, 24] {
         let settings = Settings { capacity: ByteSize::mib(128), reserve: Some(ByteSize::mib(16)), ..settings() };
-        let cache = Cache::with(settings, TestStore::new()).await;
-        cache.store.put("t.parquet", table.clone()).await;
+        let cache = Cache::serving_with(settings, table.clone()).await;
         cache.store.put("u.parquet", file(7, 50_000, 50_000, 1)).await;
         let columns: Vec<String> = (0..encoded).map(|column| format!("c{column}")).collect();
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
@@ -432,8 +429,7 @@ async fn what_memory_cannot_keep_comes_all_the_same() {
         memory_wait: Duration::from_secs(5),
         ..settings()
     };
-    let cache = Cache::with(small, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 100_000, 100_000, 2)).await;
+    let cache = Cache::serving_with(small, file(0, 100_000, 100_000, 2)).await;
     let (rows, stats) = read(&cache, URL, Some(&["c0"]), Transfer::Chunks).await.unwrap();
     assert!(values(&[rows]).into_iter().eq(0..100_000));
     assert_eq!(stats.row_groups_as_chunks, 1);

@@ -332,8 +332,7 @@ async fn a_reader_that_stalls_stops_the_work() {
 async fn who_takes_no_answer_for_long_is_ended_and_who_asks_nothing_is_not() {
     let mut clock = ManualClock::stop();
     let impatient = Settings { reader_timeout: Duration::from_secs(4), ..settings() };
-    let cache = Cache::with(impatient, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 3_000_000, 100_000, 2)).await;
+    let cache = Cache::serving_with(impatient, file(0, 3_000_000, 100_000, 2)).await;
     let mut idle = Raw::open(&cache, ExchangeFormat::Protobuf).await;
     idle.ask(r#"{"open": [{"template": 1, "scan": {"url": "s3://lake/t.parquet"}}]}"#).await;
     idle.ask(r#"{"rows": [{"template": 1, "tags": [7], "rows": [3]}]}"#).await;
@@ -368,8 +367,7 @@ async fn who_takes_no_answer_for_long_is_ended_and_who_asks_nothing_is_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overwritten_object_is_seen_as_its_freshness_says() {
     for freshness in [Freshness::Always, Freshness::Immutable] {
-        let cache = Cache::with(Settings { freshness, ..settings() }, TestStore::new()).await;
-        cache.store.put("t.parquet", file(0, 1_000, 1_000, 1)).await;
+        let cache = Cache::serving_with(Settings { freshness, ..settings() }, file(0, 1_000, 1_000, 1)).await;
         let exchange = cache.client.exchange().await.unwrap();
         let template = template(&exchange, URL, &["c0"]);
         assert_eq!(column(&exchange.rows(&template, vec![5]).await.unwrap()), [5]);
@@ -489,8 +487,7 @@ async fn a_stream_that_breaks_is_opened_anew() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cache.sock");
     let listen = Settings { listen_unix: Some(path.clone()), ..settings() };
-    let cache = Cache::with(listen.clone(), TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 1)).await;
+    let cache = Cache::serving_with(listen.clone(), file(0, 1_000, 1_000, 1)).await;
     let client = flightcache::Client::connect(&format!("grpc+unix://{}", path.display())).await.unwrap();
     let exchange = client.exchange().await.unwrap();
     let template = template(&exchange, URL, &["c0"]);
@@ -512,8 +509,7 @@ async fn a_stream_that_breaks_is_opened_anew() {
     stopping.await.unwrap();
     let error = exchange.rows(&template, vec![5]).await.unwrap_err();
     assert!(error.kind.is_retryable(), "{error}");
-    let cache = Cache::with(listen, TestStore::new()).await;
-    cache.store.put("t.parquet", file(100, 1_000, 1_000, 1)).await;
+    let cache = Cache::serving_with(listen, file(100, 1_000, 1_000, 1)).await;
     assert_eq!(column(&exchange.rows(&template, vec![5]).await.unwrap()), [105]);
     drop((exchange, client));
     cache.stop().await;
@@ -524,8 +520,7 @@ async fn what_is_recorded_is_recorded_read_by_read() {
     let directory = tempfile::tempdir().unwrap();
     let trace = directory.path().join("trace.jsonl");
     let record = Some(trace.clone());
-    let cache = Cache::with(Settings { record, ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 2)).await;
+    let cache = Cache::serving_with(Settings { record, ..settings() }, file(0, 1_000, 1_000, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let template = template(&exchange, URL, &["c0"]);
     let read = try_join_all((0..10).map(|row| exchange.rows(&template, vec![row]))).await.unwrap();
@@ -604,8 +599,7 @@ async fn a_long_value_that_is_asked_for_often_takes_no_more_than_there_is() {
         ("a dictionary", folded, true),
     ] {
         let memory = Settings { capacity: ByteSize::mib(8), reserve: Some(ByteSize::mib(24)), ..settings() };
-        let cache = Cache::with(memory, TestStore::new()).await;
-        cache.store.put("t.parquet", parquet_of(vec![("s", Arc::clone(&column))], 10_000, dictionaries)).await;
+        let cache = Cache::serving_with(memory, parquet_of(vec![("s", Arc::clone(&column))], 10_000, dictionaries)).await;
         let exchange = cache.client.exchange().await.unwrap();
         let template = template(&exchange, URL, &["s"]);
         exchange.rows(&template, vec![5]).await.unwrap();
@@ -634,8 +628,7 @@ async fn rows_of_views_take_what_they_show() {
     let views: ArrayRef = Arc::new(StringViewArray::from_iter_values((0..20_000).map(|row| format!("{row:01000}"))));
     for (what, column) in [("views", Arc::clone(&views)), ("lists of views", list_of(&views))] {
         let memory = Settings { capacity: ByteSize::mib(4), reserve: Some(ByteSize::mib(12)), ..settings() };
-        let cache = Cache::with(memory, TestStore::new()).await;
-        cache.store.put("t.parquet", parquet_of(vec![("s", Arc::clone(&column))], 2_000, false)).await;
+        let cache = Cache::serving_with(memory, parquet_of(vec![("s", Arc::clone(&column))], 2_000, false)).await;
         let rows: Vec<u64> = (0..10).map(|group| group * 2_000 + 7).collect();
         let expected = arrow::compute::take(&column, &UInt64Array::from(rows.clone()), None).unwrap();
         let scan = cache.client.scan(URL).columns(["s"]).rows(rows.clone()).send().await.unwrap();

@@ -35,8 +35,8 @@ async fn an_overwrite_between_footer_and_data_gives_the_new_version_whole() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tickets_of_another_schema_are_refused() {
-    let cache = Cache::with(flightcache_server::Settings { freshness: Freshness::Always, ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 3)).await;
+    let always = flightcache_server::Settings { freshness: Freshness::Always, ..settings() };
+    let cache = Cache::serving_with(always, file(0, 1_000, 1_000, 3)).await;
     let json = format!(r#"{{"url": "{URL}"}}"#);
     let [ticket] = &cache.tickets(&json).await[..] else { panic!("one share") };
     cache.store.put("t.parquet", file(5, 1_000, 1_000, 3)).await;

@@ -98,10 +98,9 @@ async fn long_messages_still_arrive_with_their_kind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_row_a_hundred_thousand_times() {
-    let cache = Cache::start().await;
     let text: StringArray = (0..100).map(|i| Some(format!("{i:03000}"))).collect();
     let batch = RecordBatch::try_from_iter([("s", Arc::new(text) as _)]).unwrap();
-    cache.store.put("t.parquet", to_parquet(&batch, 100)).await;
+    let cache = Cache::serving(to_parquet(&batch, 100)).await;
     let mut stream = cache.client.scan(URL).rows(std::iter::repeat_n(5, 100_000)).send().await.unwrap();
     let (mut rows, mut largest) = (0, 0);
     while let Some(batch) = futures::TryStreamExt::try_next(&mut stream).await.unwrap() {
@@ -117,10 +116,9 @@ async fn one_row_a_hundred_thousand_times() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_schema_that_no_message_holds_is_one_failure() {
-    let cache = Cache::start().await;
     let values: ArrayRef = Arc::new(Int64Array::from_iter_values(0..10));
     let batch = RecordBatch::try_from_iter([("c".repeat(3 << 20), values)]).unwrap();
-    cache.store.put("t.parquet", to_parquet(&batch, 10)).await;
+    let cache = Cache::serving(to_parquet(&batch, 10)).await;
     let error = cache.do_get(format!(r#"{{"url": "{URL}"}}"#)).await.unwrap_err().to_string();
     assert!(error.contains("does not fit a message"), "{error}");
     let metrics = cache.server.engine().metrics();

@@ -57,8 +57,7 @@ async fn accounted_bytes_stay_bounded_under_churn() {
 async fn a_load_takes_little_more_than_its_compressed_bytes() {
     // The file has 3.2 MB. The first capacity barely holds it, and the second is ample.
     for capacity in [ByteSize::kb(3_500), ByteSize::mib(64)] {
-        let cache = Cache::with(small(capacity, ByteSize(0)), TestStore::new()).await;
-        cache.store.put("t.parquet", file(0, 200_000, 200_000, 2)).await;
+        let cache = Cache::serving_with(small(capacity, ByteSize(0)), file(0, 200_000, 200_000, 2)).await;
         cache.client.info("s3://lake/t.parquet").await.unwrap();
         cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
         let warming = async {
@@ -84,8 +83,7 @@ async fn a_load_takes_little_more_than_its_compressed_bytes() {
 async fn a_row_group_larger_than_memory_streams_through() {
     // The row group has two columns, of 1.6 MB in total. The cache can keep only one column. Reading both also needs the extra
     // memory that is reserved for reads in flight.
-    let cache = Cache::with(small(ByteSize::mib(1), ByteSize::mib(1)), TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 100_000, 100_000, 2)).await;
+    let cache = Cache::serving_with(small(ByteSize::mib(1), ByteSize::mib(1)), file(0, 100_000, 100_000, 2)).await;
     assert!(is_range(&cache.values("s3://lake/t.parquet", "c0").await.unwrap(), 0..100_000));
     let some = cache.client.scan("s3://lake/t.parquet").filter("c0 % 1000 = 7").columns(["c0"]).send().await.unwrap();
     assert!(values(&some.collect().await.unwrap()).into_iter().eq((0..100).map(|i| i * 1_000 + 7)));
@@ -102,8 +100,7 @@ async fn a_row_group_larger_than_memory_streams_through() {
 async fn row_groups_wait_for_memory_in_the_order_of_their_scan() {
     // A row group takes 3.2 MB of the 5.2 MB of memory, so only one row group fits at a time.
     let settings = Settings { memory_wait: std::time::Duration::from_hours(1), ..small(ByteSize::mib(2), ByteSize::mib(3)) };
-    let cache = Cache::with(settings, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 1_000_000, 100_000, 4)).await;
+    let cache = Cache::serving_with(settings, file(0, 1_000_000, 100_000, 4)).await;
     let scan = cache.client.scan("s3://lake/t.parquet").filter("c0 >= 0 AND c0 % 2 = 0").columns(["c1", "c2", "c3", "c0"]);
     let mut stream = scan.send().await.unwrap();
     let mut rows = 0;
@@ -117,8 +114,7 @@ async fn row_groups_wait_for_memory_in_the_order_of_their_scan() {
 /// Returns how many MiB of a 61 MiB file the server reads from the store before it blocks on a reader that takes one batch.
 async fn mib_read_for_a_stalled_reader(settings: Settings) -> u64 {
     let mut clock = ManualClock::stop();
-    let cache = Cache::with(settings, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 4_000_000, 100_000, 2)).await;
+    let cache = Cache::serving_with(settings, file(0, 4_000_000, 100_000, 2)).await;
     let mut stream = cache.client.scan("s3://lake/t.parquet").send().await.unwrap();
     assert!(stream.try_next().await.unwrap().is_some());
     let read = || cache.server.engine().stats().store_bytes;
@@ -213,8 +209,7 @@ fn scans_that_nobody_reads_keep_no_thread_from_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_reader_holds_few_row_groups_of_what_is_evicted() {
     // 40 row groups of 800 KB, all resident.
-    let cache = Cache::with(Settings { read_ahead: ByteSize::mib(1), ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 2_000_000, 50_000, 2)).await;
+    let cache = Cache::serving_with(Settings { read_ahead: ByteSize::mib(1), ..settings() }, file(0, 2_000_000, 50_000, 2)).await;
     cache.client.scan("s3://lake/t.parquet").send().await.unwrap().collect().await.unwrap();
     assert!(cache.settled().await.resident_bytes > 32_000_000);
     let mut stream = raw_get(&cache.server, r#"{"url": "s3://lake/t.parquet"}"#, &[]).await.unwrap();

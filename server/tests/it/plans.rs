@@ -21,9 +21,7 @@ use crate::support::{Cache, file, settings, to_parquet_with, until, values};
 const URL: &str = "s3://lake/t.parquet";
 
 async fn start() -> Cache {
-    let cache = Cache::with(Settings { freshness: Freshness::Always, ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
-    cache
+    Cache::serving_with(Settings { freshness: Freshness::Always, ..settings() }, file(0, 40_000, 10_000, 2)).await
 }
 
 async fn plan(cache: &Cache, request: &ScanRequest) -> Arc<ScanPlan> {
@@ -101,8 +99,7 @@ async fn a_plan_is_not_made_where_its_request_arrives() {
 async fn plans_take_what_their_filters_take() {
     // The capacity has room for many small plans, but not for a plan of 1 MiB.
     let small = Settings { capacity: bytesize::ByteSize::kib(900), freshness: Freshness::Immutable, ..settings() };
-    let cache = Cache::with(small, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 400, 100, 2)).await;
+    let cache = Cache::serving_with(small, file(0, 400, 100, 2)).await;
     let among = |first: i64, count: i64| {
         let numbers: Vec<String> = (first..first + count).map(|number| number.to_string()).collect();
         filtered(&format!("c0 in ({})", numbers.join(",")))

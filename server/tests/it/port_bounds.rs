@@ -33,8 +33,7 @@ async fn connect(cache: &Cache) -> TcpStream {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_does_not_speak_http2_in_time_is_dropped() {
     let bounds = Settings { connections: 8, handshake_timeout: Duration::from_secs(1), ..settings() };
-    let cache = Cache::with(bounds, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 10, 10, 1)).await;
+    let cache = Cache::serving_with(bounds, file(0, 10, 10, 1)).await;
     // Open three times as many connections as the limit allows.
     let mut silent = Vec::new();
     for said in [&b""[..], &HELLO[..1], &HELLO[..20]].into_iter().cycle().take(24) {
@@ -137,8 +136,7 @@ async fn send_part(mut channel: Channel, path: &'static str, bytes: usize, mut l
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_requests_take_bounded_memory_and_leave_room_for_small_ones() {
     let bounds = Settings { request_memory: ByteSize::mib(4), ..settings() };
-    let cache = Cache::with(bounds, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 10, 10, 1)).await;
+    let cache = Cache::serving_with(bounds, file(0, 10, 10, 1)).await;
     for path in [
         "/arrow.flight.protocol.FlightService/DoGet",
         "/arrow.flight.protocol.FlightService/DoExchange",
@@ -183,8 +181,7 @@ async fn unfinished_requests_take_bounded_memory_and_leave_room_for_small_ones()
 #[tokio::test(flavor = "multi_thread")]
 async fn templates_take_bounded_memory() {
     let bounds = Settings { request_memory: ByteSize::mib(8), ..settings() };
-    let cache = Cache::with(bounds, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 10, 10, 1)).await;
+    let cache = Cache::serving_with(bounds, file(0, 10, 10, 1)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let template = || {
         let filter = Some(format!("c0 >= 0 /*{}*/", " ".repeat(100_000)));
@@ -212,8 +209,7 @@ async fn templates_take_bounded_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_reads_by_a_long_template_take_little() {
     let bounds = Settings { request_memory: ByteSize::mib(4), ..settings() };
-    let cache = Cache::with(bounds, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 1_000, 1_000, 1)).await;
+    let cache = Cache::serving_with(bounds, file(0, 1_000, 1_000, 1)).await;
     let exchange = cache.client.exchange().await.unwrap();
     let filter = Some(format!("c0 >= 0 /*{}*/", " ".repeat(30_000)));
     let template = exchange.template(ScanRequest { filter, ..ScanRequest::new(URL) }).unwrap();

@@ -63,10 +63,9 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
         ),
     ];
     for (properties, percent) in writers {
-        let cache = Cache::with(Settings { capacity: ByteSize::mib(256), ..settings() }, TestStore::new()).await;
         let object = to_parquet_with(&table, properties);
         let size = object.len() as u64;
-        cache.store.put("t.parquet", object).await;
+        let cache = Cache::serving_with(Settings { capacity: ByteSize::mib(256), ..settings() }, object).await;
         for transfer in [Transfer::Chunks, Transfer::Arrow] {
             let first = async |limit: u64| {
                 let batches =
@@ -103,9 +102,8 @@ async fn a_few_rows_take_their_pages_not_the_row_group() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_group_of_few_pages_is_read_once() {
-    let cache = Cache::with(Settings { read_ahead: ByteSize::mib(2), ..settings() }, TestStore::new()).await;
     let object = file(0, 500_000, 500_000, 3);
-    cache.store.put("t.parquet", object.clone()).await;
+    let cache = Cache::serving_with(Settings { read_ahead: ByteSize::mib(2), ..settings() }, object.clone()).await;
     cache.client.scan(URL).send().await.unwrap().collect().await.unwrap();
     let read = cache.server.engine().stats().store_bytes;
     assert!(read < object.len() as u64 * 11 / 10, "{read} of {}", object.len());
@@ -146,9 +144,8 @@ fn long_values(rows: usize) -> (RecordBatch, Bytes) {
 async fn previews_of_long_values_have_fewer_rows() {
     const ROWS: usize = 400;
     let memory = Settings { capacity: ByteSize::mib(256), read_ahead: ByteSize::mib(2), ..settings() };
-    let cache = Cache::with(memory, TestStore::new()).await;
     let (table, file) = long_values(ROWS);
-    cache.store.put("t.parquet", file).await;
+    let cache = Cache::serving_with(memory, file).await;
     for transfer in [Transfer::Chunks, Transfer::Arrow] {
         let limited = async |limit: usize| {
             let scan = cache.client.scan(URL).limit(limit as u64).transfer(transfer);
@@ -168,10 +165,9 @@ async fn previews_of_long_values_have_fewer_rows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_first_page_is_an_error() {
-    let cache = Cache::start().await;
     let mut object = file(0, 400_000, 400_000, 2).to_vec();
     object[4..40].fill(0xff);
-    cache.store.put("t.parquet", object).await;
+    let cache = Cache::serving(object.into()).await;
     let read = cache.client.scan(URL).limit(3).send().await.unwrap().collect().await;
     let error = read.unwrap_err();
     assert_eq!(error.kind, flightcache::ErrorKind::Corrupt, "{error}");

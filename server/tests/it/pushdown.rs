@@ -19,7 +19,6 @@ use futures::future::BoxFuture;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
-use crate::store::TestStore;
 use crate::support::{Cache, row_groups, settings, to_parquet_with, values};
 
 const ROWS: i64 = 3_000;
@@ -179,9 +178,8 @@ async fn many_filters_select_what_datafusion_selects() {
 }
 
 async fn compare_filters(cases: usize) {
-    let cache = Cache::start().await;
     let table = table();
-    cache.store.put("t.parquet", parquet(&table)).await;
+    let cache = Cache::serving(parquet(&table)).await;
     let mut runner = crate::support::runner();
     let filters = filters();
     let ours = SessionContext::new();
@@ -243,8 +241,7 @@ async fn a_ticket_and_the_same_scan_in_sql_read_the_same_bytes() {
         (0..ROWS as u64).map(|row| Some(format!("{:x}", row.wrapping_mul(0x9e37_79b9_7f4a_7c15)).repeat(40))).collect();
     let columns = table.schema_ref().fields().iter().map(|field| field.name().as_str()).zip(table.columns().iter().cloned());
     let table = RecordBatch::try_from_iter(columns.chain([("noise", Arc::new(noise) as ArrayRef)])).unwrap();
-    let cache = Cache::with(Settings { reuse: false, ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", parquet(&table)).await;
+    let cache = Cache::serving_with(Settings { reuse: false, ..settings() }, parquet(&table)).await;
     let reads = async |rows: BoxFuture<'_, flightcache::Result<Vec<RecordBatch>>>| {
         cache.client.evict(URL).await.unwrap();
         cache.client.scan(URL).limit(0).send().await.unwrap().collect().await.unwrap();

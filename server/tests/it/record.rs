@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use bytes::Bytes;
 use bytesize::ByteSize;
 use flightcache::{Populate, ScanRequest};
 use flightcache_server::Settings;
@@ -17,8 +18,9 @@ use crate::support::{Cache, file, settings, until};
 const T: &str = "s3://lake/t.parquet";
 const U: &str = "s3://lake/u.parquet";
 
-/// Starts a server that records a trace, and returns it with the directory of the trace.
-async fn recording(settings: Settings, store: TestStore) -> (Cache, tempfile::TempDir) {
+/// Starts a server that serves `object` at `T` and records a trace, and returns it with the directory of the trace.
+async fn recording(settings: Settings, store: TestStore, object: Bytes) -> (Cache, tempfile::TempDir) {
+    store.put("t.parquet", object).await;
     let directory = tempfile::tempdir().unwrap();
     let record = Some(directory.path().join("trace.jsonl"));
     (Cache::with(Settings { record, ..settings }, store).await, directory)
@@ -53,8 +55,7 @@ fn requests(trace: &Trace) -> Vec<Lines> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trace_says_what_clients_read() {
-    let (cache, directory) = recording(settings(), TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 40_000, 10_000, 3)).await;
+    let (cache, directory) = recording(settings(), TestStore::new(), file(0, 40_000, 10_000, 3)).await;
     cache.store.put("u.parquet", file(0, 40_000, 10_000, 3)).await;
     let whole = || async {
         let scan = cache.client.scan(T).columns(["c2", "c0"]);
@@ -102,8 +103,7 @@ async fn a_trace_says_what_clients_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn row_reads_warming_and_reads_that_leave_nothing_are_requests() {
-    let (cache, directory) = recording(settings(), TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
+    let (cache, directory) = recording(settings(), TestStore::new(), file(0, 40_000, 10_000, 2)).await;
     let collect = async |scan: flightcache::ScanBuilder| scan.send().await.unwrap().collect().await.unwrap();
     for _ in 0..2 {
         collect(cache.client.scan(T).columns(["c1"]).filter("c0 < 15000").populate(Populate::Never)).await;
@@ -131,8 +131,7 @@ async fn row_reads_warming_and_reads_that_leave_nothing_are_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_that_is_left_is_recorded_as_far_as_it_went() {
-    let (cache, directory) = recording(settings(), TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 400_000, 10_000, 2)).await;
+    let (cache, directory) = recording(settings(), TestStore::new(), file(0, 400_000, 10_000, 2)).await;
     cache.client.scan(T).limit(1).send().await.unwrap().collect().await.unwrap();
     cache.store.gate.forget_permits(tokio::sync::Semaphore::MAX_PERMITS);
     let mut stream = cache.client.scan(T).send().await.unwrap();
@@ -156,8 +155,8 @@ async fn a_scan_that_is_left_is_recorded_as_far_as_it_went() {
 async fn what_is_never_resident_is_a_miss() {
     // The chunk has 1.6 MB, which exceeds the capacity but fits in the capacity plus the reserve.
     let one = ByteSize::mib(1);
-    let (banded, directory) = recording(Settings { capacity: one, reserve: Some(one), ..settings() }, TestStore::new()).await;
-    banded.store.put("t.parquet", file(0, 200_000, 200_000, 1)).await;
+    let small = Settings { capacity: one, reserve: Some(one), ..settings() };
+    let (banded, directory) = recording(small, TestStore::new(), file(0, 200_000, 200_000, 1)).await;
     for _ in 0..2 {
         let batches = banded.client.scan(T).send().await.unwrap().collect().await.unwrap();
         assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 200_000);
@@ -166,8 +165,7 @@ async fn what_is_never_resident_is_a_miss() {
     assert_eq!(requests(&trace), [(); 2].map(|()| expected(&[(0, &["c0"], 200_000, &[false])])));
     assert!(trace.accesses.iter().flat_map(|access| &access.bytes).all(|bytes| *bytes > one.as_u64()));
 
-    let (unversioned, directory) = recording(settings(), TestStore::without_versions()).await;
-    unversioned.store.put("t.parquet", file(0, 20_000, 10_000, 2)).await;
+    let (unversioned, directory) = recording(settings(), TestStore::without_versions(), file(0, 20_000, 10_000, 2)).await;
     for _ in 0..2 {
         assert_eq!(unversioned.values(T, "c0").await.unwrap().len(), 20_000);
     }

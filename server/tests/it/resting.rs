@@ -7,7 +7,6 @@ use flightcache_server::Settings;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 
-use crate::store::TestStore;
 use crate::support::{Cache, file, settings, values};
 
 const URL: &str = "s3://lake/t.parquet";
@@ -16,9 +15,7 @@ const ROWS: i64 = 200_000;
 const COLUMN_BYTES: u64 = ROWS as u64 * 8;
 
 async fn start(capacity: ByteSize) -> Cache {
-    let cache = Cache::with(Settings { capacity, ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, ROWS, 50_000, 4)).await;
-    cache
+    Cache::serving_with(Settings { capacity, ..settings() }, file(0, ROWS, 50_000, 4)).await
 }
 
 async fn read(cache: &Cache, column: &str, filter: Option<&str>) -> Vec<i64> {
@@ -69,8 +66,7 @@ async fn what_barely_fits_stays_whatever_it_unfolds_into() {
     // The capacity has room for the four columns as Parquet, their re-encoded copies and a reader's batches, but not for a
     // fully decoded copy as well.
     let small = Settings { capacity: ByteSize(COLUMN_BYTES * 11), reserve: Some(ByteSize(0)), ..settings() };
-    let cache = Cache::with(small, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, ROWS, ROWS as usize, 4)).await;
+    let cache = Cache::serving_with(small, file(0, ROWS, ROWS as usize, 4)).await;
     for _ in 0..3 {
         let batches = cache.client.scan(URL).columns(["c0", "c1", "c2", "c3"]).send().await.unwrap().collect().await.unwrap();
         assert!(values(&batches).into_iter().eq(0..ROWS));
@@ -104,8 +100,7 @@ async fn what_is_overwritten_is_encoded_anew() {
 async fn what_is_warmed_is_read_without_the_store() {
     // The file has 3.2 MB. The memory has no room for decoded arrays in addition.
     let memory = Settings { capacity: ByteSize::mib(4), reserve: Some(ByteSize::mib(1)), ..settings() };
-    let cache = Cache::with(memory, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 200_000, 200_000, 2)).await;
+    let cache = Cache::serving_with(memory, file(0, 200_000, 200_000, 2)).await;
     let done: Vec<_> = cache.client.warm(&ScanRequest::new(URL)).await.unwrap().try_collect().await.unwrap();
     let last = done.last().unwrap();
     assert_eq!((last.row_groups_done, last.chunks_missed), (1, 2));

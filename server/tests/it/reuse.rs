@@ -173,8 +173,7 @@ async fn evict_and_overwrites_remove_results() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn results_keep_to_their_share_of_any_capacity() {
-    let cache = Cache::with(Settings { capacity: ByteSize::kib(512), ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 8_000, 1_000, 1)).await;
+    let cache = Cache::serving_with(Settings { capacity: ByteSize::kib(512), ..settings() }, file(0, 8_000, 1_000, 1)).await;
     for divisor in 2..30 {
         let scan = cache.client.scan("s3://lake/t.parquet").filter(format!("c0 % {divisor} = 0"));
         assert!(values(&scan.send().await.unwrap().collect().await.unwrap()).into_iter().eq((0..8_000).step_by(divisor)));
@@ -194,8 +193,7 @@ async fn results_keep_to_their_share_of_any_capacity() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn states_of_a_table_larger_than_memory_need_no_store() {
-    let cache = Cache::with(Settings { capacity: ByteSize::mib(2), ..settings() }, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 200_000, 25_000, 3)).await;
+    let cache = Cache::serving_with(Settings { capacity: ByteSize::mib(2), ..settings() }, file(0, 200_000, 25_000, 3)).await;
     let sql = |run: u32| format!("SELECT sum(c0), sum(c1 % 10), sum(c2 % 10) * {run} / {run} FROM 's3://lake/t.parquet'");
     let first = rows_of(&cache.client, &sql(2)).await.unwrap();
     let before = cache.settled().await;

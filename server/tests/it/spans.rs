@@ -184,8 +184,7 @@ async fn a_scan_over_two_servers_is_one_trace() {
 async fn whoever_asks_decides_what_is_traced() {
     let collector = Collector::start().await;
     let settings = Settings { otlp: Some(collector.url.clone()), otlp_ratio: 0.0, ..settings() };
-    let cache = Cache::with(settings, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 1_000, 500, 2)).await;
+    let cache = Cache::serving_with(settings, file(0, 1_000, 500, 2)).await;
     let statement = format!("SELECT max(c0) FROM '{URL}'");
     // Neither a request that the sampling ratio excludes, nor a request whose `traceparent` is unsampled, is traced.
     for client in [cache.client.clone(), cache.client.within(ANOTHER.parse().unwrap())] {
@@ -222,8 +221,7 @@ async fn whoever_asks_decides_what_is_traced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_do_not_wait_for_a_collector() {
     let settings = Settings { otlp: Some("http://127.0.0.1:1".to_owned()), ..settings() };
-    let cache = Cache::with(settings, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 1_000, 500, 2)).await;
+    let cache = Cache::serving_with(settings, file(0, 1_000, 500, 2)).await;
     assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 1_000);
     let dropped = cache.server.engine().metrics().spans_dropped.clone();
     assert_eq!(dropped.get(), 0, "the collector is not given up yet");

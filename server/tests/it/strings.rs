@@ -39,9 +39,8 @@ fn parquet(table: &RecordBatch) -> Bytes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_are_the_same_and_fewer_bytes_come() {
-    let cache = Cache::start().await;
     let table = table();
-    cache.store.put("t.parquet", parquet(&table)).await;
+    let cache = Cache::serving(parquet(&table)).await;
     for columns in [&["id", "flag", "view", "text", "large"][..], &["text"], &["large", "flag"], &["id"]] {
         let indices: Vec<_> = columns.iter().map(|name| table.schema().index_of(name).unwrap()).collect();
         let expected = table.project(&indices).unwrap();
@@ -85,9 +84,8 @@ async fn one_long_value_among_short_ones_is_no_reason_to_refuse() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn parts_of_rows_are_those_that_were_asked_for() {
-    let cache = Cache::start().await;
     let table = table();
-    cache.store.put("t.parquet", parquet(&table)).await;
+    let cache = Cache::serving(parquet(&table)).await;
     let text = |batches: &[RecordBatch]| -> Vec<Option<String>> {
         let column = |batch: &RecordBatch| {
             let column = arrow::compute::cast(batch.column(0), &arrow::datatypes::DataType::Utf8).unwrap();

@@ -59,7 +59,12 @@ impl Cache {
 
     /// Starts a server whose store has `object` at `s3://lake/t.parquet`.
     pub(crate) async fn serving(object: Bytes) -> Self {
-        let cache = Self::start().await;
+        Self::serving_with(settings(), object).await
+    }
+
+    /// Starts a server like `Cache::serving`, but with `settings`.
+    pub(crate) async fn serving_with(settings: Settings, object: Bytes) -> Self {
+        let cache = Self::with(settings, TestStore::new()).await;
         cache.store.put("t.parquet", object).await;
         cache
     }

@@ -56,8 +56,7 @@ async fn a_scan_under_way_outlives_the_socket() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("cache.sock");
     let patient = Settings { drain: std::time::Duration::from_mins(1), ..over(&path) };
-    let cache = Cache::with(patient, TestStore::new()).await;
-    cache.store.put("t.parquet", file(0, 2_000_000, 100_000, 2)).await;
+    let cache = Cache::serving_with(patient, file(0, 2_000_000, 100_000, 2)).await;
     let client = Client::connect(&format!("grpc+unix://{}", path.display())).await.unwrap();
     // Scan with a single request. A scan that is split into several requests would send some of them after the server has
     // stopped.
