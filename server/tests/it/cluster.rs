@@ -85,8 +85,7 @@ pub(crate) async fn converged(servers: &[&Server]) -> Arc<SlotMap> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_servers_share_the_slots_and_hand_them_on() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
+    let store = TestStore::holding(file(0, 40_000, 10_000, 2)).await;
     // Failure detection takes longer than the test, so a node is removed from the cluster only if it announces its departure.
     let patient = |seeds: &[&Server]| Settings { detection_bound: Duration::from_hours(1), ..node("slots", seeds) };
     let first = start(&patient(&[]), &store).await;

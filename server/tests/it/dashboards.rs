@@ -323,8 +323,7 @@ async fn tasks_scan_states_below_joins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn beside_a_node_of_another_version_only_the_formats_of_the_last_release_are_used() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", crate::support::file(0, 10, 10, 1)).await;
+    let store = TestStore::holding(crate::support::file(0, 10, 10, 1)).await;
     let server = start(&node("mixed", &[]), &store).await;
     let versions = async || {
         let caller = flightcache_base::caller::Caller::everybody();

@@ -68,8 +68,7 @@ async fn records_on(disk: &Path) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_restart_the_store_is_asked_for_no_data() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, ROWS, 50_000, 6)).await;
+    let store = TestStore::holding(file(0, ROWS, 50_000, 6)).await;
     for freshness in [Freshness::Immutable, Freshness::Always] {
         let disk = tempfile::tempdir().unwrap();
         let before = start(disk.path(), freshness, ByteSize::mib(64), &store).await;

@@ -65,8 +65,7 @@ struct FooterPair {
 impl FooterPair {
     /// Creates the pair, with the footer of a file of `rows` rows already cached at the peer.
     async fn new(freshness: Freshness, rows: i64) -> Self {
-        let store = Arc::new(TestStore::new());
-        store.put("t.parquet", file(0, rows, 10_000, 4)).await;
+        let store = TestStore::holding(file(0, rows, 10_000, 4)).await;
         let sources = SourceRegistry::default().with_store("s3://lake/", shared(&store), freshness).unwrap();
         let object = sources.object(URL, &Caller::everybody()).unwrap();
         let two = Self { store, object, here: footers(), there: footers(), asked: AtomicUsize::new(0) };

@@ -61,8 +61,7 @@ async fn a_running_node_refuses_an_older_node_and_accepts_the_last_release() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_text_of_a_filter_has_the_meaning_of_the_last_release_until_all_nodes_are_upgraded() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, 10, 10, 1)).await;
+    let store = TestStore::holding(file(0, 10, 10, 1)).await;
     let server = start(&node("rounding", &[]), &store).await;
     let client = client(&server).await;
     let matches = async |filter: &str| {

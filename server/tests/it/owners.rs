@@ -1,7 +1,5 @@
 //! Tests that each row group is read and cached only by the node that owns it, whichever node receives the request.
 
-use std::sync::Arc;
-
 use arrow::array::{AsArray as _, RecordBatch};
 use arrow::datatypes::Int64Type;
 use arrow_flight::decode::FlightRecordBatchStream;
@@ -143,8 +141,7 @@ async fn rows_of_several_owners_are_bounded_together() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_its_owner_does_not_know_is_read_here() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
+    let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
     let settings = |seeds: &[&Server]| Settings { sql_one_node: Some(ByteSize::b(1)), ..node("sourceless", seeds) };
     let sources = vec![SourceSettings { url: "s3://lake/".to_owned(), ..SourceSettings::default() }];
     let server = start(&Settings { sources, ..settings(&[]) }, &store).await;

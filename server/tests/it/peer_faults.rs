@@ -59,13 +59,7 @@ struct NonOwner {
 
 impl NonOwner {
     async fn new(settings: &Settings, owner_uri: String) -> Self {
-        Self::of(settings, owner_uri, file(0, ROWS, 10_000, 4)).await
-    }
-
-    async fn of(settings: &Settings, owner_uri: String, object: bytes::Bytes) -> Self {
-        let store = Arc::new(TestStore::new());
-        store.put("t.parquet", object).await;
-        Self::over(settings, owner_uri, store)
+        Self::over(settings, owner_uri, TestStore::holding(file(0, ROWS, 10_000, 4)).await)
     }
 
     fn over(settings: &Settings, owner_uri: String, store: Arc<TestStore>) -> Self {
@@ -137,13 +131,7 @@ struct Owner {
 
 impl Owner {
     async fn start(object: bytes::Bytes) -> Self {
-        Self::of(settings(), object).await
-    }
-
-    async fn of(settings: Settings, object: bytes::Bytes) -> Self {
-        let store = Arc::new(TestStore::new());
-        store.put("t.parquet", object).await;
-        Self::over(&settings, store).await
+        Self::over(&settings(), TestStore::holding(object).await).await
     }
 
     async fn over(settings: &Settings, store: Arc<TestStore>) -> Self {
@@ -218,8 +206,7 @@ async fn what_finds_no_room_is_read_from_the_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_waits_for_the_memory_of_another_server() {
     let small = Settings { capacity: ByteSize::mib(4), reserve: Some(ByteSize(0)), ..settings() };
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
+    let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
     store.put("u.parquet", file(0, 250_000, 250_000, 2)).await;
     let owner = Owner::over(&small, store).await;
     let user = Client::connect(&owner.uri()).await.unwrap();
@@ -259,7 +246,7 @@ fn compressed() -> bytes::Bytes {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_footer_that_does_not_fit_the_object_is_read_anew() {
     // The owner's object has the same URL and version but another layout. Its store then fails, so it can serve only the footer.
-    let owner = Owner::of(node("footer", &[]), compressed()).await;
+    let owner = Owner::over(&node("footer", &[]), TestStore::holding(compressed()).await).await;
     drop(owner.server.engine().reports.info(URL, &Caller::everybody()).await.unwrap());
     owner.store.script(|_, _| Fate::Fail);
     let asking = NonOwner::new(&settings(), owner.uri()).await;
@@ -277,7 +264,7 @@ async fn a_footer_that_does_not_fit_the_object_is_read_anew() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_read_by_a_wrong_footer_is_nothing_to_the_right_one() {
-    let owner = Owner::of(node("wrong-footer", &[]), compressed()).await;
+    let owner = Owner::over(&node("wrong-footer", &[]), TestStore::holding(compressed()).await).await;
     drop(owner.server.engine().reports.info(URL, &Caller::everybody()).await.unwrap());
     let asking = NonOwner::new(&settings(), owner.uri()).await;
     // The peer supplies a wrong Parquet footer, and this scan is planned with it. The scan runs last, after another scan has
@@ -340,7 +327,7 @@ async fn what_would_wait_too_long_for_the_rate_is_read_from_the_store() {
     let object = file(0, 8 * 200_000, 200_000, 4);
     let owner = Owner::start(object.clone()).await;
     let slow = Settings { peer_bandwidth: Some(ByteSize::mib(8)), read_ahead: ByteSize::mib(64), ..settings() };
-    let asking = NonOwner::of(&slow, owner.uri(), object).await;
+    let asking = NonOwner::over(&slow, owner.uri(), TestStore::holding(object).await);
     let refused = || asking.engine.metrics().peer_refusals.get();
     // Row groups have 6.1 MiB and the limit is 8 MiB/s. Two arrive in the initial burst, two wait 0.5 s and 1.3 s, and the other
     // four are refused, because they would wait more than 2 s.
@@ -396,8 +383,7 @@ async fn what_is_overwritten_is_stale_no_longer_than_its_bound_whoever_knows_it_
     let settings = Settings { freshness: Freshness::Ttl(TTL), ..settings() };
     // Whichever server reads first after the TTL must detect the new version by itself.
     for first in 0..3 {
-        let store = Arc::new(TestStore::new());
-        store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
+        let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
         let owner = Owner::over(&Settings { freshness: settings.freshness, ..node("split", &[]) }, Arc::clone(&store)).await;
         converged(&[&owner.server]).await;
         let mut clock = ManualClock::stop();

@@ -30,8 +30,7 @@ pub(crate) struct ThreeServers {
 
 impl ThreeServers {
     pub(crate) async fn start(name: &str, change: impl Fn(Settings) -> Settings) -> Self {
-        let store = Arc::new(TestStore::new());
-        store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
+        let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
         // Allow enough time for a handover on a busy machine.
         let node = |seeds: &[&Server]| change(Settings { drain: Duration::from_secs(30), ..node(name, seeds) });
         let first = start(&node(&[]), &store).await;
@@ -208,8 +207,7 @@ async fn what_a_node_that_drains_has_is_taken_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_handed_chunks_has_the_footer_of_who_hands_them() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
+    let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
     let settings = |seeds: &[&Server]| Settings { drain: Duration::from_secs(30), ..node("handed", seeds) };
     let first = start(&settings(&[]), &store).await;
     converged(&[&first]).await;
@@ -364,8 +362,7 @@ async fn what_one_sees_overwritten_all_look_at_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_eviction_names_who_was_not_reached_and_is_done_elsewhere() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
+    let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
     let first = start(&node("evict-some", &[]), &store).await;
     let second = start(&node("evict-some", &[&first]), &store).await;
     // The third server advertises an address at which every connection is closed at once.
@@ -415,8 +412,7 @@ async fn a_server_that_is_stopped_hands_over_what_it_has() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handing_over_ends_by_its_deadline() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
+    let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
     let drain = Duration::from_secs(4);
     let first = start(&Settings { drain, ..node("deadline", &[]) }, &store).await;
     // The second server advertises an address that accepts connections and never responds.

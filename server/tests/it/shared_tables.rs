@@ -1,6 +1,5 @@
 //! Tables that are created and dropped at run time are replicated to all servers of a cluster.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::AsArray as _;
@@ -85,8 +84,7 @@ async fn tables_that_are_made_and_dropped_on_one_node_are_so_on_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_is_made_though_some_are_not_reached_and_they_hear_of_it() {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, 10, 10, 1)).await;
+    let store = TestStore::holding(file(0, 10, 10, 1)).await;
     let first = start(&node("tables-some", &[]), &store).await;
     // The second server advertises the address of a proxy that does not forward connections yet.
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -368,10 +368,8 @@ async fn a_statement_survives_a_lost_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_gives_up_a_node_that_stands_still() {
     // The second server's store never responds, so that server's tasks keep running.
-    let (store, silent) = (Arc::new(TestStore::new()), Arc::new(TestStore::new()));
-    for store in [&store, &silent] {
-        store.put("t.parquet", file(0, ROWS, 10_000, 4)).await;
-    }
+    let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
+    let silent = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
     silent.script(|_, _| Fate::Hold);
     let settings = |seeds: &[&Server]| Settings { detection_bound: Duration::from_secs(5), ..spreading(node("still", seeds)) };
     let first = start(&settings(&[]), &store).await;

@@ -70,6 +70,13 @@ impl TestStore {
         }
     }
 
+    /// Creates a store that has `object` at `t.parquet`.
+    pub(crate) async fn holding(object: Bytes) -> Arc<Self> {
+        let store = Self::new();
+        store.put("t.parquet", object).await;
+        Arc::new(store)
+    }
+
     /// Creates a store whose reads return no `ETag`.
     pub(crate) fn without_versions() -> Self {
         Self { has_versions: false, ..Self::new() }

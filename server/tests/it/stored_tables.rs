@@ -18,9 +18,7 @@ use crate::store::TestStore;
 use crate::support::{ask_admin, channel, file, flight, settings, until};
 
 async fn lake() -> Arc<TestStore> {
-    let store = Arc::new(TestStore::new());
-    store.put("t.parquet", file(0, 10, 10, 1)).await;
-    store
+    TestStore::holding(file(0, 10, 10, 1)).await
 }
 
 fn keeping(directory: &Path, settings: Settings) -> Settings {

@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::UnixListener;
-use std::sync::Arc;
 
 use flightcache::{Client, ErrorKind};
 use flightcache_server::Settings;
@@ -28,9 +27,8 @@ async fn scans_go_over_the_socket_alone() {
     let path = directory.path().join("cache.sock");
     // The slot map advertises an unreachable address, so a client that follows the map fails.
     let settings = Settings { advertise: Some("grpc://127.0.0.1:1".to_owned()), ..over(&path) };
-    let store = TestStore::new();
-    store.put("t.parquet", file(0, 40_000, 10_000, 2)).await;
-    let server = start(&settings, &Arc::new(store)).await;
+    let store = TestStore::holding(file(0, 40_000, 10_000, 2)).await;
+    let server = start(&settings, &store).await;
     assert_eq!(server.unix_path(), Some(&*path));
     let location = format!("grpc+unix://{}", path.display());
     let connected = Client::connect(&location).await.unwrap();
