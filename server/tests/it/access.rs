@@ -25,7 +25,7 @@ use prost::Message as _;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::cluster::{converged, node, start};
+use crate::cluster::{converged, node, start, stop_all};
 use crate::store::TestStore;
 use crate::support::{Cache, ask_admin, channel, file, flight, settings, until, values};
 
@@ -244,9 +244,7 @@ async fn servers_answer_together_what_the_caller_of_one_may_read() {
         let metrics = server.engine().metrics();
         assert!(metrics.owner_answers.get() > 0 && metrics.stage_tasks.get() > 0, "{}", metrics.render().unwrap());
     }
-    for server in [second, first] {
-        assert!(server.shutdown().await);
-    }
+    stop_all(vec![second, first]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

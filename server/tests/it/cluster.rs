@@ -10,6 +10,7 @@ use flightcache_cluster::{Cluster, ClusterConfig, Environment, GossipTiming, Ide
 use flightcache_object::SourceRegistry;
 use flightcache_proto::{NodeState, Slot};
 use flightcache_server::{Server, Settings};
+use tokio::net::TcpListener;
 
 use crate::store::{TestStore, shared};
 use crate::support::{file, settings, until, values};
@@ -63,6 +64,20 @@ pub(crate) async fn node_of_version(version: &str, cluster: &str, seeds: &[&Serv
     };
     let identity = Identity::load(None, now_ms()).unwrap();
     Cluster::start(config, identity, Environment::default(), &Arc::new(Metrics::new().unwrap())).await.unwrap()
+}
+
+/// Shuts the servers down in their order, and asserts that none had requests in flight.
+pub(crate) async fn stop_all(servers: Vec<Server>) {
+    for server in servers {
+        assert!(server.shutdown().await);
+    }
+}
+
+/// Returns a listener that never responds, and its URI.
+pub(crate) async fn mute() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let uri = format!("grpc+tcp://{}", listener.local_addr().unwrap());
+    (listener, uri)
 }
 
 pub(crate) async fn client(server: &Server) -> Client {
@@ -164,9 +179,7 @@ async fn strangers_gossip_changes_nothing() {
     until("another cluster is refused", || refused.get() > before).await;
     converged(&[&stranger]).await;
     assert_eq!(converged(&[&first, &second]).await, map);
-    for server in [stranger, second, first] {
-        assert!(server.shutdown().await);
-    }
+    stop_all(vec![stranger, second, first]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,9 +198,7 @@ async fn a_data_directory_keeps_the_name_and_is_for_one() {
     assert_eq!(again.cluster().node_id(), id);
     let after = converged(&[&first, &again]).await;
     assert!(after.epoch() > before.epoch());
-    for server in [again, first] {
-        assert!(server.shutdown().await);
-    }
+    stop_all(vec![again, first]).await;
 }
 
 #[tokio::test]

@@ -32,14 +32,13 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::GetRange;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use parquet::basic::Compression;
-use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::cluster::{converged, node, start};
+use crate::cluster::{converged, mute, node, start};
 use crate::store::{Fate, TestStore, shared};
 use crate::support::{ManualClock, channel, file, row_groups, settings, to_parquet_with, until, values};
 
@@ -279,13 +278,6 @@ async fn what_is_read_by_a_wrong_footer_is_nothing_to_the_right_one() {
     assert!(owner.server.shutdown().await);
 }
 
-/// Returns a listener that never responds, and its URI.
-async fn mute() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let uri = format!("grpc+tcp://{}", listener.local_addr().unwrap());
-    (listener, uri)
-}
-
 #[tokio::test]
 async fn an_owner_that_says_nothing_is_given_up() {
     let mut clock = ManualClock::stop();
@@ -488,8 +480,7 @@ async fn who_says_that_a_slot_is_not_its_own_is_asked_again_once_maps_agree() {
         let owner = Owner::start(file(0, ROWS, 10_000, 4)).await;
         let between =
             FlightServiceServer::new(RedirectingProxy { owner: channel(&owner.server), times, sent_away: Mutex::default() });
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let uri = format!("grpc+tcp://{}", listener.local_addr().unwrap());
+        let (listener, uri) = mute().await;
         let serve = tonic::transport::Server::builder().serve_with_incoming(between, TcpIncoming::from(listener));
         let serving = tokio::spawn(serve);
         let asking = NonOwner::new(&settings(), uri).await;

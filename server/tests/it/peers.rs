@@ -14,7 +14,7 @@ use flightcache_proto::{Part, Slot};
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 
-use crate::cluster::{client, converged, node, start};
+use crate::cluster::{client, converged, mute, node, start, stop_all};
 use crate::store::TestStore;
 use crate::support::{Cache, file, is_range, plain_get, settings, to_parquet, until, values};
 
@@ -208,23 +208,20 @@ async fn what_a_node_that_drains_has_is_taken_over() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_handed_chunks_has_the_footer_of_who_hands_them() {
     let store = TestStore::holding(file(0, ROWS, 10_000, 4)).await;
-    let settings = |seeds: &[&Server]| Settings { drain: Duration::from_secs(30), ..node("handed", seeds) };
-    let first = start(&settings(&[]), &store).await;
+    let first = start(&node("handed", &[]), &store).await;
     converged(&[&first]).await;
     let reader = client(&first).await;
     assert!(is_range(&scan(&reader).await, 0..ROWS));
     store.take_reads();
     // The second server has not seen the object, and receives no request for it before the handover.
-    let second = start(&settings(&[&first]), &store).await;
+    let second = start(&node("handed", &[&first]), &store).await;
     converged(&[&first, &second]).await;
     reader.drain(first.cluster().node_id()).await.unwrap();
     until("all is handed over", || second.engine().stats().resident_chunks == 80).await;
     assert!(is_range(&scan(&client(&second).await).await, 0..ROWS));
     assert_eq!(store.take_reads(), []);
     drop(reader);
-    for server in [first, second] {
-        assert!(server.shutdown().await);
-    }
+    stop_all(vec![first, second]).await;
 }
 
 /// Returns a file with columns of many types. The last column is a dictionary of 200 values, which have 4,000 bytes each in
@@ -366,8 +363,7 @@ async fn an_eviction_names_who_was_not_reached_and_is_done_elsewhere() {
     let first = start(&node("evict-some", &[]), &store).await;
     let second = start(&node("evict-some", &[&first]), &store).await;
     // The third server advertises an address at which every connection is closed at once.
-    let rude = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let uri = format!("grpc+tcp://{}", rude.local_addr().unwrap());
+    let (rude, uri) = mute().await;
     let hangs_up = tokio::spawn(async move {
         loop {
             drop(rude.accept().await);
@@ -389,9 +385,7 @@ async fn an_eviction_names_who_was_not_reached_and_is_done_elsewhere() {
         let stats = server.engine().stats();
         assert_eq!((stats.resident_chunks, stats.resident_footers), (0, 0));
     }
-    for server in [third, second, first] {
-        assert!(server.shutdown().await);
-    }
+    stop_all(vec![third, second, first]).await;
     hangs_up.abort();
 }
 
@@ -416,8 +410,7 @@ async fn handing_over_ends_by_its_deadline() {
     let drain = Duration::from_secs(4);
     let first = start(&Settings { drain, ..node("deadline", &[]) }, &store).await;
     // The second server advertises an address that accepts connections and never responds.
-    let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let uri = format!("grpc+tcp://{}", mute.local_addr().unwrap());
+    let (_listener, uri) = mute().await;
     converged(&[&first]).await;
     assert!(is_range(&whole(&first).await, 0..ROWS));
     let second = start(&Settings { advertise: Some(uri), ..node("deadline", &[&first]) }, &store).await;
@@ -499,8 +492,7 @@ async fn a_pull_ends_when_its_node_is_lost() {
     let store = Arc::new(TestStore::new());
     let first = start(&node("lost", &[]), &store).await;
     // The second server advertises an address that accepts connections and never responds.
-    let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let uri = format!("grpc+tcp://{}", mute.local_addr().unwrap());
+    let (_listener, uri) = mute().await;
     let second = start(&Settings { advertise: Some(uri), ..node("lost", &[&first]) }, &store).await;
     let map = converged(&[&first, &second]).await;
     // Pick an object name for which the first server owns row group 0 and the second server owns row group 1. The first server

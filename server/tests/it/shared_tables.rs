@@ -8,7 +8,7 @@ use arrow_flight::error::FlightError;
 use flightcache::ErrorKind;
 use flightcache_server::Settings;
 
-use crate::cluster::{converged, node, start};
+use crate::cluster::{converged, mute, node, start, stop_all};
 use crate::peers::{ROWS, ThreeServers};
 use crate::sql;
 use crate::store::TestStore;
@@ -87,9 +87,8 @@ async fn a_table_is_made_though_some_are_not_reached_and_they_hear_of_it() {
     let store = TestStore::holding(file(0, 10, 10, 1)).await;
     let first = start(&node("tables-some", &[]), &store).await;
     // The second server advertises the address of a proxy that does not forward connections yet.
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let door = listener.local_addr().unwrap();
-    let astray = Settings { advertise: Some(format!("grpc+tcp://{door}")), ..node("tables-some", &[&first]) };
+    let (listener, uri) = mute().await;
+    let astray = Settings { advertise: Some(uri), ..node("tables-some", &[&first]) };
     let second = start(&astray, &store).await;
     converged(&[&first, &second]).await;
     // A starting node fetches the tables of its peers. Wait for that, so that the table is created afterwards.
@@ -115,7 +114,5 @@ async fn a_table_is_made_though_some_are_not_reached_and_they_hear_of_it() {
     }
     doorman.abort();
     drop(other);
-    for server in [second, first] {
-        assert!(server.shutdown().await);
-    }
+    stop_all(vec![second, first]).await;
 }
