@@ -103,11 +103,7 @@ async fn a_hit_obeys_what_a_miss_obeys() {
         assert_eq!(error.kind, ErrorKind::Denied, "{url}: {error}");
         assert!(error.message.contains("you may not read this"), "{error}");
         assert_eq!(sales.info(url).await.unwrap_err().kind, ErrorKind::Denied, "{url}");
-        let warmed = sales.warm(&ScanRequest::new(url)).await;
-        let warmed = match warmed {
-            Ok(progress) => progress.try_collect::<Vec<_>>().await.map(drop),
-            Err(error) => Err(error),
-        };
+        let warmed = async { sales.warm(&ScanRequest::new(url)).await?.try_collect::<Vec<_>>().await.map(drop) }.await;
         assert_eq!(warmed.unwrap_err().kind, ErrorKind::Denied, "{url}");
     }
     assert_eq!(shared.cache.store.take_reads(), [], "nobody asked the store");
@@ -200,10 +196,7 @@ async fn only_servers_ask_what_servers_ask() {
         let info = shared.flight().get_flight_info(request(FlightDescriptor::new_path(vec![RISK.into()]), secret)).await;
         let mut pull = request(info.unwrap().into_inner().endpoint.remove(0).ticket.unwrap(), secret);
         pull.metadata_mut().insert(PEER_HEADER, "warm".parse().unwrap());
-        let answer = match shared.flight().do_get(pull).await {
-            Ok(answer) => answer.into_inner().try_collect::<Vec<_>>().await.map(drop),
-            Err(status) => Err(status),
-        };
+        let answer = async { shared.flight().do_get(pull).await?.into_inner().try_collect::<Vec<_>>().await.map(drop) }.await;
         assert_eq!(answer.unwrap_err().code(), Code::PermissionDenied);
     }
     shared.cache.stop().await;
@@ -336,10 +329,8 @@ async fn nothing_tells_of_what_others_have() {
         (action::INFO, r#"{"url": "s3://lake/"}"#.to_owned()),
         (action::TABLE, r#"{"url": "s3://lake/sales/"}"#.to_owned()),
     ] {
-        let answer = match flight.do_action(request(Action::new(name, body), secret)).await {
-            Ok(answer) => answer.into_inner().try_collect::<Vec<_>>().await,
-            Err(status) => Err(status),
-        };
+        let action = request(Action::new(name, body), secret);
+        let answer = async { flight.do_action(action).await?.into_inner().try_collect::<Vec<_>>().await }.await;
         match answer {
             Ok(results) => seen.extend(results.into_iter().map(|result| result.body)),
             Err(status) => seen.push(status.message().to_owned().into()),

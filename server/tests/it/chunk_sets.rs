@@ -95,10 +95,7 @@ async fn read(
     let scan = cache.client.scan(url).transfer(transfer);
     let scan = if let Some(columns) = columns { scan.columns(columns.iter().copied()) } else { scan };
     let mut stream = scan.send().await?;
-    let mut batches = Vec::new();
-    while let Some(batch) = stream.try_next().await? {
-        batches.push(batch);
-    }
+    let batches: Vec<RecordBatch> = (&mut stream).try_collect().await?;
     Ok((concat_batches(&stream.schema(), &batches).unwrap(), stream.stats()))
 }
 
@@ -361,9 +358,7 @@ async fn who_pauses_within_a_large_set_gives_its_memory_to_others() {
         assert!(cache.values("s3://lake/u.parquet", "c0").await.unwrap().into_iter().eq(7..50_007));
         cache.client.set_capacity(128 << 20).await.unwrap();
 
-        while let Some(frame) = stream.try_next().await.unwrap() {
-            frames.push(frame);
-        }
+        frames.extend(stream.try_collect::<Vec<_>>().await.unwrap());
         let (set, others): (Vec<FlightData>, Vec<FlightData>) = frames.into_iter().partition(|frame| parse(frame).is_some());
         let abandoned = set.iter().filter_map(parse).position(|part| part.is_abandoned);
         assert_eq!(abandoned, Some(set.len() - 1), "the set does not go on");

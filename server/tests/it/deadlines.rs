@@ -5,9 +5,9 @@ use std::time::Duration;
 use arrow_flight::sql::{CommandStatementQuery, ProstMessageExt as _};
 use arrow_flight::{FlightData, Ticket};
 use prost::Message as _;
-use tonic::{Code, Request, Streaming};
+use tonic::{Code, Request};
 
-use crate::support::{Cache, ManualClock, file, flight, until};
+use crate::support::{Cache, ManualClock, file, final_status, flight, until};
 
 const URL: &str = "s3://lake/t.parquet";
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -17,16 +17,6 @@ fn with_timeout<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(TIMEOUT);
     request
-}
-
-async fn final_code(mut stream: Streaming<FlightData>) -> Code {
-    loop {
-        match stream.message().await {
-            Ok(Some(_)) => {}
-            Ok(None) => return Code::Ok,
-            Err(status) => return status.code(),
-        }
-    }
 }
 
 #[tokio::test]
@@ -41,7 +31,7 @@ async fn streams_end_at_their_deadline_and_free_their_work() {
     let client = || flight(&cache.server);
 
     let mut clock = ManualClock::stop();
-    let unbounded = client().do_get(scan.clone()).await.unwrap().into_inner();
+    let mut unbounded = client().do_get(scan.clone()).await.unwrap().into_inner();
     let bounded = [
         client().do_get(with_timeout(scan)).await.unwrap().into_inner(),
         client().do_get(with_timeout(statement)).await.unwrap().into_inner(),
@@ -52,9 +42,9 @@ async fn streams_end_at_their_deadline_and_free_their_work() {
     clock.resume();
 
     until("the work is dropped before the clients read on", || active() == (1, 0)).await;
-    for stream in bounded {
-        assert_eq!(final_code(stream).await, Code::DeadlineExceeded);
+    for mut stream in bounded {
+        assert_eq!(final_status(&mut stream).await.code(), Code::DeadlineExceeded);
     }
-    assert_eq!(final_code(unbounded).await, Code::Ok);
+    assert_eq!(final_status(&mut unbounded).await.code(), Code::Ok);
     cache.settled().await;
 }

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use tonic::{Code, Streaming};
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, ManualClock, file, flight, row_groups, settings, to_parquet_with, until, values};
+use crate::support::{Cache, ManualClock, file, final_status, flight, row_groups, settings, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -67,13 +67,7 @@ impl Raw {
 
     async fn end(mut self) -> tonic::Status {
         drop(self.requests);
-        loop {
-            match self.answers.message().await {
-                Ok(Some(_)) => {}
-                Ok(None) => return tonic::Status::ok(""),
-                Err(status) => return status,
-            }
-        }
+        final_status(&mut self.answers).await
     }
 }
 
@@ -347,12 +341,7 @@ async fn who_takes_no_answer_for_long_is_ended_and_who_asks_nothing_is_not() {
     assert_eq!(active(), 1, "the timeout is not over");
     clock.advance(Duration::from_secs(3)).await;
     clock.until("it is ended", || active() == 0).await;
-    let ended = loop {
-        match raw.answers.message().await {
-            Ok(message) => assert!(message.is_some(), "it ends with an error"),
-            Err(status) => break status,
-        }
-    };
+    let ended = final_status(&mut raw.answers).await;
     assert!(ended.message().contains("took nothing for 4s"), "{ended}");
 
     idle.ask(r#"{"rows": [{"template": 1, "tags": [8], "rows": [4]}]}"#).await;

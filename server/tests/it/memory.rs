@@ -102,12 +102,7 @@ async fn row_groups_wait_for_memory_in_the_order_of_their_scan() {
     let settings = Settings { memory_wait: std::time::Duration::from_hours(1), ..small(ByteSize::mib(2), ByteSize::mib(3)) };
     let cache = Cache::serving_with(settings, file(0, 1_000_000, 100_000, 4)).await;
     let scan = cache.client.scan("s3://lake/t.parquet").filter("c0 >= 0 AND c0 % 2 = 0").columns(["c1", "c2", "c3", "c0"]);
-    let mut stream = scan.send().await.unwrap();
-    let mut rows = 0;
-    while let Some(batch) = stream.try_next().await.unwrap() {
-        rows += batch.num_rows();
-    }
-    assert_eq!(rows, 500_000);
+    assert_eq!(values(&scan.send().await.unwrap().collect().await.unwrap()).len(), 500_000);
     cache.stop().await;
 }
 

@@ -11,7 +11,7 @@ use flightcache_server::Settings;
 use futures::TryStreamExt as _;
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, is_range, raw_get, settings, until, values};
+use crate::support::{Cache, file, final_status, is_range, raw_get, settings, until, values};
 
 const ROWS: i64 = 200_000;
 
@@ -113,12 +113,7 @@ async fn who_takes_nothing_for_long_is_ended() {
     }
     let metrics = cache.server.engine().metrics();
     until("it is given up", || metrics.active_scans.get() == 0).await;
-    let ended = loop {
-        match stream.message().await {
-            Ok(message) => assert!(message.is_some(), "it ends with an error"),
-            Err(status) => break status,
-        }
-    };
+    let ended = final_status(&mut stream).await;
     assert_eq!(ended.metadata().get("flightcache-error-kind").unwrap(), ErrorKind::Cancelled.as_str());
     assert!(ended.message().contains("took nothing for 300ms"), "{ended}");
     drop(stream);

@@ -67,10 +67,7 @@ async fn one_request_answers_what_two_do() {
     let mut answers = Vec::new();
     for scan in [scan(), scan().in_one_request()] {
         let mut stream = scan.send().await.unwrap();
-        let mut batches = Vec::new();
-        while let Some(batch) = stream.try_next().await.unwrap() {
-            batches.push(batch);
-        }
+        let batches: Vec<RecordBatch> = (&mut stream).try_collect().await.unwrap();
         let rows = batches.iter().map(|batch| batch.num_rows() as u64).sum::<u64>();
         assert_eq!(stream.stats().rows, rows);
         assert_eq!(rows, 66_667);
@@ -142,12 +139,7 @@ async fn columns_of_row_groups_without_a_match_are_not_read() {
     let cache = Cache::serving(file(0, 100_000, 10_000, 4)).await;
     // Statistics cannot prune row groups for this filter.
     let scan = cache.client.scan(URL).filter("c0 % 100000 = 77").columns(["c1", "c2", "c3"]);
-    let mut stream = scan.send().await.unwrap();
-    let mut rows = 0;
-    while let Some(batch) = futures::TryStreamExt::try_next(&mut stream).await.unwrap() {
-        rows += batch.num_rows();
-    }
-    assert_eq!(rows, 1);
+    assert_eq!(values(&scan.send().await.unwrap().collect().await.unwrap()).len(), 1);
     let bytes = TestStore::bytes_of(&cache.store.take_reads());
     assert!(bytes < 10 * 80_200 + 3 * 80_200, "{bytes}: the filter's column, and three columns of one row group");
     cache.stop().await;

@@ -485,12 +485,7 @@ async fn others_than_its_reader_cancel_a_statement() {
             let status = CancelFlightInfoResult::decode(answer[0].clone()).unwrap().status;
             assert_eq!(status, CancelStatus::Cancelled as i32);
         }
-        let error = loop {
-            match read.try_next().await {
-                Ok(batch) => assert!(batch.is_some(), "it ended as if it were whole"),
-                Err(error) => break error,
-            }
-        };
+        let error = read.try_for_each(|_| std::future::ready(Ok(()))).await.expect_err("it ended as if it were whole");
         assert_kind(&error, ErrorKind::Cancelled, endless);
         assert!(other.try_next().await.unwrap().is_some(), "the same statement of others goes on");
         drop(other);

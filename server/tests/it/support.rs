@@ -154,6 +154,11 @@ pub(crate) async fn plain_get(
     FlightRecordBatchStream::new_from_flight_data(frames.map_err(Into::into)).try_collect().await
 }
 
+/// Reads a response to its end, and returns the status with which it ended.
+pub(crate) async fn final_status(stream: &mut Streaming<FlightData>) -> Status {
+    stream.try_for_each(|_| std::future::ready(Ok(()))).await.err().unwrap_or_else(|| Status::ok(""))
+}
+
 pub(crate) fn values(batches: &[RecordBatch]) -> Vec<i64> {
     let columns = batches.iter().map(|batch| &batch.column(0).as_any().downcast_ref::<Int64Array>().unwrap().values()[..]);
     columns.collect::<Vec<_>>().concat()
