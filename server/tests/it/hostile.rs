@@ -5,15 +5,18 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use bytes::Bytes;
 use flightcache::ErrorKind;
-use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader, ParquetMetaDataWriter};
+use parquet::file::metadata::{ParquetMetaDataReader, ParquetMetaDataWriter, RowGroupMetaDataBuilder};
 
 use crate::support::{Cache, file, to_parquet};
 
 const URL: &str = "s3://lake/t.parquet";
 
-/// Returns the Parquet file `bytes` with its footer rewritten by `forge`.
-fn forged(bytes: &Bytes, forge: impl FnOnce(ParquetMetaData) -> ParquetMetaData) -> Bytes {
-    let metadata = forge(ParquetMetaDataReader::new().parse_and_finish(bytes).unwrap());
+/// Returns a Parquet file of one row group, whose entry in the footer is rewritten by `forge`.
+fn forged(forge: impl FnOnce(RowGroupMetaDataBuilder) -> RowGroupMetaDataBuilder) -> Bytes {
+    let bytes = file(0, 100, 100, 1);
+    let mut metadata = ParquetMetaDataReader::new().parse_and_finish(&bytes).unwrap().into_builder();
+    let group = forge(metadata.take_row_groups().remove(0).into_builder()).build().unwrap();
+    let metadata = metadata.add_row_group(group).build();
     let footer_bytes = u32::from_le_bytes(bytes[bytes.len() - 8..bytes.len() - 4].try_into().unwrap()) as usize;
     let mut forged = bytes[..bytes.len() - 8 - footer_bytes].to_vec();
     ParquetMetaDataWriter::new(&mut forged, &metadata).finish().unwrap();
@@ -43,33 +46,14 @@ async fn a_footer_of_two_thousand_million_row_groups() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn more_rows_than_values() {
-    let bytes = forged(&file(0, 100, 100, 1), |metadata| {
-        let mut builder = metadata.into_builder();
-        let groups = builder
-            .take_row_groups()
-            .into_iter()
-            .map(|group| group.into_builder().set_num_rows(i64::from(u32::MAX)).build().unwrap());
-        let groups = groups.collect();
-        builder.set_row_groups(groups).build()
-    });
-    is_refused(bytes).await;
+    is_refused(forged(|group| group.set_num_rows(i64::from(u32::MAX)))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dictionary_before_the_file() {
-    let bytes = forged(&file(0, 100, 100, 1), |metadata| {
-        let mut builder = metadata.into_builder();
-        let groups = builder.take_row_groups().into_iter().map(|group| {
-            let mut group = group.into_builder();
-            let columns = group
-                .take_columns()
-                .into_iter()
-                .map(|column| column.into_builder().set_dictionary_page_offset(Some(-5)).build().unwrap());
-            let columns = columns.collect();
-            group.set_column_metadata(columns).build().unwrap()
-        });
-        let groups = groups.collect();
-        builder.set_row_groups(groups).build()
+    let bytes = forged(|mut group| {
+        let column = group.take_columns().remove(0).into_builder().set_dictionary_page_offset(Some(-5));
+        group.add_column_metadata(column.build().unwrap())
     });
     is_refused(bytes).await;
 }
