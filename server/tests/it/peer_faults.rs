@@ -7,12 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow_flight::flight_service_client::FlightServiceClient;
-use arrow_flight::flight_service_server::{FlightService, FlightServiceServer};
-use arrow_flight::{
-    Action, ActionType, Criteria, Empty, FlightData, FlightDescriptor, FlightInfo, HandshakeRequest, HandshakeResponse, PollInfo,
-    PutResult, SchemaResult,
-};
 use bytes::Bytes;
 use bytesize::ByteSize;
 use flightcache::{Client, ScanRequest};
@@ -27,16 +21,19 @@ use flightcache_object::{Freshness, SourceRegistry};
 use flightcache_proto::error::ERROR_KIND_METADATA;
 use flightcache_proto::{Node, NodeState, Populate, SlotMap, Ticket};
 use flightcache_server::{Server, Settings};
-use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::TryStreamExt as _;
+use http::{Request, Response};
+use http_body_util::Full;
 use object_store::GetRange;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
 use parquet::basic::Compression;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
+use tonic::Status;
+use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::transport::server::TcpIncoming;
-use tonic::{Request, Response, Status, Streaming};
+use tower::ServiceExt as _;
 
 use crate::cluster::{converged, mute, node, start};
 use crate::store::{Fate, TestStore, shared};
@@ -405,72 +402,32 @@ async fn what_is_overwritten_is_stale_no_longer_than_its_bound_whoever_knows_it_
 }
 
 /// A proxy in front of the owner that rejects each ticket `times` times with `moved`, and then forwards it.
+#[derive(Clone)]
 struct RedirectingProxy {
     owner: Channel,
     times: usize,
-    sent_away: Mutex<HashMap<Bytes, usize>>,
+    sent_away: Arc<Mutex<HashMap<Bytes, usize>>>,
 }
 
-#[tonic::async_trait]
-impl FlightService for RedirectingProxy {
-    type HandshakeStream = BoxStream<'static, Result<HandshakeResponse, Status>>;
-    type ListFlightsStream = BoxStream<'static, Result<FlightInfo, Status>>;
-    type DoGetStream = BoxStream<'static, Result<FlightData, Status>>;
-    type DoPutStream = BoxStream<'static, Result<PutResult, Status>>;
-    type DoActionStream = BoxStream<'static, Result<arrow_flight::Result, Status>>;
-    type ListActionsStream = BoxStream<'static, Result<ActionType, Status>>;
-    type DoExchangeStream = BoxStream<'static, Result<FlightData, Status>>;
-
-    async fn do_get(&self, request: Request<arrow_flight::Ticket>) -> Result<Response<Self::DoGetStream>, Status> {
+impl RedirectingProxy {
+    async fn respond(self, request: Request<Body>) -> Result<Response<Body>, tonic::transport::Error> {
+        if !request.uri().path().ends_with("/DoGet") {
+            return Ok(Status::unimplemented("only tickets are forwarded").into_http());
+        }
+        let (head, body) = request.into_parts();
+        let ticket = http_body_util::BodyExt::collect(body).await.unwrap().to_bytes();
         let is_sent_away = {
             let mut sent_away = self.sent_away.lock().unwrap();
-            let times = sent_away.entry(request.get_ref().ticket.clone()).or_default();
+            let times = sent_away.entry(ticket.clone()).or_default();
             *times += 1;
             *times <= self.times
         };
         if is_sent_away {
             let mut status = Status::failed_precondition("not here");
             status.metadata_mut().insert(ERROR_KIND_METADATA, "moved".parse().unwrap());
-            return Err(status);
+            return Ok(status.into_http());
         }
-        let answer = FlightServiceClient::new(self.owner.clone()).do_get(request).await?;
-        Ok(Response::new(answer.into_inner().boxed()))
-    }
-
-    async fn do_action(&self, _: Request<Action>) -> Result<Response<Self::DoActionStream>, Status> {
-        Err(Status::unimplemented("no footers"))
-    }
-
-    async fn get_flight_info(&self, _: Request<FlightDescriptor>) -> Result<Response<FlightInfo>, Status> {
-        Err(Status::unimplemented("no plans"))
-    }
-
-    async fn list_flights(&self, _: Request<Criteria>) -> Result<Response<Self::ListFlightsStream>, Status> {
-        Err(Status::unimplemented("no flights"))
-    }
-
-    async fn get_schema(&self, _: Request<FlightDescriptor>) -> Result<Response<SchemaResult>, Status> {
-        Err(Status::unimplemented("no schemas"))
-    }
-
-    async fn list_actions(&self, _: Request<Empty>) -> Result<Response<Self::ListActionsStream>, Status> {
-        Err(Status::unimplemented("no actions"))
-    }
-
-    async fn poll_flight_info(&self, _: Request<FlightDescriptor>) -> Result<Response<PollInfo>, Status> {
-        Err(Status::unimplemented("no plans"))
-    }
-
-    async fn handshake(&self, _: Request<Streaming<HandshakeRequest>>) -> Result<Response<Self::HandshakeStream>, Status> {
-        Err(Status::unimplemented("no handshakes"))
-    }
-
-    async fn do_put(&self, _: Request<Streaming<FlightData>>) -> Result<Response<Self::DoPutStream>, Status> {
-        Err(Status::unimplemented("no puts"))
-    }
-
-    async fn do_exchange(&self, _: Request<Streaming<FlightData>>) -> Result<Response<Self::DoExchangeStream>, Status> {
-        Err(Status::unimplemented("no exchanges"))
+        self.owner.oneshot(Request::from_parts(head, Body::new(Full::new(ticket)))).await
     }
 }
 
@@ -478,8 +435,8 @@ impl FlightService for RedirectingProxy {
 async fn who_says_that_a_slot_is_not_its_own_is_asked_again_once_maps_agree() {
     for (times, at_peers) in [(1, true), (2, false)] {
         let owner = Owner::start(file(0, ROWS, 10_000, 4)).await;
-        let between =
-            FlightServiceServer::new(RedirectingProxy { owner: channel(&owner.server), times, sent_away: Mutex::default() });
+        let proxy = RedirectingProxy { owner: channel(&owner.server), times, sent_away: Arc::default() };
+        let between = tower::service_fn(move |request: Request<Body>| proxy.clone().respond(request));
         let (listener, uri) = mute().await;
         let serve = tonic::transport::Server::builder().serve_with_incoming(between, TcpIncoming::from(listener));
         let serving = tokio::spawn(serve);
