@@ -414,7 +414,7 @@ async fn what_a_server_does_not_know_it_refuses() {
         let error = cache.do_get(serde_json::to_vec(&request).unwrap()).await.unwrap_err();
         let arrow_flight::error::FlightError::Tonic(status) = error else { panic!("{error}") };
         assert!(status.message().contains(message), "{status}");
-        assert_eq!(status.code(), expected_code(kind), "{status}");
+        assert_eq!(status.code() as i32, kind.grpc_code(), "{status}");
     }
     // An expression that would expand a batch to gigabytes is refused.
     let square =
@@ -429,10 +429,6 @@ async fn what_a_server_does_not_know_it_refuses() {
     let states = cache.do_get(serde_json::to_vec(&ask(valid())).unwrap()).await.unwrap();
     assert_eq!(crate::support::values(&states), [ROWS]);
     cache.stop().await;
-}
-
-fn expected_code(kind: ErrorKind) -> tonic::Code {
-    if kind == ErrorKind::InvalidRequest { tonic::Code::InvalidArgument } else { tonic::Code::Unimplemented }
 }
 
 /// Returns a valid aggregation, `count(id)`.

@@ -31,7 +31,7 @@ async fn always_fresh() -> Cache {
     lake(Settings { freshness: Freshness::Always, ..settings() }, TestStore::new()).await
 }
 
-async fn numbers(cache: &Cache, sql: &str) -> Vec<i64> {
+pub(crate) async fn numbers(cache: &Cache, sql: &str) -> Vec<i64> {
     values(&ask(&mut client(&cache.server), sql).await.unwrap())
 }
 

@@ -161,14 +161,11 @@ impl Cause {
                 _ = engine.footers.invalidate_overwritten(&[OverwrittenObject { url: case.file(1), version: None }]);
             }
             Self::WarmRule => _ = engine.tables().expire(&case.table, &caller).await.unwrap(),
-            // Pass a limit of 1, because describing a large table would otherwise read thousands of footers.
-            Self::DescribeNow if matches!(case.cached, Cached::LargeListing | Cached::LargeSize) => {
-                let request = TableRequest { url: case.table.clone(), now: true, passed_on: false, part: None };
-                let _described = engine.describe(request, &caller, &Arc::default()).await.unwrap();
-            }
             Self::DescribeNow => {
-                let request = TableRequest { url: case.table.clone(), now: true, passed_on: true, part: None };
-                let _described = server.engine().describe(request, &caller, &Arc::default()).await.unwrap();
+                // Pass a limit of 1, because describing a large table would otherwise read thousands of footers.
+                let passed_on = !matches!(case.cached, Cached::LargeListing | Cached::LargeSize);
+                let request = TableRequest { url: case.table.clone(), now: true, passed_on, part: None };
+                let _described = engine.describe(request, &caller, &Arc::default()).await.unwrap();
             }
             _ => unreachable!("{self:?} is a user's request"),
         }

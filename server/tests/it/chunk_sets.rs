@@ -28,7 +28,7 @@ use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, flight, numbers, raw_get, settings, to_parquet, to_parquet_with, until, values};
+use crate::support::{Cache, file, numbers, raw_get, settings, to_parquet, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -378,8 +378,8 @@ async fn who_reads_another_version_or_takes_no_large_sets_gets_arrow() {
         ("chunks=2, field-chunks", None, false),
         ("chunks=2, chunks=3", None, false),
         (CHUNKS, None, true),
-        (CHUNKS, Some(900_000_u64), true),
-        (CHUNKS, Some(700_000), false),
+        (CHUNKS, Some("900000"), true),
+        (CHUNKS, Some("700000"), false),
     ];
     for (at, (accept, max_set_bytes, has_chunks)) in cases.into_iter().enumerate() {
         // Each row group is sent as 800 KB of column chunks. Every case has its own file, because a second read would make the
@@ -387,13 +387,9 @@ async fn who_reads_another_version_or_takes_no_large_sets_gets_arrow() {
         let name = format!("{at}.parquet");
         cache.store.put(&name, file(0, 100_000, 50_000, 2)).await;
         let ticket = format!(r#"{{"url": "s3://lake/{name}"}}"#);
-        let mut request = tonic::Request::new(arrow_flight::Ticket { ticket: ticket.into() });
-        request.metadata_mut().insert(ACCEPT_HEADER, accept.parse().unwrap());
-        if let Some(bytes) = max_set_bytes {
-            request.metadata_mut().insert(MAX_SET_HEADER, bytes.into());
-        }
-        let frames: Vec<FlightData> =
-            flight(&cache.server).do_get(request).await.unwrap().into_inner().try_collect().await.unwrap();
+        let mut headers = vec![(ACCEPT_HEADER, accept)];
+        headers.extend(max_set_bytes.map(|bytes| (MAX_SET_HEADER, bytes)));
+        let frames: Vec<FlightData> = raw_get(&cache.server, ticket, &headers).await.unwrap().try_collect().await.unwrap();
         let are_chunks = frames[1..].iter().map(|frame| ChunkSetPart::parse(&frame.data_header).unwrap().is_some());
         assert!(are_chunks.eq(std::iter::repeat_n(has_chunks, frames.len() - 1)), "{accept}, {max_set_bytes:?}");
     }

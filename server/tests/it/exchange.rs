@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::{ArrayRef, AsArray as _, LargeStringArray, ListArray, RecordBatch, StringArray, StringViewArray, UInt64Array};
+use arrow::array::{ArrayRef, LargeStringArray, ListArray, RecordBatch, StringArray, StringViewArray, UInt64Array};
 use arrow::buffer::OffsetBuffer;
-use arrow::datatypes::{Field, Int64Type};
+use arrow::datatypes::Field;
 use arrow_flight::utils::flight_data_to_arrow_batch;
 use arrow_flight::{FlightData, FlightDescriptor};
 use bytes::Bytes;
@@ -163,9 +163,9 @@ async fn the_same_as_a_scan_of_the_rows() {
 async fn an_error_is_its_requests_own() {
     let cache = Cache::serving(file(0, 1_000, 1_000, 2)).await;
     let exchange = cache.client.exchange().await.unwrap();
-    let kind = |url: &'static str, column: &'static str, row: u64| {
-        let (exchange, template) = (exchange.clone(), template(&exchange, url, &[column]));
-        async move { exchange.rows(&template, vec![row]).await.map(|batch| column_of(&batch)).map_err(|e| (e.kind, e.message)) }
+    let kind = |url: &'static str, name: &'static str, row: u64| {
+        let (exchange, template) = (exchange.clone(), template(&exchange, url, &[name]));
+        async move { exchange.rows(&template, vec![row]).await.map(|batch| column(&batch)[0]).map_err(|e| (e.kind, e.message)) }
     };
     let (good, beyond, missing, unknown, denied) = tokio::join!(
         kind(URL, "c0", 999),
@@ -185,10 +185,6 @@ async fn an_error_is_its_requests_own() {
     assert_eq!(error.kind, ErrorKind::InvalidRequest);
     drop(exchange);
     cache.stop().await;
-}
-
-fn column_of(batch: &RecordBatch) -> i64 {
-    batch.column(0).as_primitive::<Int64Type>().value(0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -527,7 +523,7 @@ async fn templates_come_and_go() {
     let reads = futures::stream::iter(0..MAX_TEMPLATES as u64 + 200).map(|i| {
         let template = template(&exchange, URL, &["c0"]);
         let exchange = &exchange;
-        async move { column_of(&exchange.rows(&template, vec![i % 1_000]).await.unwrap()) == (i % 1_000) as i64 }
+        async move { column(&exchange.rows(&template, vec![i % 1_000]).await.unwrap()) == [(i % 1_000) as i64] }
     });
     assert!(reads.buffer_unordered(64).all(std::future::ready).await);
     drop(exchange);

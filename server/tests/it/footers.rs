@@ -36,12 +36,7 @@ fn no_peers(_: PeerFooterQuery) -> PeerFooterFuture {
 }
 
 fn footers() -> Arc<FooterCache> {
-    footers_over(&DiskConfig::default()).0
-}
-
-fn footers_over(disk: &DiskConfig) -> (Arc<FooterCache>, Arc<DiskCache>) {
-    let (footers, _, disk) = footers_that_tell(disk);
-    (footers, disk)
+    footers_that_tell(&DiskConfig::default()).0
 }
 
 /// Returns a footer cache, the receiver of its reports of overwritten objects, and its disk cache.
@@ -78,13 +73,7 @@ impl FooterPair {
     fn told(&self, after: Duration, change: impl Fn(PeerFooter) -> PeerFooter + Send + 'static) -> PeerFooterFuture {
         self.asked.fetch_add(1, Ordering::Relaxed);
         let (footer, confirmed_at) = self.there.resident_of(URL).unwrap();
-        let told = PeerFooter {
-            version: footer.version().unwrap().clone(),
-            size: footer.size,
-            tail: footer.tail().unwrap(),
-            confirmed_at,
-        };
-        let told = change(told);
+        let told = change(as_told(&footer, confirmed_at));
         async move {
             tokio::time::sleep(after).await;
             Some(told)
@@ -101,6 +90,11 @@ impl FooterPair {
     fn asked(&self) -> (usize, usize) {
         (self.store.take_reads().len(), self.asked.swap(0, Ordering::Relaxed))
     }
+}
+
+/// Returns `footer` as a peer sends it.
+fn as_told(footer: &PackedFooter, confirmed_at: Instant) -> PeerFooter {
+    PeerFooter { version: footer.version().unwrap().clone(), size: footer.size, tail: footer.tail().unwrap(), confirmed_at }
 }
 
 fn rows(footer: &Arc<PackedFooter>) -> u64 {
@@ -151,13 +145,7 @@ async fn a_footer_that_is_longer_than_the_first_read_is_told_whole() {
     let object = sources.object("s3://lake/long.parquet", &Caller::everybody()).unwrap();
     let read = two.there.get(&object, None, no_peers, &Arc::default()).await.unwrap();
     assert!(two.store.take_reads().len() > 1, "it took more than one read");
-    let told = PeerFooter {
-        version: read.version().unwrap().clone(),
-        size: read.size,
-        tail: read.tail().unwrap(),
-        confirmed_at: Instant::now(),
-    };
-    let told = std::sync::Mutex::new(Some(told));
+    let told = std::sync::Mutex::new(Some(as_told(&read, Instant::now())));
     let of_peers = |_| std::future::ready(told.lock().unwrap().take()).boxed();
     let told = two.here.get(&object, None, of_peers, &Arc::default()).await.unwrap();
     assert!(told.is_of_peer);
@@ -169,12 +157,12 @@ async fn a_footer_that_was_told_is_on_disk_after_a_restart() {
     let (two, directory) = (FooterPair::new(Freshness::Immutable, 40_000).await, tempfile::tempdir().unwrap());
     let directories = vec![directory.path().to_owned()];
     let config = DiskConfig { directories, capacity_bytes: 64 << 20, ..DiskConfig::default() };
-    let (before, disk) = footers_over(&config);
+    let (before, _, disk) = footers_that_tell(&config);
     let of_peers = |_: PeerFooterQuery| two.told(Duration::ZERO, |told| told);
     before.get(&two.object, None, of_peers, &Arc::default()).await.unwrap();
     disk.close().await;
 
-    let (after, disk) = footers_over(&config);
+    let (after, _, disk) = footers_that_tell(&config);
     disk.restored().await;
     let told = after.get(&two.object, None, no_peers, &Arc::default()).await.unwrap();
     assert_eq!((rows(&told), told.is_of_peer, two.asked()), (40_000, true, (0, 1)));

@@ -18,7 +18,7 @@ use crate::cluster::{client, converged, node, start, start_without_sources};
 use crate::peers::{ROWS, ThreeServers, URL, get};
 use crate::sql::assert_kind;
 use crate::store::TestStore;
-use crate::support::{file, flight, is_range, plain_get, until, values};
+use crate::support::{file, flight, is_range, plain_get, raw_get, until, values};
 
 /// Scans `URL` at one server as a plain Flight client does. `request` holds further JSON fields of the ticket.
 async fn try_ask(server: &Server, request: &str) -> Result<Vec<RecordBatch>, FlightError> {
@@ -224,8 +224,7 @@ async fn what_owners_send_is_accounted_and_given_up_while_its_reader_pauses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_leaves_stops_the_work_of_the_owners() {
     let three = ThreeServers::start("leaves-owners", |settings| settings).await;
-    let ticket = Ticket { ticket: format!("{{\"url\": \"{URL}\"}}").into() };
-    let mut frames = flight(&three.servers[0]).do_get(ticket).await.unwrap().into_inner();
+    let mut frames = raw_get(&three.servers[0], format!(r#"{{"url": "{URL}"}}"#), &[]).await.unwrap();
     frames.message().await.unwrap();
     drop(frames);
     let is_idle = |server: &Server| server.engine().metrics().active_scans.get() == 0;

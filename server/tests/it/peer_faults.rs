@@ -11,7 +11,6 @@ use bytes::Bytes;
 use bytesize::ByteSize;
 use flightcache::{Client, ScanRequest};
 use flightcache_base::caller::Caller;
-use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_base::telemetry::metrics::Metrics;
 use flightcache_cluster::Cluster;
 use flightcache_engine::engine::Engine;
@@ -194,7 +193,7 @@ async fn what_finds_no_room_is_read_from_the_store() {
     let owner = Owner::start(file(0, ROWS, 10_000, 4)).await;
     let asking = NonOwner::new(&small, owner.uri()).await;
     assert!(values(&asking.scan().await.unwrap()).into_iter().eq(0..ROWS));
-    assert!(asking.engine.metrics().peer_pulls.with_label_values(&["load", "resource_exhausted"]).get() > 0);
+    assert!(asking.loads("resource_exhausted") > 0);
     asking.settled().await;
     assert!(owner.server.shutdown().await);
 }
@@ -338,18 +337,7 @@ async fn a_pull_ends_with_the_scan_it_is_for() {
     let owner = Owner::start(file(0, ROWS, 10_000, 4)).await;
     let asking = NonOwner::new(&settings(), owner.uri()).await;
     owner.hold().await;
-    let scan = tokio::spawn({
-        let engine = Arc::clone(&asking.engine);
-        async move {
-            let meter = Arc::new(ScanMeter::default());
-            let plan = engine
-                .planner()
-                .plan(Purpose::Read, &Ticket::Scan(ScanRequest::new(URL)), &Caller::everybody(), &meter)
-                .await
-                .unwrap();
-            engine.scanner().execute(plan, meter, ReadAt::Here).try_for_each(|_| std::future::ready(Ok(()))).await
-        }
-    });
+    let scan = asking.spawn_scan();
     let under_way = || owner.server.engine().stats().in_flight_bytes;
     until("the owner loads", || under_way() > 0).await;
     assert!(asking.engine.stats().in_flight_bytes > 0);
@@ -442,9 +430,8 @@ async fn who_says_that_a_slot_is_not_its_own_is_asked_again_once_maps_agree() {
         let serving = tokio::spawn(serve);
         let asking = NonOwner::new(&settings(), uri).await;
         assert!(values(&asking.scan().await.unwrap()).into_iter().eq(0..ROWS));
-        let asks = |status| asking.engine.metrics().peer_pulls.with_label_values(&["load", status]).get();
         let expected = if at_peers { (4, 4, 1) } else { (8, 0, 5) };
-        assert_eq!((asks("moved"), asks("ok"), asking.store.take_reads().len()), expected);
+        assert_eq!((asking.loads("moved"), asking.loads("ok"), asking.store.take_reads().len()), expected);
         serving.abort();
         assert!(owner.server.shutdown().await);
     }

@@ -16,11 +16,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tonic::body::Body;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tower::Service as _;
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, settings, until, values};
+use crate::support::{Cache, channel, file, settings, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 /// The HTTP/2 connection preface, followed by an empty `SETTINGS` frame.
@@ -148,8 +148,7 @@ async fn unfinished_requests_take_bounded_memory_and_leave_room_for_small_ones()
         // Send 24 requests of 600 KiB over 12 connections. The request memory holds fewer than 8 of these requests.
         let requests: Vec<_> = (0..24)
             .scan(None, |last: &mut Option<Channel>, at| {
-                let endpoint = || Endpoint::from_shared(format!("http://{}", cache.server.flight_addr())).unwrap().connect_lazy();
-                let channel = if at % 2 == 0 { endpoint() } else { last.clone()? };
+                let channel = if at % 2 == 0 { channel(&cache.server) } else { last.clone()? };
                 *last = Some(channel.clone());
                 Some(channel)
             })

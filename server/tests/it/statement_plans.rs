@@ -8,18 +8,15 @@ use flightcache_object::Freshness;
 use flightcache_proto::ErrorKind;
 use flightcache_server::Settings;
 
+use crate::answers::numbers;
 use crate::sql::{ask, assert_kind, client, parquet_of, text};
 use crate::store::TestStore;
-use crate::support::{Cache, file, settings, values};
+use crate::support::{Cache, file, settings};
 
 type Holds = fn(Option<i64>) -> bool;
 
 async fn without_reuse(freshness: Freshness) -> Cache {
     Cache::with(Settings { freshness, reuse: false, ..settings() }, TestStore::new()).await
-}
-
-async fn numbers(cache: &Cache, sql: &str) -> Vec<i64> {
-    values(&ask(&mut client(&cache.server), sql).await.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, Int64Array, LargeStringArray, RecordBatch, StringArray, StringViewArray};
-use arrow::compute::concat_batches;
+use arrow::array::{ArrayRef, AsArray as _, Int64Array, LargeStringArray, RecordBatch, StringArray, StringViewArray};
+use arrow::compute::{cast, concat_batches};
+use arrow::datatypes::DataType;
 use bytes::Bytes;
 
 use crate::support::{Cache, row_groups, to_parquet_with};
@@ -87,12 +88,8 @@ async fn parts_of_rows_are_those_that_were_asked_for() {
     let table = table();
     let cache = Cache::serving(parquet(&table)).await;
     let text = |batches: &[RecordBatch]| -> Vec<Option<String>> {
-        let column = |batch: &RecordBatch| {
-            let column = arrow::compute::cast(batch.column(0), &arrow::datatypes::DataType::Utf8).unwrap();
-            let column = column.as_any().downcast_ref::<StringArray>().unwrap().clone();
-            (0..column.len()).map(move |row| column.is_valid(row).then(|| column.value(row).to_owned())).collect::<Vec<_>>()
-        };
-        batches.iter().flat_map(column).collect()
+        let columns: Vec<_> = batches.iter().map(|batch| cast(batch.column(0), &DataType::Utf8).unwrap()).collect();
+        columns.iter().flat_map(|column| column.as_string::<i32>()).map(|text| text.map(str::to_owned)).collect()
     };
     for name in ["view", "text", "large"] {
         let scan = || cache.client.scan(URL).columns([name]);
