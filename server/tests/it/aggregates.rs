@@ -84,9 +84,7 @@ impl Sessions {
         let cache = Cache::start().await;
         let files = tempfile::tempdir().unwrap();
         for (at, rows) in objects.iter().enumerate() {
-            let bytes = to_parquet(rows, 500);
-            std::fs::write(files.path().join(format!("{at}.parquet")), &bytes).unwrap();
-            cache.store.put(&format!("t/{at}.parquet"), bytes).await;
+            cache.put_with_copy(files.path(), &format!("t/{at}.parquet"), to_parquet(rows, 500)).await;
         }
         let config = || SessionConfig::new().with_target_partitions(partitions);
         // Parquet statistics of floats omit NaN, and a native scan would trust them, so the reference session ignores statistics.
@@ -97,7 +95,7 @@ impl Sessions {
         for context in [&ruled, &ours] {
             context.register_table("t", cache.client.table("s3://lake/t/").await.unwrap()).unwrap();
         }
-        let path = format!("{}/", files.path().display());
+        let path = format!("{}/t/", files.path().display());
         plain.register_parquet("t", path, ParquetReadOptions::default()).await.unwrap();
         Self { cache, ruled, ours, plain, _files: files }
     }

@@ -81,10 +81,7 @@ impl Lake {
         for (key, bytes) in
             [("trips/a.parquet", trips(0, ROWS / 2)), ("trips/b.parquet", trips(ROWS / 2, ROWS / 2)), ("zones.parquet", zones)]
         {
-            let path = directory.path().join(key);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, &bytes).unwrap();
-            cache.store.put(key, bytes).await;
+            cache.put_with_copy(directory.path(), key, bytes).await;
         }
         Self { cache, directory }
     }

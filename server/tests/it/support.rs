@@ -1,6 +1,7 @@
 //! Test fixtures: in-process servers, Parquet files, and ways to wait for a condition.
 
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,6 +87,14 @@ impl Cache {
     pub(crate) async fn stop(self) {
         drop(self.client);
         assert!(self.server.shutdown().await, "requests were still under way");
+    }
+
+    /// Stores `object` at `key`, both in the store and below the local `directory`.
+    pub(crate) async fn put_with_copy(&self, directory: &Path, key: &str, object: Bytes) {
+        let path = directory.join(key);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, &object).unwrap();
+        self.store.put(key, object).await;
     }
 
     /// Sends one `DoGet` as a plain Flight client does, without planning and without retries.

@@ -66,10 +66,7 @@ async fn objects_that_say_how_they_are_sorted_are_not_sorted_again() {
     ];
     for (name, objects, by_number, by_both) in cases {
         for (at, bytes) in objects.into_iter().enumerate() {
-            let path = sessions.files.path().join(format!("{name}/{at}.parquet"));
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, &bytes).unwrap();
-            sessions.cache.store.put(&format!("{name}/{at}.parquet"), bytes).await;
+            sessions.cache.put_with_copy(sessions.files.path(), &format!("{name}/{at}.parquet"), bytes).await;
         }
         let url = format!("s3://lake/{name}/");
         sessions.ours.register_table(name, sessions.cache.client.table(&url).await.unwrap()).unwrap();
@@ -128,10 +125,7 @@ impl Sessions {
             ("t/month=2/b.parquet", trips(5_000, 5_500)),
             ("zones.parquet", zones()),
         ] {
-            let path = files.path().join(key);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, &bytes).unwrap();
-            cache.store.put(key, bytes).await;
+            cache.put_with_copy(files.path(), key, bytes).await;
         }
         let config = || without_aggregate_dynamic_filters(SessionConfig::new().with_target_partitions(2));
         let (ours, plain) = (SessionContext::new_with_config(config()), SessionContext::new_with_config(config()));
@@ -314,10 +308,7 @@ async fn objects_of_one_table_may_lack_columns_and_order_them_otherwise() {
         ("e/1.parquet", vec![("id", ids(0..2)), ("name", nulls(2)), ("none", nulls(2))]),
         ("e/2.parquet", vec![("name", names(&["a"])), ("id", ids(2..3)), ("none", nulls(1))]),
     ] {
-        let bytes = to_parquet(&batch(columns), 2);
-        std::fs::create_dir_all(files.path().join(&key[..1])).unwrap();
-        std::fs::write(files.path().join(key), &bytes).unwrap();
-        cache.store.put(key, bytes).await;
+        cache.put_with_copy(files.path(), key, to_parquet(&batch(columns), 2)).await;
     }
     let (ours, plain) = (SessionContext::new(), SessionContext::new());
     for name in ["d", "e"] {
@@ -380,10 +371,9 @@ async fn objects_of_other_widths_are_one_table() {
         ("2.parquet", Arc::new((3..5).collect::<Int64Array>())),
     ] {
         let bytes = to_parquet(&RecordBatch::try_from_iter([("id", column)]).unwrap(), 2);
-        std::fs::write(files.path().join(key), &bytes).unwrap();
-        cache.store.put(&format!("d/{key}"), bytes).await;
+        cache.put_with_copy(files.path(), &format!("d/{key}"), bytes).await;
     }
-    let directory = format!("{}/", files.path().display());
+    let directory = format!("{}/d/", files.path().display());
     let native = SessionContext::new().register_parquet("d", directory, ParquetReadOptions::default()).await;
     assert!(native.is_err(), "DataFusion's own reader refuses them");
     let table = SessionContext::new().read_table(cache.client.table("s3://lake/d/").await.unwrap()).unwrap();
