@@ -188,29 +188,19 @@ async fn a_statement_ends_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_overwritten_object_is_read_anew() {
-    // The cache trusts its cached version until a read from the store reveals the overwrite.
-    let lake = Lake::with(Settings { freshness: Freshness::Immutable, ..settings() }).await;
-    let mut client = lake.client();
-    let sum = "SELECT sum(zone) AS s FROM 's3://lake/trips/a.parquet'";
-    ask(&mut client, "SELECT count(*) FROM 's3://lake/trips/a.parquet'").await.unwrap();
-    lake.cache.store.put("trips/a.parquet", trips(500_000, ROWS / 4)).await;
-    let expected: i64 = (500_000..500_000 + ROWS / 4).map(|id| id * 31 % 50).sum();
-    let batches = ask(&mut client, sum).await.unwrap();
-    assert_eq!(batches[0].column(0).as_primitive::<Int64Type>().value(0), expected);
-    lake.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_prefix_is_read_anew_as_well() {
-    let lake = Lake::with(Settings { freshness: Freshness::Immutable, ..settings() }).await;
-    let mut client = lake.client();
-    ask(&mut client, "SELECT count(*) FROM 's3://lake/trips/'").await.unwrap();
-    lake.cache.store.put("trips/b.parquet", trips(500_000, ROWS / 4)).await;
-    let expected: i64 = (0..ROWS / 2).chain(500_000..500_000 + ROWS / 4).map(|id| id * 31 % 50).sum();
-    let batches = ask(&mut client, "SELECT sum(zone) AS s FROM 's3://lake/trips/'").await.unwrap();
-    assert_eq!(batches[0].column(0).as_primitive::<Int64Type>().value(0), expected);
-    lake.stop().await;
+async fn an_overwritten_object_is_read_anew_alone_and_in_a_prefix() {
+    // The cache trusts its cached version until a read from the store reveals the overwrite. Each case has a table, the object
+    // that is overwritten, and the number of the table's rows in other objects.
+    for (table, key, other_rows) in [("trips/a.parquet", "trips/a.parquet", 0), ("trips/", "trips/b.parquet", ROWS / 2)] {
+        let lake = Lake::with(Settings { freshness: Freshness::Immutable, ..settings() }).await;
+        let mut client = lake.client();
+        ask(&mut client, &format!("SELECT count(*) FROM 's3://lake/{table}'")).await.unwrap();
+        lake.cache.store.put(key, trips(500_000, ROWS / 4)).await;
+        let expected: i64 = (0..other_rows).chain(500_000..500_000 + ROWS / 4).map(|id| id * 31 % 50).sum();
+        let batches = ask(&mut client, &format!("SELECT sum(zone) AS s FROM 's3://lake/{table}'")).await.unwrap();
+        assert_eq!(batches[0].column(0).as_primitive::<Int64Type>().value(0), expected, "{table}");
+        lake.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
