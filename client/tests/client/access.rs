@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::fake::{Fake, HIGH, LOW, URL, endpoint, halves, plan, rows, values, whole};
+use crate::fake::{Fake, HIGH, URL, endpoint, halves, plan, rows, values, whole};
 
 /// A TLS proxy in front of another server.
 struct TlsFront {
@@ -78,8 +78,7 @@ async fn scan(client: &Client) -> Result<Vec<i64>> {
 async fn a_server_is_reached_by_tls_if_its_certificate_names_it() {
     let fake = Fake::start().await;
     fake.want_authorization("Bearer secret");
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    fake.answer_get("a", rows([1, 2]));
+    fake.answer_shares(vec![("a", rows([1, 2]))]);
     let front = TlsFront::of(&fake, "127.0.0.1").await;
     fake.answer_map(&front.map());
     let options = ConnectOptions::default().token("secret").ca(&front.ca);
@@ -135,8 +134,7 @@ impl Credentials for Rotated {
 async fn what_was_refused_is_sent_again_with_fresh_credentials() {
     let fake = Fake::start().await;
     fake.answer_map(&whole(1, &fake));
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    fake.answer_get("a", rows([1, 2]));
+    fake.answer_shares(vec![("a", rows([1, 2]))]);
     fake.want_authorization("Bearer new");
     let connect = async || ConnectOptions::default().credentials(Arc::new(Rotated::default())).lazy(&fake.uri()).unwrap();
     connect().await.stats().await.unwrap();

@@ -5,12 +5,10 @@ use flightcache::ErrorKind;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
-use crate::fake::{Fake, LOW, Step, URL, endpoint, failure, plan, rows, then, values};
+use crate::fake::{Fake, Step, URL, failure, rows, then, values};
 
 async fn reader_of(steps: Vec<Step>) -> (Fake, ArrowArrayStreamReader) {
-    let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    fake.answer_get("a", steps);
+    let (fake, client) = Fake::serving(vec![("a", steps)]).await;
     let stream = client.scan(URL).send().await.unwrap().into_c_stream(Handle::current());
     (fake, ArrowArrayStreamReader::try_new(stream).unwrap())
 }

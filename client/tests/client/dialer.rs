@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::fake::{Fake, LOW, endpoint, plan, rows, values, whole};
+use crate::fake::{Fake, rows, values, whole};
 
 /// Relays Unix sockets to a server, and keeps the server's end of each.
 #[derive(Debug)]
@@ -43,8 +43,7 @@ impl Dialer for Relay {
 async fn relayed() -> (Fake, Arc<Relay>, Client) {
     let fake = Fake::start().await;
     fake.answer_map(&whole(1, &fake));
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    fake.answer_get("a", rows([1, 2]));
+    fake.answer_shares(vec![("a", rows([1, 2]))]);
     let relay = Arc::new(Relay { server: fake.address(), ends: Mutex::default(), dials: AtomicUsize::new(0) });
     let client = ConnectOptions::default().dialer(Arc::clone(&relay) as _).connect("grpc+unix:///unused").await.unwrap();
     (fake, relay, client)

@@ -5,7 +5,7 @@ use flightcache_proto::Ticket;
 use futures::TryStreamExt as _;
 
 use crate::fake::{
-    Counts, Fake, HIGH, LOW, Step, URL, endpoint, fail, frames, halves, numbers, plan, plan_of, rows, script, text_schema, then,
+    Counts, Fake, HIGH, Step, URL, endpoint, fail, frames, halves, numbers, plan, plan_of, rows, script, text_schema, then,
     values, whole,
 };
 
@@ -40,8 +40,7 @@ fn of_text() -> Vec<Step> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_is_two_requests_or_one() {
     let (fake, client) = answered([rows([1, 2])]).await;
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    fake.answer_get("a", rows([1, 2]));
+    fake.answer_shares(vec![("a", rows([1, 2]))]);
     let stream = client.scan(URL).send().await.unwrap();
     assert_eq!(values(&stream.collect().await.unwrap()), [1, 2]);
     let Counts { maps, plans, gets, .. } = fake.counts();
@@ -62,8 +61,7 @@ async fn a_client_that_knows_nothing_yet_asks_for_nothing_else() {
     assert_eq!(read(&client).await, (vec![1, 2], None));
     assert_eq!((fake.counts().maps - before, fake.counts().plans.len(), fake.counts().gets.len()), (0, 0, 1));
     // The client fetches the slot map only now, when a scan first needs it.
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    fake.answer_get("a", rows([3]));
+    fake.answer_shares(vec![("a", rows([3]))]);
     assert_eq!(values(&client.scan(URL).send().await.unwrap().collect().await.unwrap()), [3]);
     assert_eq!((fake.counts().maps - before, client.route_lookups()), (1, 1));
 }

@@ -206,6 +206,13 @@ impl Fake {
         (fake, client)
     }
 
+    /// Starts a server like [`Fake::alone`] that plans each scan as these shares, each given by its ticket and its response.
+    pub(crate) async fn serving(shares: Vec<(&str, Vec<Step>)>) -> (Self, Client) {
+        let (fake, client) = Self::alone().await;
+        fake.answer_shares(shares);
+        (fake, client)
+    }
+
     pub(crate) async fn connect(&self) -> Client {
         Client::connect(&self.uri()).await.unwrap()
     }
@@ -232,6 +239,14 @@ impl Fake {
 
     pub(crate) fn answer_get(&self, ticket: &str, steps: Vec<Step>) {
         self.state.gets.lock().unwrap().entry(ticket.to_owned()).or_default().0.push_back(steps);
+    }
+
+    /// Adds a plan of shares in the slot [`LOW`] at epoch 1, and the response to each share's ticket.
+    pub(crate) fn answer_shares(&self, shares: Vec<(&str, Vec<Step>)>) {
+        self.answer_plan(Ok(plan(shares.iter().map(|(ticket, _)| endpoint(ticket, LOW, 1)))));
+        for (ticket, steps) in shares {
+            self.answer_get(ticket, steps);
+        }
     }
 
     pub(crate) fn tell_answers_beside(&self, answers: u64) {

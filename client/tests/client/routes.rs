@@ -2,9 +2,7 @@
 
 use flightcache::{Client, ErrorKind};
 
-use crate::fake::{
-    Fake, HIGH, LOW, Step, URL, deserted, endpoint, failure, halves, plan, rows, rude, stop_clock, then, values, whole,
-};
+use crate::fake::{Fake, HIGH, LOW, Step, URL, deserted, endpoint, failure, halves, plan, rows, rude, stop_clock, values, whole};
 
 async fn scan(client: &Client) -> Vec<i64> {
     values(&client.scan(URL).send().await.unwrap().collect().await.unwrap())
@@ -204,8 +202,7 @@ async fn a_map_that_becomes_unreadable_fails_the_scan_that_needs_it() {
     let fake = Fake::start().await;
     fake.answer_map(&whole(1, &fake));
     fake.answer_map_with(Ok(Some("{".into())));
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    fake.answer_get("a", then(vec![], Step::Fail(failure(ErrorKind::Moved, "not here"))));
+    fake.answer_shares(vec![("a", vec![Step::Fail(failure(ErrorKind::Moved, "not here"))])]);
     let error = fake.connect().await.scan(URL).send().await.unwrap().collect().await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Internal);
     assert!(error.message.contains("slot map"), "{error}");

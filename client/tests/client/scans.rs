@@ -76,8 +76,7 @@ async fn a_version_arrives_with_all_its_digits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_without_shares_has_no_rows() {
-    let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan([])));
+    let (_fake, client) = Fake::serving(Vec::new()).await;
     let stream = client.scan(URL).send().await.unwrap();
     assert_eq!(stream.schema(), numbers([]).schema());
     assert_eq!(stream.collect().await.unwrap(), []);
@@ -174,8 +173,7 @@ async fn a_plan_is_tried_again_by_the_same_rule() {
     for kind in ErrorKind::ALL {
         let (fake, client) = Fake::alone().await;
         fake.answer_plan(Err(failure(kind, "no")));
-        fake.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-        fake.answer_get("a", rows([1]));
+        fake.answer_shares(vec![("a", rows([1]))]);
         let expected = if kind.is_retryable() { (vec![1], None) } else { (vec![], Some(Error::new(kind, "no"))) };
         assert_eq!(read(&client).await, expected);
         assert_eq!(fake.counts().plans.len(), if kind.is_retryable() { 2 } else { 1 }, "{kind:?}");
@@ -207,10 +205,7 @@ async fn nothing_is_asked_for_again_once_rows_were_delivered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_share_is_asked_for_again_although_an_earlier_one_was_delivered() {
-    let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", LOW, 1)])));
-    fake.answer_get("a", rows([1]));
-    fake.answer_get("b", vec![fail(ErrorKind::Unavailable, "not yet")]);
+    let (fake, client) = Fake::serving(vec![("a", rows([1])), ("b", vec![fail(ErrorKind::Unavailable, "not yet")])]).await;
     fake.answer_get("b", rows([2]));
     assert_eq!(read(&client).await, (vec![1, 2], None));
     let mut gets = fake.counts().gets;
@@ -221,23 +216,17 @@ async fn a_later_share_is_asked_for_again_although_an_earlier_one_was_delivered(
 #[tokio::test(flavor = "multi_thread")]
 async fn an_object_overwritten_before_its_first_row_is_planned_anew() {
     let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan([endpoint("old 0", LOW, 1), endpoint("old 1", LOW, 1)])));
-    fake.answer_plan(Ok(plan([endpoint("new 0", LOW, 1), endpoint("new 1", LOW, 1)])));
     // The rows of the scan's second part arrive before the first part reports that the object has changed.
     let gate = Arc::new(Notify::new());
-    fake.answer_get("old 0", vec![Step::Await(Arc::clone(&gate)), fail(ErrorKind::Changed, "overwritten")]);
+    let overwritten = vec![Step::Await(Arc::clone(&gate)), fail(ErrorKind::Changed, "overwritten")];
     let stats = |rows| ScanStats { rows, ..ScanStats::default() };
-    fake.answer_get("old 1", script(&[(numbers([1, 2]), stats(2))]));
-    fake.answer_get("new 0", script(&[(numbers([3]), stats(1))]));
-    fake.answer_get("new 1", script(&[]));
+    fake.answer_shares(vec![("old 0", overwritten), ("old 1", script(&[(numbers([1, 2]), stats(2))]))]);
+    fake.answer_shares(vec![("new 0", script(&[(numbers([3]), stats(1))])), ("new 1", script(&[]))]);
 
     let mut scan = client.scan(URL).send().await.unwrap();
     let reading = tokio::spawn(async move {
-        let mut rows = Vec::new();
-        while let Some(batch) = scan.try_next().await? {
-            rows.extend(values(&[batch]));
-        }
-        Ok::<_, Error>((rows, scan.stats()))
+        let batches: Vec<RecordBatch> = (&mut scan).try_collect().await?;
+        Ok::<_, Error>((values(&batches), scan.stats()))
     });
     fake.until("the second old share is sent", |counts| counts.finished == 1).await;
     gate.notify_one();
@@ -249,10 +238,7 @@ async fn an_object_overwritten_before_its_first_row_is_planned_anew() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_object_overwritten_after_its_first_row_is_an_error() {
-    let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", LOW, 1)])));
-    fake.answer_get("a", rows([1]));
-    fake.answer_get("b", vec![fail(ErrorKind::Changed, "overwritten")]);
+    let (fake, client) = Fake::serving(vec![("a", rows([1])), ("b", vec![fail(ErrorKind::Changed, "overwritten")])]).await;
     assert_eq!(read(&client).await, (vec![1], Some(Error::new(ErrorKind::Changed, "overwritten"))));
     assert_eq!(fake.counts().plans.len(), 1);
 }
@@ -271,11 +257,8 @@ async fn a_share_of_another_schema_is_a_typed_error() {
     let nullable = RecordBatch::try_from_iter_with_nullable([("n", Arc::new(Int64Array::from(vec![9])) as _, true)]).unwrap();
     let text = RecordBatch::new_empty(text_schema());
     for other in [renamed, nullable, text] {
-        let (fake, client) = Fake::alone().await;
-        fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", LOW, 1)])));
-        fake.answer_get("a", rows([1]));
-        let steps = frames(other.schema_ref(), &[(other.clone(), ScanStats::default())]);
-        fake.answer_get("b", steps.into_iter().map(Step::Frame).collect());
+        let steps = frames(other.schema_ref(), &[(other.clone(), ScanStats::default())]).into_iter().map(Step::Frame).collect();
+        let (_fake, client) = Fake::serving(vec![("a", rows([1])), ("b", steps)]).await;
         let mut stream = client.scan(URL).send().await.unwrap();
         assert_eq!(stream.try_next().await.unwrap(), Some(numbers([1])));
         let error = stream.try_next().await.expect_err("a batch of another schema").kind;
@@ -314,11 +297,7 @@ async fn dropping_the_stream_cancels_every_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropping_a_stream_that_waits_for_its_first_batch_cancels_every_call() {
-    let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan(["0", "1", "2", "3"].map(|ticket| endpoint(ticket, LOW, 1)))));
-    for ticket in ["0", "1", "2", "3"] {
-        fake.answer_get(ticket, vec![Step::Hang]);
-    }
+    let (fake, client) = Fake::serving(["0", "1", "2", "3"].map(|ticket| (ticket, vec![Step::Hang])).into()).await;
     let reading = tokio::spawn(async move { read(&client).await });
     fake.until("all shares are open", |counts| counts.open == 4).await;
     reading.abort();
@@ -327,12 +306,9 @@ async fn dropping_a_stream_that_waits_for_its_first_batch_cancels_every_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_cancels_the_other_shares() {
-    let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan(["0", "1", "2"].map(|ticket| endpoint(ticket, LOW, 1)))));
     let gate = Arc::new(Notify::new());
-    fake.answer_get("0", vec![Step::Await(Arc::clone(&gate)), fail(ErrorKind::Denied, "no")]);
-    fake.answer_get("1", then(rows([1]), Step::Hang));
-    fake.answer_get("2", vec![Step::Hang]);
+    let denied = vec![Step::Await(Arc::clone(&gate)), fail(ErrorKind::Denied, "no")];
+    let (fake, client) = Fake::serving(vec![("0", denied), ("1", then(rows([1]), Step::Hang)), ("2", vec![Step::Hang])]).await;
     let reading = tokio::spawn(async move { read(&client).await });
     fake.until("all shares are open", |counts| counts.open == 3).await;
     gate.notify_one();
@@ -347,13 +323,11 @@ async fn a_reader_that_pauses_blocks_its_server_and_nobody_else() {
     const BOUND: usize = 16 + 8;
     const VOLUME: i64 = 4 * BOUND as i64;
     let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan([endpoint("endless", LOW, 1)])));
-    fake.answer_plan(Ok(plan([endpoint("volume", LOW, 1)])));
     let [schema, batch] = frames(numbers([]).schema_ref(), &[(numbers(0..(MIB / 8) as i64), ScanStats::default())])
         .try_into()
         .unwrap_or_else(|_| panic!("a schema and one batch"));
-    fake.answer_get("endless", vec![Step::Frame(schema), Step::Endless(batch)]);
-    fake.answer_get("volume", mebibytes(0, VOLUME));
+    fake.answer_shares(vec![("endless", vec![Step::Frame(schema), Step::Endless(batch)])]);
+    fake.answer_shares(vec![("volume", mebibytes(0, VOLUME))]);
 
     let mut paused = client.scan(URL).send().await.unwrap();
     paused.try_next().await.unwrap().unwrap();
@@ -458,12 +432,10 @@ async fn the_figures_of_the_shares_are_summed() {
         versions: 0,
         stale: factor >= 1000,
     };
-    let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", LOW, 1)])));
     // Each batch carries the cumulative statistics of its response.
     let share = |factor| (numbers([1]), stats(factor));
-    fake.answer_get("a", script(&[1, 10].map(share)));
-    fake.answer_get("b", script(&[100, 200, 1000].map(share)));
+    let shares = vec![("a", script(&[1, 10].map(share))), ("b", script(&[100, 200, 1000].map(share)))];
+    let (_fake, client) = Fake::serving(shares).await;
     let mut stream = client.scan(URL).send().await.unwrap();
     assert_eq!(stream.stats(), ScanStats::default());
     while stream.try_next().await.unwrap().is_some() {}

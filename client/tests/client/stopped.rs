@@ -43,8 +43,7 @@ async fn what_is_resident_is_asked_of_another_server() {
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_are_sent_to_another_server() {
     let (low, _high, client) = stopped().await;
-    low.answer_plan(Ok(plan([endpoint("a", LOW, 1)])));
-    low.answer_get("a", rows([1, 2]));
+    low.answer_shares(vec![("a", rows([1, 2]))]);
     let answer = within("sql", async { client.sql("SELECT 1").await?.collect().await }).await;
     assert_eq!(values(&answer.unwrap()), [1, 2]);
 
