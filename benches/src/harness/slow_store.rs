@@ -29,7 +29,7 @@ const FILE_PIECE_BYTES: u64 = 1 << 20;
 
 /// An object store that delays each read by `latency`, and limits all readers together to `bytes_per_second`. It also counts
 /// requests and bytes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SlowStore {
     inner: Arc<dyn ObjectStore>,
     latency: Duration,
@@ -71,15 +71,7 @@ impl SlowStore {
     /// Returns a handle that shares this store's data, link and counters, but measures its own reading time.
     #[must_use]
     pub fn view(&self) -> Self {
-        Self {
-            inner: Arc::clone(&self.inner),
-            latency: self.latency,
-            bytes_per_second: self.bytes_per_second,
-            link: Arc::clone(&self.link),
-            counts: Arc::clone(&self.counts),
-            clock: ReadClock::default(),
-            has_slow_listings: self.has_slow_listings,
-        }
+        Self { clock: ReadClock::default(), ..self.clone() }
     }
 
     /// Returns the number of requests and the bytes read since the last call.
