@@ -13,7 +13,7 @@ mod two_tiers;
 
 use bytesize::ByteSize;
 use clap::Args;
-use comfy_table::{CellAlignment, Table};
+use comfy_table::Table;
 use flightcache_server::Settings;
 use flightcache_traces::{Belady, HitRates, Lru, Trace, footprint_bytes, simulate};
 
@@ -115,8 +115,6 @@ pub fn measure(name: String, trace: &Trace, percents: &[f64], protected_shares: 
 }
 
 fn table(simulation: &Simulation) -> Table {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
     let mut header = vec!["capacity".to_owned(), String::new()];
     // LRU comes first at each capacity.
     let points: Vec<_> = simulation.points.chunk_by(|_, next| next.policy != LRU).collect();
@@ -126,8 +124,7 @@ fn table(simulation: &Simulation) -> Table {
             header.extend(["\nvs LRU".to_owned(), "\nof Belady".to_owned()]);
         }
     }
-    table.set_header(header);
-    table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    let mut table = output::framed_table(header, 0);
     for points in points {
         let by_bytes = |policy: &str| points.iter().find(|point| point.policy == policy).map_or(0.0, |p| p.hit_rate_by_bytes);
         let (lru, belady) = (by_bytes(LRU), by_bytes(BELADY));

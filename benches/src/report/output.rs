@@ -86,6 +86,13 @@ pub(crate) fn labelled_table(header: impl Into<Row>, labels: usize) -> Table {
     table
 }
 
+/// Like [`labelled_table`], but with a frame, and without lines between the rows.
+pub(crate) fn framed_table(header: impl Into<Row>, labels: usize) -> Table {
+    let mut table = labelled_table(header, labels);
+    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
+    table
+}
+
 fn command() -> String {
     let words = std::env::args().skip(1).map(|word| if word.contains([' ', '\'', '*']) { format!("'{word}'") } else { word });
     format!("flightcache-bench {}", words.collect::<Vec<_>>().join(" "))

@@ -1,15 +1,14 @@
 //! Formats the results of `load` as terminal tables and as notes for the report.
 
-use comfy_table::{CellAlignment, Table};
+use comfy_table::Table;
 
 use super::{Options, Tally};
+use crate::report::output::framed_table;
 use crate::report::{Load, servers_text};
 
 /// Returns a table with one row for each offered rate.
 pub(super) fn table(tallies: &[Tally]) -> Table {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
-    table.set_header([
+    let header = [
         "offered/s",
         "answered/s",
         "requests",
@@ -21,8 +20,8 @@ pub(super) fn table(tallies: &[Tally]) -> Table {
         "max ms",
         "MB/s",
         "sent late, p99 ms",
-    ]);
-    table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    ];
+    let mut table = framed_table(header, 0);
     for tally in tallies {
         let step = tally.step();
         let mut row = vec![number(step.offered_per_s), number(step.achieved_per_s)];
@@ -36,10 +35,7 @@ pub(super) fn table(tallies: &[Tally]) -> Table {
 
 /// Returns a table of the highest throughput that each cluster size achieved.
 pub(super) fn growth(loads: &[Load]) -> Table {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
-    table.set_header(["", "answered/s", "MB/s", "to the first"]);
-    table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    let mut table = framed_table(["", "answered/s", "MB/s", "to the first"], 1);
     let most = |load: &Load| load.steps.iter().map(|step| step.mb_per_s).fold(0.0, f64::max);
     for load in loads {
         let answered = load.steps.iter().map(|step| step.achieved_per_s).fold(0.0, f64::max);

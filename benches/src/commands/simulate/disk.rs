@@ -3,11 +3,12 @@
 use std::str::FromStr;
 
 use bytesize::ByteSize;
-use comfy_table::{CellAlignment, Table};
+use comfy_table::Table;
 use flightcache_server::Settings;
 use flightcache_traces::{Trace, footprint_bytes, simulate};
 
 use super::{DiskRule, Options, SegmentedLru, TwoTiers, percent, size};
+use crate::report::output::framed_table;
 use crate::report::{Simulation, TwoTierPoint};
 
 /// The legend that is printed below the tables.
@@ -77,10 +78,7 @@ pub(super) fn measure(name: String, trace: &Trace, percents: &[f64], options: &O
 
 /// Returns a table with one row for each pair of capacities.
 pub(super) fn table(simulation: &Simulation) -> Table {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
-    table.set_header(["memory", "disk", "hits"].into_iter().chain(DiskRule::ALL.map(DiskRule::name)));
-    table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    let mut table = framed_table(["memory", "disk", "hits"].into_iter().chain(DiskRule::ALL.map(DiskRule::name)), 0);
     let percent = |share: f64| format!("{:.1}", share * 100.0);
     for rules in simulation.with_disk.chunks(DiskRule::ALL.len()) {
         let capacities = [size(rules[0].memory_bytes), size(rules[0].disk_bytes), percent(rules[0].hit_rate_of_memory)];
