@@ -2,22 +2,17 @@
 
 use arrow::array::{ArrayRef, Date32Array, Decimal128Array, Int16Array, Int64Array, RecordBatch, StringArray};
 use object_store::memory::InMemory;
-use parquet::arrow::ArrowWriter;
-use parquet::file::properties::WriterProperties;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::data::write_parquet;
 
 /// The date 2025-01-01, in days since the Unix epoch.
 const DAY: i32 = 20_089;
 
 /// Writes a Parquet file with two rows in each row group.
 fn parquet(columns: Vec<(&str, ArrayRef)>) -> Bytes {
-    let batch = RecordBatch::try_from_iter(columns).unwrap();
-    let properties = WriterProperties::builder().set_max_row_group_row_count(Some(2)).build();
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
-    writer.write(&batch).unwrap();
-    writer.into_inner().unwrap().into()
+    write_parquet(Vec::new(), 2, std::iter::once(RecordBatch::try_from_iter(columns))).unwrap().into()
 }
 
 fn sales() -> Bytes {

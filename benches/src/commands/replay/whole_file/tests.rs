@@ -7,19 +7,18 @@ use arrow::array::{Int32Array, RecordBatch};
 use object_store::ObjectStoreExt as _;
 use object_store::memory::InMemory;
 use object_store::path::Path;
-use parquet::arrow::ArrowWriter;
 
 use super::super::side::ObjectRead;
 use super::*;
+use crate::data::write_parquet;
 
 async fn store(objects: &[&str]) -> Arc<SlowStore> {
     let store = SlowStore::new(Arc::new(InMemory::new()), Duration::from_millis(20), None);
     let values = || Arc::new(Int32Array::from_iter_values(0..1_000)) as _;
-    let batch = RecordBatch::try_from_iter([("a", values()), ("b", values())]).unwrap();
+    let batch = RecordBatch::try_from_iter([("a", values()), ("b", values())]);
+    let file = write_parquet(Vec::new(), 1_000, std::iter::once(batch)).unwrap();
     for object in objects {
-        let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).unwrap();
-        writer.write(&batch).unwrap();
-        store.put(&Path::from(*object), writer.into_inner().unwrap().into()).await.unwrap();
+        store.put(&Path::from(*object), file.clone().into()).await.unwrap();
     }
     Arc::new(store)
 }
