@@ -69,12 +69,6 @@ struct LeaseList {
     crowded: usize,
 }
 
-impl std::fmt::Debug for LeaseRegistry {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("LeaseRegistry")
-    }
-}
-
 impl LeaseRegistry {
     /// Creates and registers an empty lease.
     pub(super) fn lease<T: Send + 'static>(&self) -> Lease<T> {

@@ -224,14 +224,6 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Ca
         self.memory.budget.released.notify_waiters();
         self.memory.evict_overflow();
     }
-
-    fn remove_in_flight(&self, key: &K, is_own: impl Fn(&InFlightLoad<V, E>) -> bool) {
-        self.with_partition(key, |partition| {
-            if partition.in_flight.get(key).is_some_and(is_own) {
-                partition.in_flight.remove(key);
-            }
-        });
-    }
 }
 
 impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Permit<K, V, E> {
@@ -263,10 +255,7 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Pe
     pub fn complete(mut self, value: V, weight_bytes: u64, reservation: impl Into<Option<Reservation>>) -> Pinned<V> {
         let entry = Arc::new(Entry::detached(value, weight_bytes, reservation.into(), &self.cache.memory.budget));
         self.cache.admit(&self.key, &entry, self.request, |record| record.belongs_to(&self.populate));
-        if let Some(answer) = self.answer.take() {
-            // Sending fails only if no caller is waiting any more, which is harmless.
-            let _ = answer.send(Ok(Arc::clone(&entry)));
-        }
+        self.send(Ok(Arc::clone(&entry)));
         entry
     }
 
@@ -274,21 +263,28 @@ impl<K: CacheKey, V: Send + Sync + 'static, E: Clone + Send + Sync + 'static> Pe
     /// resident entry that the load found to be still valid, or a detached entry.
     pub fn answer_with(mut self, entry: Pinned<V>) {
         self.remove_in_flight();
-        if let Some(answer) = self.answer.take() {
-            let _ = answer.send(Ok(entry));
-        }
+        self.send(Ok(entry));
     }
 
     /// Sends `error` to all waiters. The failure is not cached.
     pub fn fail(mut self, error: E) {
         self.remove_in_flight();
+        self.send(Err(error));
+    }
+
+    fn send(&mut self, result: LoadResult<V, E>) {
         if let Some(answer) = self.answer.take() {
-            let _ = answer.send(Err(error));
+            // Sending fails only if no caller is waiting any more, which is harmless.
+            let _ = answer.send(result);
         }
     }
 
     fn remove_in_flight(&self) {
-        self.cache.remove_in_flight(&self.key, |record| record.belongs_to(&self.populate));
+        self.cache.with_partition(&self.key, |partition| {
+            if partition.in_flight.get(&self.key).is_some_and(|record| record.belongs_to(&self.populate)) {
+                partition.in_flight.remove(&self.key);
+            }
+        });
     }
 }
 
