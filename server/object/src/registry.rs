@@ -94,7 +94,7 @@ impl SourceRegistry {
         let tables = TableOptions::read(source.options).map_err(failed)?;
         let root = root_of(source.url)?;
         let store = backend::open(&SourceConfig { url: &root, ..*source }, metrics).map_err(failed)?;
-        Ok(self.with_root(root, store, source.freshness, int96, window, tables))
+        Ok(self.with_root(Source { int96, tables, ..new_source(root, store, source.freshness, window) }))
     }
 
     /// Sets the settings for opening locations that are not configured as sources. [`SourceRegistry::with_undeclared`] needs
@@ -122,7 +122,7 @@ impl SourceRegistry {
     /// Adds a root that is backed by `store`. The store's paths are the keys after `s3://bucket/` (or `file:///`).
     pub fn with_store(self, url: &str, store: Arc<dyn ObjectStore>, freshness: Freshness) -> Result<Self> {
         let store = OpenStore { store, backend: Backend::Other, health: Health::default() };
-        Ok(self.with_root(root_of(url)?, store, freshness, Int96Unit::default(), None, TableOptions::default()))
+        Ok(self.with_root(new_source(root_of(url)?, store, freshness, None)))
     }
 
     /// Adds the root `scratch://`. Revalidation is only a lookup in memory, so every request revalidates.
@@ -130,14 +130,7 @@ impl SourceRegistry {
     pub fn with_scratch(mut self, scratch: Arc<Scratch>) -> Self {
         let store = OpenStore { store: scratch.object_store(), backend: Backend::Other, health: Health::default() };
         self.scratch = Some(scratch);
-        self.with_root(
-            SCRATCH_ROOT.to_owned(),
-            store,
-            Freshness::Always,
-            Int96Unit::default(),
-            Some(Duration::ZERO),
-            TableOptions::default(),
-        )
+        self.with_root(new_source(SCRATCH_ROOT.to_owned(), store, Freshness::Always, Some(Duration::ZERO)))
     }
 
     /// Returns the store behind `scratch://`, if this server has one.
@@ -155,30 +148,7 @@ impl SourceRegistry {
         self
     }
 
-    fn with_root(
-        mut self,
-        root: String,
-        store: OpenStore,
-        freshness: Freshness,
-        int96: Int96Unit,
-        window: Option<Duration>,
-        tables: TableOptions,
-    ) -> Self {
-        // Keep the scheme and the bucket. The bucket is empty in a `file:///` URL.
-        let base = root.split_inclusive('/').take(3).collect();
-        let mut source = Source {
-            root,
-            base,
-            store: store.store,
-            freshness,
-            backend: store.backend,
-            health: Arc::new(store.health),
-            revalidation: Arc::new(Revalidation::new(window.unwrap_or_default())),
-            has_own_window: window.is_some(),
-            int96,
-            int96_within: Vec::new(),
-            tables,
-        };
+    fn with_root(mut self, mut source: Source) -> Self {
         for other in &mut self.sources {
             source.note_within(other);
             Arc::make_mut(other).note_within(&source);
@@ -300,6 +270,24 @@ impl SourceRegistry {
             (named, 0) => format!("; you may read {named}"),
             (named, _) => format!("; you may read {named} and {more} more"),
         }
+    }
+}
+
+/// Returns a source with the default options. `window` is the source's own `stale_if_error` window.
+fn new_source(root: String, store: OpenStore, freshness: Freshness, window: Option<Duration>) -> Source {
+    Source {
+        // Keep the scheme and the bucket. The bucket is empty in a `file:///` URL.
+        base: root.split_inclusive('/').take(3).collect(),
+        root,
+        store: store.store,
+        freshness,
+        backend: store.backend,
+        health: Arc::new(store.health),
+        revalidation: Arc::new(Revalidation::new(window.unwrap_or_default())),
+        has_own_window: window.is_some(),
+        int96: Int96Unit::default(),
+        int96_within: Vec::new(),
+        tables: TableOptions::default(),
     }
 }
 
