@@ -1,13 +1,13 @@
 //! Azure Blob Storage and Data Lake Storage, by `object_store`. Both are read through the blob endpoint.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use flightcache_base::telemetry::metrics::Metrics;
 use object_store::azure::{AzureConfigKey as Key, MicrosoftAzure, MicrosoftAzureBuilder};
 use object_store::{ClientConfigKey, RetryConfig};
 
-use super::options::{Options, SourceConfig, check_endpoint, variables};
+use super::options::{Options, SourceConfig, Variables, check_endpoint, variables};
 use super::transport::{BoundedCredentials, TokenService, Transport, describe};
 use super::url::Cloud;
 
@@ -31,7 +31,7 @@ const IDENTITIES: [Key; 3] = [Key::ClientId, Key::ObjectId, Key::MsiResourceId];
 ///
 /// `authority` is `container` or `container@account.dfs.core.windows.net`.
 pub(super) fn open(source: &SourceConfig<'_>, authority: &str, metrics: &Metrics) -> Result<(MicrosoftAzure, Transport), String> {
-    let options = options(source, authority, &variables())?;
+    let options = options(source.options, authority, &variables())?;
     check_endpoint(options.get(Key::Endpoint))?;
     let client = options.client(|key| if let Key::Client(key) = key { Some(key) } else { None }, None)?;
     let transport = Transport::new(Cloud::Azure, &client, source.timeout, source.retries, metrics)?;
@@ -47,8 +47,8 @@ pub(super) fn open(source: &SourceConfig<'_>, authority: &str, metrics: &Metrics
     Ok((store.map_err(|error| describe(&error))?, transport))
 }
 
-fn options(source: &SourceConfig<'_>, authority: &str, variables: &HashMap<String, String>) -> Result<Options<Key>, String> {
-    let mut options = Options::<Key>::read(Cloud::Azure, source.options, &[CONNECTION_STRING], variables)?;
+fn options(own: &BTreeMap<String, String>, authority: &str, variables: &Variables) -> Result<Options<Key>, String> {
+    let mut options = Options::<Key>::read(Cloud::Azure, own, &[CONNECTION_STRING], variables)?;
     // Also accept the variable names that the Azure command line and App Service use.
     for (key, name) in [
         (Key::AccountName, "AZURE_STORAGE_ACCOUNT"),
@@ -150,24 +150,13 @@ fn connection_string(text: &str) -> Result<Vec<(Key, String)>, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::Freshness;
 
     /// Returns the resolved account, key, signature and endpoint as one string.
     fn resolved(authority: &str, own: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<String, String> {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         let own = own.iter().map(owned).collect();
-        let source = SourceConfig {
-            url: "",
-            freshness: Freshness::Always,
-            options: &own,
-            timeout: Duration::ZERO,
-            retries: 0,
-            follows_links: false,
-        };
-        let options = options(&source, authority, &variables.iter().map(owned).collect())?;
+        let options = options(&own, authority, &variables.iter().map(owned).collect())?;
         Ok([Key::AccountName, Key::AccessKey, Key::SasKey, Key::Endpoint].map(|key| options.get(key).unwrap_or("-")).join(" "))
     }
 
