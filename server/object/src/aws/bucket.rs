@@ -74,7 +74,7 @@ impl Bucket {
 
 /// A client that accesses a bucket with one set of credentials.
 pub(super) struct Client {
-    bucket: Arc<Bucket>,
+    pub(super) bucket: Arc<Bucket>,
     pub(super) keys: RenewedKeys,
     /// Whether a catalog vended the credentials. Vended credentials sign requests even if the source itself is anonymous.
     is_vended: bool,
@@ -85,10 +85,6 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(bucket: Arc<Bucket>, keys: RenewedKeys, is_vended: bool) -> Self {
         Self { bucket, keys, is_vended, built: Mutex::new(None) }
-    }
-
-    pub(super) fn bucket(&self) -> Arc<Bucket> {
-        Arc::clone(&self.bucket)
     }
 
     pub(super) fn in_region(&self) -> object_store::Result<(AmazonS3, String)> {

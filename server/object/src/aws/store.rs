@@ -36,17 +36,17 @@ impl S3Store {
 
     /// Returns whether the store supports conditional writes, which is assumed unless the source's options disable them.
     pub(crate) fn has_conditional_put(&self) -> bool {
-        self.own.bucket().has_conditional_put()
+        self.own.bucket.has_conditional_put()
     }
 
     /// Returns whether the store checks the condition of a multipart upload atomically. Only AWS is trusted to do so: with
     /// `SeaweedFS`, two racing completions may both succeed.
     pub(crate) fn has_atomic_completion(&self) -> bool {
-        !self.own.bucket().has_endpoint
+        !self.own.bucket.has_endpoint
     }
 
     pub(crate) fn needs_equal_parts(&self) -> bool {
-        self.own.bucket().needs_equal_parts
+        self.own.bucket.needs_equal_parts
     }
 
     async fn client_for(&self, key: &str) -> object_store::Result<Arc<Client>> {
@@ -61,7 +61,7 @@ impl S3Store {
 impl Vend for S3Store {
     fn vend(&self, prefix: &str, credentials: &ExpiringKeys, renewer: Renewer) {
         let keys = RenewedKeys::new(Some(credentials.clone()), renewer);
-        self.vended.put(prefix, keys.clone(), Arc::new(Client::new(self.own.bucket(), keys, true)));
+        self.vended.put(prefix, keys.clone(), Arc::new(Client::new(Arc::clone(&self.own.bucket), keys, true)));
     }
 }
 
