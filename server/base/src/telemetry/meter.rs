@@ -27,7 +27,7 @@ pub use self::raw_stats::RawStats;
 pub use self::warnings::OFF_SHAPE;
 use crate::caller::{Caller, Weight, literal_part};
 use crate::telemetry::ledger::{Bill, Ledger};
-use crate::telemetry::spans::RequestTrace;
+use crate::telemetry::spans::{RequestTrace, otlp};
 
 /// Maximum number of tables that one request's usage is divided between. If the request reads more tables, all its usage is
 /// attributed to the tables that were recorded first.
@@ -391,17 +391,18 @@ impl ScanMeter {
         }
     }
 
-    /// See [`RequestTrace::stage`].
+    /// Adds a span for a stage that began at `from` and has just ended.
     pub fn stage(&self, name: &str, from: Instant, figures: &[(&str, u64)]) {
         if let Some(trace) = self.sampled() {
-            trace.stage(name, from, figures);
+            trace.add_stage(otlp::INTERNAL, name, from, &[], figures);
         }
     }
 
-    /// See [`RequestTrace::store_request`].
+    /// Adds a span for a store request that began at `from` and has just ended. `url` is the object or prefix, and `part` says
+    /// which part of it was requested.
     pub fn store_request(&self, name: &str, from: Instant, url: &str, part: &str, figures: &[(&str, u64)]) {
         if let Some(trace) = self.sampled() {
-            trace.store_request(name, from, url, part, figures);
+            trace.add_stage(otlp::CLIENT, name, from, &[("flightcache.url", url), ("flightcache.part", part)], figures);
         }
     }
 

@@ -98,18 +98,8 @@ impl RequestTrace {
         }
     }
 
-    /// Adds a span for a stage that began at `from` and has just ended.
-    pub fn stage(&self, name: &str, from: Instant, figures: &[(&str, u64)]) {
-        self.add_stage(otlp::INTERNAL, name, from, &[], figures);
-    }
-
-    /// Adds a span for a store request that began at `from` and has just ended. `url` is the object or prefix, and `part` says
-    /// which part of it was requested.
-    pub fn store_request(&self, name: &str, from: Instant, url: &str, part: &str, figures: &[(&str, u64)]) {
-        self.add_stage(otlp::CLIENT, name, from, &[("flightcache.url", url), ("flightcache.part", part)], figures);
-    }
-
-    fn add_stage(&self, kind: i32, name: &str, from: Instant, texts: &[(&str, &str)], figures: &[(&str, u64)]) {
+    /// Adds a span of the given kind that began at `from` and has just ended.
+    pub(super) fn add_stage(&self, kind: i32, name: &str, from: Instant, texts: &[(&str, &str)], figures: &[(&str, u64)]) {
         if self.stages.fetch_add(1, Ordering::Relaxed) >= MAX_STAGES {
             return;
         }
