@@ -72,11 +72,6 @@ impl View {
         &self.members
     }
 
-    pub fn member(&self, uuid: Uuid) -> Option<&Member> {
-        let at = self.members.binary_search_by_key(&uuid, |member| member.uuid).ok()?;
-        self.members.get(at)
-    }
-
     /// Returns the members that own slots. See [`NodeState::that_owns`].
     pub fn owners(&self) -> impl Iterator<Item = &Member> {
         let owning = NodeState::that_owns(self.members.iter().map(|member| member.state));
@@ -173,8 +168,6 @@ pub(super) mod tests {
         assert_eq!(view, View::new(members));
         let ids: Vec<_> = view.members().iter().map(|member| member.uuid.as_u128()).collect();
         assert_eq!(ids, [1, 2, 3]);
-        assert_eq!(view.member(Uuid::from_u128(2)).unwrap().uuid.as_u128(), 2);
-        assert_eq!(view.member(Uuid::from_u128(4)), None);
     }
 
     #[test]
