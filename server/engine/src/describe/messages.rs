@@ -136,11 +136,7 @@ impl Describer {
     ) -> Result<TableInfoPart> {
         let (mut objects, mut statistics, mut bytes) = (Vec::new(), Vec::new(), 0);
         for object in &described.files[start..] {
-            let footer = self
-                .footers
-                .open(&object.footer, meter)
-                .await
-                .map_err(|error| self.footers.invalidate_after(error, &object.footer))?;
+            let footer = self.footers.open_or_invalidate(&object.footer, meter).await?;
             let file = ObjectDescription { table: &described.snapshot.schema, object, footer: &footer };
             objects.push(file.object());
             statistics.push(file.statistics());

@@ -18,7 +18,7 @@ use super::footer_reads::FooterReads;
 use super::problems::OPENING;
 use super::seen_states::SeenStates;
 use crate::chunks::{ChunkLoader, Store};
-use crate::filter::{FilterPlanner, RequestFilter};
+use crate::filter::FilterPlanner;
 use crate::footers::FooterCache;
 
 /// Opens tables, and reads their footers and delete files through the caches.
@@ -59,11 +59,7 @@ impl OpenTable {
         predicate: Option<Vec<u8>>,
     ) -> Result<Option<(RecordBatch, Vec<u64>)>> {
         let request = ScanRequest { predicate, ..ScanRequest::new(self.table.definition().url()) };
-        let filter = RequestFilter {
-            planner: &self.footers.opener.filters,
-            request: &request,
-            asked_at_us: chrono::Utc::now().timestamp_micros(),
-        };
+        let filter = self.filter(&request, chrono::Utc::now().timestamp_micros());
         self.table.rows_by_partition(columns, request.predicate.is_some().then_some(&filter as _), &self.footers).await
     }
 

@@ -98,11 +98,7 @@ impl Describer {
         }
         // If all footers are resident, nothing else here yields. Let other tasks run every hundred or so objects.
         tokio::task::coop::consume_budget().await;
-        let footer = self
-            .footers
-            .open(&object.footer, meter)
-            .await
-            .map_err(|error| self.footers.invalidate_after(error, &object.footer))?;
+        let footer = self.footers.open_or_invalidate(&object.footer, meter).await?;
         let is_wanted = is_reused && footer.id.is_some() && object.id.is_some();
         let facts_bytes = FACTS_BYTES + 16 * object.columns.len() + 64 * footer.metadata.num_row_groups();
         let bytes = if is_wanted { (footer.metadata.memory_size() + facts_bytes) as u64 } else { 0 };

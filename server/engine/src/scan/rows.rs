@@ -427,8 +427,7 @@ impl Scanner {
             if own.is_empty() {
                 continue;
             }
-            let footer = self.footers.open(&object.footer, meter).await;
-            let footer = footer.map_err(|error| self.footers.invalidate_after(error, &object.footer))?;
+            let footer = self.footers.open_or_invalidate(&object.footer, meter).await?;
             let live: Vec<u64> = own.iter().map(|row| row - first_row).collect();
             let positions = object.deleted.as_ref().map(|deleted| deleted.positions(&live));
             for (row_group, offsets) in footer.locate(positions.as_ref().unwrap_or(&live)) {

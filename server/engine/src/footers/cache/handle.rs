@@ -78,6 +78,11 @@ impl FooterRef {
 }
 
 impl FooterCache {
+    /// Like [`Self::open`], but passes an error through [`Self::invalidate_after`].
+    pub(crate) async fn open_or_invalidate(self: &Arc<Self>, footer: &FooterRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
+        self.open(footer, meter).await.map_err(|error| self.invalidate_after(error, footer))
+    }
+
     /// Returns the parsed footer of the version that the plan was made for.
     pub async fn open(self: &Arc<Self>, footer: &FooterRef, meter: &Arc<ScanMeter>) -> Result<Arc<Footer>> {
         match &footer.held {
