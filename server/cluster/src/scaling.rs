@@ -142,6 +142,16 @@ mod tests {
         ScalingAdvisor::new(NodeResources { cores: 4.0, network: Some(1e9) })
     }
 
+    /// Returns the counts of an idle node whose memory is full.
+    fn full() -> NodeCounts {
+        NodeCounts { resident_bytes: 8 * GIB, capacity_bytes: 8 * GIB, ..NodeCounts::default() }
+    }
+
+    /// Returns the counts of a full node after `looks` samples, in each of which half of the bytes were missing.
+    fn thrashing(looks: u64) -> NodeCounts {
+        NodeCounts { hit_bytes: GIB * looks, miss_bytes: GIB * looks, evictions: 50 * looks, ..full() }
+    }
+
     /// Returns the recommendation for a cluster of three after `looks` samples, between which the counters grow by
     /// `more`.
     fn after(looks: u32, more: NodeCounts) -> u32 {
@@ -159,7 +169,7 @@ mod tests {
 
     #[test]
     fn what_fits_and_is_not_busy_stays() {
-        let full = NodeCounts { hit_bytes: GIB, resident_bytes: 8 * GIB, capacity_bytes: 8 * GIB, ..NodeCounts::default() };
+        let full = NodeCounts { hit_bytes: GIB, ..full() };
         assert_eq!(after(40, full), 3, "full, and all that is asked for is there");
         let turning_over = NodeCounts { miss_bytes: GIB / 20, evictions: 10, ..full };
         assert_eq!(after(40, turning_over), 3, "a few misses are what an LRU is for");
@@ -167,14 +177,7 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_wants_more() {
-        let thrashing = NodeCounts {
-            hit_bytes: GIB,
-            miss_bytes: GIB,
-            evictions: 50,
-            resident_bytes: 8 * GIB,
-            capacity_bytes: 8 * GIB,
-            ..NodeCounts::default()
-        };
+        let thrashing = thrashing(1);
         assert_eq!(after(8, thrashing), 5, "half of it is missing");
         let cold = NodeCounts { evictions: 0, ..thrashing };
         assert_eq!(after(8, cold), 3, "that it is missing at first says nothing");
@@ -193,14 +196,6 @@ mod tests {
     #[test]
     fn once_there_are_as_many_as_were_recommended_it_stays() {
         let mut scaling = scaling();
-        let thrashing = |look: u64| NodeCounts {
-            hit_bytes: GIB * look,
-            miss_bytes: GIB * look,
-            evictions: 50 * look,
-            resident_bytes: 8 * GIB,
-            capacity_bytes: 8 * GIB,
-            ..NodeCounts::default()
-        };
         let wanted = (0..8).map(|look| scaling.recommend(thrashing(look), 3)).last().unwrap();
         // From here on, every request is a hit.
         let calm = |look: u64| NodeCounts { hit_bytes: thrashing(7).hit_bytes + GIB * look, ..thrashing(7) };
@@ -211,7 +206,7 @@ mod tests {
 
     #[test]
     fn it_falls_slowly() {
-        let idle = NodeCounts { hit_bytes: 0, resident_bytes: 8 * GIB, capacity_bytes: 8 * GIB, ..NodeCounts::default() };
+        let idle = full();
         assert_eq!(after(1, idle), 1, "nothing was ever asked");
         let mut scaling = scaling();
         let busy = |look: u32| NodeCounts { cpu: Duration::from_secs(54) * look, ..idle };
