@@ -43,11 +43,11 @@ fn until(what: &str, is_true: impl Fn() -> bool) {
 }
 
 fn job() -> Job {
-    Job::new(
-        Threads::lease(Purpose::Statement, 2).unwrap(),
-        Arc::new(flightcache_guard::Share::new("ann", 1.0, None)),
-        String::new(),
-    )
+    job_of("ann", Threads::lease(Purpose::Statement, 2).unwrap())
+}
+
+fn job_of(user: &str, threads: Arc<Threads>) -> Job {
+    Job::new(threads, Arc::new(flightcache_guard::Share::new(user, 1.0, None)), String::new())
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -161,11 +161,7 @@ fn one_owner_cannot_take_all_memory() {
     let first = job();
     let _held = run(&first, || block(300 * MIB)).unwrap();
     assert_eq!(run(&job(), || drop(block(400 * MIB))), Err(Stop::Memory));
-    let other = Job::new(
-        Threads::lease(Purpose::Statement, 2).unwrap(),
-        Arc::new(flightcache_guard::Share::new("bob", 1.0, None)),
-        String::new(),
-    );
+    let other = job_of("bob", Threads::lease(Purpose::Statement, 2).unwrap());
     assert_eq!(run(&other, || drop(block(600 * MIB))), Ok(()));
     let joining = job();
     joining.guard().declared().grow(500 * MIB);
@@ -199,7 +195,7 @@ fn a_call_that_does_not_allocate_is_demoted_and_holds_up_nobody() {
     let threads = Threads::lease(Purpose::Planning, 2).unwrap();
     let is_over = Arc::new(AtomicBool::new(false));
     let over = Arc::clone(&is_over);
-    let stuck = Job::new(Arc::clone(&threads), Arc::new(flightcache_guard::Share::new("bob", 1.0, None)), String::new());
+    let stuck = job_of("bob", Arc::clone(&threads));
     let outcome = run(&stuck, move || {
         Guard::current().unwrap().stop(Stop::Timeout);
         while !over.load(Ordering::Relaxed) {
@@ -315,10 +311,7 @@ fn a_job_that_gets_no_processor_time_is_not_stuck() {
                 wait(&released);
             });
         };
-        assert_eq!(
-            run(&Job::new(Arc::clone(&threads), Arc::new(flightcache_guard::Share::new("bob", 1.0, None)), String::new()), call),
-            Err(Stop::Timeout)
-        );
+        assert_eq!(run(&job_of("bob", Arc::clone(&threads)), call), Err(Stop::Timeout));
         (threads, release)
     };
     let (waiting, _release) = start(|released| _ = released.recv());
