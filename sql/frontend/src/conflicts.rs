@@ -6,19 +6,14 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, has_node};
 
 use crate::{schema, to_datafusion};
 
 /// Fails if an unoptimised plan uses a column that has incompatible types in different files. A subquery may pass such a column
 /// through, as `SELECT *` does, as long as the outer query does not read it.
 pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
-    let mut has_conflict = false;
-    plan.apply_with_subqueries_dyn(|node| {
-        has_conflict |= matches!(node, LogicalPlan::TableScan(_)) && check_all(node.schema()).is_err();
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    if !has_conflict {
+    if !has_node(plan, |node| matches!(node, LogicalPlan::TableScan(_)) && check_all(node.schema()).is_err()) {
         return Ok(());
     }
     plan.apply_with_subqueries_dyn(|node| {

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _};
 use datafusion::common::{Column, DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan};
-use flightcache_dialect::walk::{PlanWalks as _, with_stack};
+use flightcache_dialect::walk::{has_node, with_stack};
 use flightcache_piece::{children, leaf_types};
 
 /// Functions that return values of their first argument, by themselves or in a list.
@@ -62,12 +62,10 @@ impl Mark {
         plan: LogicalPlan,
         rewrite: impl Fn(Expr, &Marked<'_>) -> Result<Transformed<Expr>>,
     ) -> Result<LogicalPlan> {
-        let mut is_present = false;
-        plan.apply_with_subqueries_dyn(|node| {
-            is_present |= matches!(node, LogicalPlan::TableScan(_)) && node.schema().fields().iter().any(|it| self.is_on(it));
-            Ok(TreeNodeRecursion::Continue)
-        })?;
-        if !is_present {
+        let is_marked_scan = |node: &LogicalPlan| {
+            matches!(node, LogicalPlan::TableScan(_)) && node.schema().fields().iter().any(|it| self.is_on(it))
+        };
+        if !has_node(&plan, is_marked_scan) {
             return Ok(plan);
         }
         plan.transform_up_with_subqueries(|node| {

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::DFSchema;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan};
 use flightcache_dialect::repeated_name;
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::for_each_node;
 
 /// Returns a plan's result schema, with table qualifiers removed from generated column names. Aliases are kept, and nothing is
 /// shortened if two names would become equal. Columns that were renamed as duplicates get their original name back.
@@ -43,16 +42,11 @@ pub fn answer_schema(plan: &LogicalPlan) -> SchemaRef {
 /// Returns the qualifiers of a plan's tables and subqueries, such as `t.`, longest first.
 fn tables(plan: &LogicalPlan) -> Vec<String> {
     let mut tables = Vec::new();
-    let seen = plan.apply_with_subqueries_dyn(|node| {
-        match node {
-            LogicalPlan::TableScan(scan) => tables.push(format!("{}.", scan.table_name)),
-            LogicalPlan::SubqueryAlias(named) => tables.push(format!("{}.", named.alias)),
-            _ => {}
-        }
-        Ok(TreeNodeRecursion::Continue)
+    for_each_node(plan, |node| match node {
+        LogicalPlan::TableScan(scan) => tables.push(format!("{}.", scan.table_name)),
+        LogicalPlan::SubqueryAlias(named) => tables.push(format!("{}.", named.alias)),
+        _ => {}
     });
-    // The closure above never returns an error.
-    drop(seen);
     tables.sort_by_key(|table| std::cmp::Reverse(table.len()));
     tables.dedup();
     tables

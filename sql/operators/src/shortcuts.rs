@@ -1,9 +1,9 @@
 //! Prepares the expressions that operators evaluate: they run once for each value, and with faster kernels.
 
 use arrow::datatypes::Schema;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use flightcache_datafusion::by_value::{by_value, is_by_value};
 use flightcache_datafusion::kernels::{is_kernel, with_kernels};
+use flightcache_dialect::walk::for_each_physical;
 
 use crate::Expr;
 
@@ -16,11 +16,9 @@ pub(crate) fn with_shortcuts(expr: &Expr, schema: &Schema) -> Expr {
 pub(crate) fn shortcut_names<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Vec<&'static str> {
     let mut names = Vec::new();
     for expr in exprs {
-        // The closure never fails.
-        let _ = expr.apply(|part| {
+        for_each_physical(expr, |part| {
             names.extend(is_by_value(part).then_some("value_shortcut"));
             names.extend(is_kernel(part).then_some("kernel_shortcut"));
-            Ok(TreeNodeRecursion::Continue)
         });
     }
     names

@@ -22,7 +22,7 @@ use datafusion::sql::parser::Statement as Parsed;
 use flightcache_datafusion::CachedTable;
 use flightcache_datafusion::error::{Because as _, hint};
 use flightcache_dialect::parameters::{self, Bound};
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::{PlanWalks as _, for_each_node, for_each_subexpression};
 use flightcache_dialect::{Headings, Text};
 use flightcache_engine::footers::sql_schema;
 use flightcache_frontend::identifiers::hidden_alias_warnings;
@@ -36,7 +36,7 @@ use super::granted::GrantedView;
 use super::key::StatementKey;
 use super::scope::StatementScope;
 use super::views::NameResolver;
-use super::walk::{for_each_expr, for_each_node, for_each_part, last_call, scanned};
+use super::walk::{last_call, scanned};
 use super::{files, folder_time, granted, size};
 use crate::parse::refused;
 use crate::request::{StatementRequest, from_datafusion};
@@ -259,9 +259,7 @@ impl AnalysedStatement {
 pub(super) fn plan_bytes(plan: &LogicalPlan) -> usize {
     let mut bytes = 0;
     for_each_node(plan, |node| bytes += NODE_BYTES + COLUMN_BYTES * node.schema().fields().len());
-    for_each_expr(plan, |_, expr| {
-        for_each_part(expr, |part| bytes += NODE_BYTES + part.as_literal().map_or(0, ScalarValue::size));
-    });
+    for_each_subexpression(plan, |part| bytes += NODE_BYTES + part.as_literal().map_or(0, ScalarValue::size));
     bytes
 }
 

@@ -13,10 +13,8 @@ use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlan, Volatility, create_udf, lit};
 use flightcache_base::caller::Caller;
 use flightcache_datafusion::to_datafusion;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, descend_while, for_each_expr};
 use flightcache_frontend::stand_in::stand_in;
-
-use super::walk::{descend_while, for_each_expr};
 
 /// Each function's name, number of arguments and return type. `PostgreSQL`'s dialect calls `_current_user`.
 const FUNCTIONS: [(&str, usize, DataType); 6] = [

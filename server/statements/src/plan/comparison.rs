@@ -4,10 +4,10 @@ use arrow::datatypes::DataType;
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, Operator};
 use flightcache_datafusion::barrier::cast_never_fails;
+use flightcache_dialect::walk::contains;
 use flightcache_frontend::stand_in::is_stand_in;
 
 use super::key::may_be_in_constant;
-use super::walk::has_part;
 
 /// A comparison of a column with constants, by an operator, `BETWEEN` or `IN`. The column may be cast to a wider type.
 pub(super) struct Comparison<'a> {
@@ -32,7 +32,7 @@ impl<'a> Comparison<'a> {
             Expr::Cast(cast) if widens(&cast.expr.get_type(schema).ok()?, cast.field.data_type()) => cast.expr.try_as_col(),
             other => other.try_as_col(),
         }?;
-        let is_constant = |expr: &&Expr| !has_part(expr, |part| !may_be_in_constant(part));
+        let is_constant = |expr: &&Expr| !contains(expr, |part| !may_be_in_constant(part));
         constants.iter().all(is_constant).then_some(Self { column, constants })
     }
 }

@@ -23,9 +23,9 @@ use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, LogicalPlanBuilder, Projection, Subquery};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use flightcache_datafusion::CachedTable;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, for_each_node, for_each_part, has_node};
 
-use super::walk::{for_each_node, for_each_part, has_node, scanned};
+use super::walk::scanned;
 
 /// Maximum number of subqueries that run in one round. The limit bounds the pairwise comparisons that find duplicates.
 const MAX_SUBQUERIES: usize = 64;

@@ -21,7 +21,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Projection, SubqueryAlias, Tab
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_corrections::prefix_repeated;
 use flightcache_datafusion::{FILE_FUNCTIONS, ROW_INDEX_COLUMN};
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::{PlanWalks as _, has_node};
 use flightcache_frontend::answer_schema;
 use flightcache_macros::async_impl;
 use flightcache_pipeline::barrier::{is_harmless, with_barriers, without_cast_to_day};
@@ -34,7 +34,7 @@ use super::analysed::AnalysedStatement;
 use super::concealed_errors::concealed_view_error;
 use super::scope::StatementScope;
 use super::views::{NameResolver, column_names};
-use super::walk::{has_node, last_call, scanned};
+use super::walk::{last_call, scanned};
 
 /// An open view that the caller may read through a `GRANT`, without access to the view's tables. It belongs to one request.
 pub(crate) struct GrantedView {

@@ -21,10 +21,10 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Volatility, WindowFunctionDefi
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use flightcache_dialect::Text;
+use flightcache_dialect::walk::{contains, descend_while, for_each_expr};
 
 use super::PlannedStatement;
 use super::scope::StatementScope;
-use super::walk::{descend_while, for_each_expr, has_part};
 use crate::request::StatementRequest;
 
 /// Minimum time for which a time-dependent expression must keep its value for the statement's result to be cached.
@@ -151,10 +151,10 @@ fn time_constants(plan: &LogicalPlan) -> Option<Vec<Expr>> {
     let mut may_vary = false;
     for_each_expr(plan, |_, expr| {
         descend_while(expr, |expr| {
-            if !has_part(expr, |part| volatility(part) != Volatility::Immutable) {
+            if !contains(expr, |part| volatility(part) != Volatility::Immutable) {
                 return false;
             }
-            if !has_part(expr, |part| !may_be_in_constant(part)) {
+            if !contains(expr, |part| !may_be_in_constant(part)) {
                 constants.push(expr.clone());
                 return false;
             }

@@ -7,13 +7,13 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{ExplainFormat, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::to_datafusion;
+use flightcache_dialect::walk::{for_each_node, has_node};
 use flightcache_pipeline::{optimize, optimize_joins, shares_rows};
 use futures::future::BoxFuture;
 
 use super::early_subqueries::EarlySubqueries;
 use super::generic::RunReport;
 use super::sessions::{Spilling, StatementState};
-use super::walk::{for_each_node, has_node};
 use super::{PlannedStatement, files, granted, size};
 
 /// Maximum nesting depth of the scalar subqueries that are evaluated during planning, one level per round. Any remaining

@@ -12,10 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_datafusion::spread;
+use flightcache_dialect::walk::has_node;
 use flightcache_proto::action::TableObject;
 use flightcache_proto::{Error, ErrorKind, Part, Result, Slot};
 use futures::FutureExt as _;
@@ -141,17 +142,16 @@ impl Runner {
 
 /// Returns whether each result row derives from one row of one table, in no particular order.
 fn only_scans(planned: &PlannedStatement) -> Result<bool> {
-    let visit = |node: &LogicalPlan| {
-        let is_by_row = matches!(
+    let is_by_row = |node: &LogicalPlan| {
+        matches!(
             node,
             LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::TableScan(_)
-        );
-        Ok(if is_by_row { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
+        )
     };
-    let walked = planned.analysed.bind(&planned.scope).and_then(|plan| plan.apply_with_subqueries(visit));
+    let plan = planned.analysed.bind(&planned.scope).map_err(|error| from_datafusion(&error))?;
     // Never partition a query that reads a view through a `GRANT`. A partition's ticket sets `now()` and the table snapshot, and
     // the view's reader must not control either.
-    Ok(walked.map_err(|error| from_datafusion(&error))? != TreeNodeRecursion::Stop && planned.scope.granted().is_empty())
+    Ok(!has_node(&plan, |node| !is_by_row(node)) && planned.scope.granted().is_empty())
 }
 
 fn columns_hash(planned: &PlannedStatement) -> u64 {

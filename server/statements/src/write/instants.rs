@@ -11,7 +11,7 @@ use arrow::datatypes::{DataType, Schema, TimeUnit};
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{PlanWalks as _, descend_while};
 use flightcache_piece::{leaf_types, map_children};
 use flightcache_proto::{Error, Result};
 use futures::FutureExt as _;
@@ -111,7 +111,7 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
         }
         let mut is_found = false;
         for expr in computed {
-            expr.apply_dyn(|expr| {
+            descend_while(expr, |expr| {
                 match expr {
                     Expr::Column(column) => _ = sources.insert(column.name.clone()),
                     Expr::ScalarSubquery(inner) => {
@@ -119,11 +119,11 @@ fn may_have_nanoseconds(plan: &LogicalPlan, column: &str) -> bool {
                     }
                     Expr::Literal(value, _) => is_found |= has_nanoseconds(value),
                     // Skip comparisons. A comparison yields a boolean, so nanoseconds in its operands cannot reach the result.
-                    Expr::BinaryExpr(binary) if binary.op.negate().is_some() => return Ok(TreeNodeRecursion::Jump),
+                    Expr::BinaryExpr(binary) if binary.op.negate().is_some() => return false,
                     _ => {}
                 }
-                Ok(TreeNodeRecursion::Continue)
-            })?;
+                true
+            });
         }
         stop_if(is_found)
     });

@@ -11,25 +11,25 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
 use flightcache_dialect::AnalyzerPass;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, with_stack};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, has_subexpression, with_stack};
 
 /// An analyzer rule that numbers volatile calls such as `random()`, so that the optimizer cannot merge them. It must run before
 /// any rule copies an expression.
 pub const NUMBER_DRAWS: AnalyzerPass =
-    AnalyzerPass("number_draws", |plan, _| if has_draws(&plan)? { Ok(numbered(plan)?.data) } else { Ok(plan) });
+    AnalyzerPass("number_draws", |plan, _| if has_draws(&plan) { Ok(numbered(plan)?.data) } else { Ok(plan) });
 
 /// Renumbers the volatile calls in an analysed plan, so that they are not equal to the calls in other copies of the plan.
 pub(crate) fn renumbered(plan: LogicalPlan) -> Result<LogicalPlan> {
     let number = next_number();
-    if has_draws(&plan)? {
+    if has_draws(&plan) {
         Ok(plan.transform_up_with_subqueries_dyn(|node| with_numbers(node, &|| number))?.data)
     } else {
         Ok(plan)
     }
 }
 
-fn has_draws(plan: &LogicalPlan) -> Result<bool> {
-    plan.exists_with_subqueries(|node| node.exists_expression(|expr| Ok(expr.is_volatile())))
+fn has_draws(plan: &LogicalPlan) -> bool {
+    has_subexpression(plan, Expr::is_volatile_node)
 }
 
 /// Returns a new ID for a volatile call such as `random()`. IDs are unique across the process, because a view may be analysed

@@ -13,21 +13,20 @@
 //! | a boolean `CASE` | `AND` and `OR` | a cast that fails for the rows that the `CASE` excludes |
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable as _, Operator, lit};
-use flightcache_dialect::walk::{ExprWalks as _, contains};
+use flightcache_dialect::walk::{ExprWalks as _, contains, for_each_part};
 use flightcache_frontend::literals::is_comparison;
 use flightcache_frontend::markers::Marker;
 
 /// Wraps the subexpressions that the simplifier would rewrite incorrectly in marker functions that hide them.
 pub(super) fn put(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     let mut lists = 0;
-    expr.apply_dyn(|part| {
+    for_each_part(&expr, |part| {
         // The simplifier turns `k = 1 OR k = 2 OR k = 3` into an `IN` list. Count such a chain once, at its innermost `OR`.
         lists += usize::from(is_list(part) || as_or(part).is_some_and(|operands| operands.into_iter().all(is_equality)));
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    });
     let shielded = expr.transform_up_dyn(|mut part| {
         shield_operands(&mut part, schema);
         if lists > 1 {

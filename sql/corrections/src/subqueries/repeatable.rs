@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, not_impl_err};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable as _, LogicalPlan};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, for_each_node};
 use flightcache_dialect::{IF_VOLATILE, MATERIALIZED_ALIAS};
 
 use super::plans::{Names, outer_columns, subquery_of};
@@ -50,15 +50,14 @@ pub(super) fn materialize(plan: LogicalPlan) -> Result<LogicalPlan> {
         if let Some(name) = name_of(node) {
             *reads.entry(name).or_default() += 1;
         }
-        Ok(TreeNodeRecursion::Continue)
     };
-    plan.apply_with_subqueries_dyn(|node| {
+    for_each_node(&plan, |node| {
         // References in a recursive term are counted twice, because each iteration reads them again.
         if let LogicalPlan::RecursiveQuery(query) = node {
-            query.recursive_term.apply_with_subqueries_dyn(&mut count)?;
+            for_each_node(&query.recursive_term, &mut count);
         }
-        count(node)
-    })?;
+        count(node);
+    });
     if reads.values().all(|&reads| reads == 1) {
         return Ok(plan);
     }

@@ -49,12 +49,6 @@ impl ExprWalks for Expr {
     }
 }
 
-/// Returns whether `is_match` holds for `expr` or for one of its subexpressions.
-pub fn contains(expr: &Expr, mut is_match: impl FnMut(&Expr) -> bool) -> bool {
-    // The traversal fails only if the closure does, which never happens.
-    expr.exists_dyn(|part| Ok(is_match(part))).unwrap_or(true)
-}
-
 /// Traversals of a [`LogicalPlan`] that are compiled only once. Each behaves like `DataFusion`'s method without the suffix
 /// `_dyn`.
 pub trait PlanWalks: Sized {

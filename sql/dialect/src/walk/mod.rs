@@ -7,9 +7,14 @@
 //! Physical plans and expressions need no such wrappers, because their traversals compile to little code.
 
 mod logical;
+mod read;
 mod syntax;
 
-pub use self::logical::{ExprWalks, PlanWalks, contains};
+pub use self::logical::{ExprWalks, PlanWalks};
+pub use self::read::{
+    contains, descend_while, for_each_expr, for_each_node, for_each_part, for_each_physical, for_each_subexpression, has_node,
+    has_subexpression,
+};
 pub use self::syntax::{SyntaxNode, visit, visit_expressions, visit_expressions_mut, visit_mut, visit_relations};
 
 /// Runs one step of a recursion over a plan or an expression, and first grows the stack if little of it is left.

@@ -13,38 +13,35 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::keywords::Keyword as K;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use flightcache_dialect::Text;
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::{PlanWalks as _, for_each_node};
 
 use super::{is_name, plan_tokens, qualifier, quoted, tokens_of};
 
 /// Returns the columns that may be wrongly shadowed by an alias in `GROUP BY`. For example, `GROUP BY Status` resolves to an
 /// alias `status`, although the user may mean the column `Status`.
-pub(super) fn hidden_columns(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+pub(super) fn hidden_columns(plan: &LogicalPlan) -> BTreeSet<String> {
     let mut aliases = HashSet::new();
     let mut columns = BTreeSet::new();
-    plan.apply_with_subqueries_dyn(|node| {
-        match node {
-            LogicalPlan::Aggregate(aggregate) if !aggregate.group_expr.is_empty() => {
-                let input = aggregate.input.schema();
-                let is_hidden = |name: &&String| {
-                    let folded = name.to_lowercase();
-                    aliases.contains(&folded) && !input.has_column_with_unqualified_name(&folded)
-                };
-                columns.extend(input.fields().iter().map(|field| field.name()).filter(is_hidden).cloned());
-            }
-            LogicalPlan::Projection(_) | LogicalPlan::Distinct(_) => {
-                node.apply_expressions_dyn(|expr| {
-                    if let Expr::Alias(alias) = expr {
-                        aliases.insert(alias.name.clone());
-                    }
-                    Ok(TreeNodeRecursion::Continue)
-                })?;
-            }
-            _ => {}
+    for_each_node(plan, |node| match node {
+        LogicalPlan::Aggregate(aggregate) if !aggregate.group_expr.is_empty() => {
+            let input = aggregate.input.schema();
+            let is_hidden = |name: &&String| {
+                let folded = name.to_lowercase();
+                aliases.contains(&folded) && !input.has_column_with_unqualified_name(&folded)
+            };
+            columns.extend(input.fields().iter().map(|field| field.name()).filter(is_hidden).cloned());
         }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    Ok(columns)
+        LogicalPlan::Projection(_) | LogicalPlan::Distinct(_) => {
+            let _ = node.apply_expressions_dyn(|expr| {
+                if let Expr::Alias(alias) = expr {
+                    aliases.insert(alias.name.clone());
+                }
+                Ok(TreeNodeRecursion::Continue)
+            });
+        }
+        _ => {}
+    });
+    columns
 }
 
 /// Quotes each unquoted word in `GROUP BY` that matches `column`, in the column's letter case. Returns the new plan if any word

@@ -123,7 +123,7 @@ pub async fn plan_text(state: &SessionState, mut statement: Statement, text: &Te
             (plan, Some(tokens))
         }
     };
-    for name in scopes::doubtful_outer_names(&plan)? {
+    for name in scopes::doubtful_outer_names(&plan) {
         let tokens = match &mut tokens {
             Some(tokens) => tokens,
             none => none.insert(tokens_of(state, text)?),
@@ -132,19 +132,19 @@ pub async fn plan_text(state: &SessionState, mut statement: Statement, text: &Te
             plan = Box::pin(plan_tokens(state, tokens.clone())).await?;
         }
     }
-    for column in grouping_keys::hidden_columns(&plan)? {
+    for column in grouping_keys::hidden_columns(&plan) {
         let tokens = match &mut tokens {
             Some(tokens) => tokens,
             none => none.insert(tokens_of(state, text)?),
         };
         plan = Box::pin(grouping_keys::respell(state, text, tokens, &column)).await?.unwrap_or(plan);
     }
-    let with_variants = VariantNames::of(&plan)?.map(|names| names.within(state));
+    let with_variants = VariantNames::of(&plan).map(|names| names.within(state));
     let state = with_variants.as_deref().unwrap_or(state);
     if with_variants.is_some() {
         plan = Box::pin(plan_tokens(state, tokens.clone().map_or_else(|| tokens_of(state, text), Ok)?)).await?;
     }
-    if let Some(wide) = WideDividends::of(&plan)? {
+    if let Some(wide) = WideDividends::of(&plan) {
         let mut state = Box::new(state.clone());
         state.register_expr_planner(Arc::new(wide))?;
         plan = Box::pin(plan_tokens(&state, tokens.map_or_else(|| tokens_of(&state, text), Ok)?)).await?;

@@ -9,8 +9,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Fields};
-use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr as Planned, LogicalPlan};
 use datafusion::sql::parser::Statement;
@@ -18,7 +16,7 @@ use datafusion::sql::sqlparser::ast::{
     AccessExpr, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArguments, Ident, Value,
 };
 use flightcache_dialect::nodes::take_expr;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, visit_expressions_mut};
+use flightcache_dialect::walk::{for_each_subexpression, visit_expressions_mut};
 use flightcache_piece::children;
 use flightcache_variant::{EXTRACT_FUNCTION, is_variant};
 
@@ -28,9 +26,9 @@ pub(super) struct VariantNames(HashSet<String>);
 
 impl VariantNames {
     /// Collects the names of the variants from which `plan` extracts values. Returns `None` if it has no such extraction.
-    pub(super) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
+    pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
         let mut names: Option<Self> = None;
-        let mut note = |expr: &Planned| {
+        for_each_subexpression(plan, |expr| {
             if let Planned::ScalarFunction(call) = expr
                 && call.name() == EXTRACT_FUNCTION
             {
@@ -43,10 +41,8 @@ impl VariantNames {
                 };
                 names.get_or_insert_default().0.extend(name.map(str::to_lowercase));
             }
-            Ok(TreeNodeRecursion::Continue)
-        };
-        plan.apply_with_subqueries_dyn(|node| node.apply_expressions_dyn(|expr| expr.apply_dyn(&mut note)))?;
-        Ok(names)
+        });
+        names
     }
 
     /// Returns a copy of the session with these names set as an extension.

@@ -5,12 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, Result, plan_err};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{for_each_node, for_each_subexpression};
 
 use super::{is_name, missing_columns, plan_tokens, qualifier, quoted};
 use crate::error::{Because as _, Cause};
@@ -19,28 +18,22 @@ pub(super) const NO_COLUMN: &str = "\0";
 
 /// Returns the names that may have been wrongly resolved to an outer query's column. For each, the plan has another column that
 /// differs only in letter case, and that may be in a closer scope.
-pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
+pub(super) fn doubtful_outer_names(plan: &LogicalPlan) -> BTreeSet<String> {
     let (mut outer, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
-    plan.apply_with_subqueries_dyn(|node| {
-        node.apply_expressions_dyn(|expr| {
-            expr.apply_dyn(|expr| {
-                if let Expr::OuterReferenceColumn(_, column) = expr {
-                    outer.insert(column.name.clone());
-                }
-                Ok(TreeNodeRecursion::Continue)
-            })
-        })
-    })?;
+    for_each_subexpression(plan, |expr| {
+        if let Expr::OuterReferenceColumn(_, column) = expr {
+            outer.insert(column.name.clone());
+        }
+    });
     if !outer.is_empty() {
-        plan.apply_with_subqueries_dyn(|node| {
+        for_each_node(plan, |node| {
             let names = node.schema().fields().iter().map(|field| field.name());
             doubtful.extend(
                 names.filter(|name| name.chars().any(char::is_uppercase)).filter_map(|name| outer.take(&name.to_lowercase())),
             );
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+        });
     }
-    Ok(doubtful)
+    doubtful
 }
 
 /// Rewrites each unquoted, unqualified occurrence of `name` to the letter case of the matching column in the closest scope.

@@ -8,11 +8,10 @@
 use std::collections::HashSet;
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType};
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, for_each_node, for_each_subexpression};
 
 use crate::markers::Marker;
 use crate::markers::QUOTIENT_PLACES;
@@ -26,32 +25,24 @@ pub(super) struct WideDividends(HashSet<String>);
 impl WideDividends {
     /// Collects the columns that derive from decimals with more than 26 integer digits. Returns `None` if no dividend in the plan
     /// derives from such a decimal.
-    pub(super) fn of(plan: &LogicalPlan) -> Result<Option<Self>> {
+    pub(super) fn of(plan: &LogicalPlan) -> Option<Self> {
         let mut dividends = Vec::new();
-        plan.apply_with_subqueries_dyn(|node| {
-            node.apply_expressions_dyn(|expr| {
-                expr.apply_dyn(|part| {
-                    if let Some((Marker::Dividend, dividend)) = Marker::of(part) {
-                        dividends.push(dividend.clone());
-                    }
-                    Ok(TreeNodeRecursion::Continue)
-                })
-            })
-        })?;
+        for_each_subexpression(plan, |part| {
+            if let Some((Marker::Dividend, dividend)) = Marker::of(part) {
+                dividends.push(dividend.clone());
+            }
+        });
         let mut wide = Self::default();
         if !dividends.is_empty() {
-            wide.add_columns(plan)?;
+            wide.add_columns(plan);
         }
-        Ok(dividends.iter().any(|dividend| wide.is_source_of(dividend)).then_some(wide))
+        dividends.iter().any(|dividend| wide.is_source_of(dividend)).then_some(wide)
     }
 
     /// Walks `plan` bottom-up, and records the names of the columns that derive from decimals with more than 26 integer digits.
-    fn add_columns(&mut self, plan: &LogicalPlan) -> Result<()> {
+    fn add_columns(&mut self, plan: &LogicalPlan) {
         let mut nodes = Vec::new();
-        plan.apply_with_subqueries_dyn(|node| {
-            nodes.push(node.clone());
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+        for_each_node(plan, |node| nodes.push(node.clone()));
         for node in nodes.iter().rev() {
             let fields = node.schema().fields();
             let inputs = node.inputs();
@@ -72,7 +63,6 @@ impl WideDividends {
                 }
             }
         }
-        Ok(())
     }
 
     fn is_source_of(&self, expr: &Expr) -> bool {

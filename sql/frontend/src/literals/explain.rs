@@ -2,10 +2,9 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result, ScalarValue, not_impl_err};
 use datafusion::logical_expr::{ExplainFormat, Expr, ExprSchemable as _, LogicalPlan};
-use flightcache_dialect::walk::{PlanWalks as _, contains};
+use flightcache_dialect::walk::has_subexpression;
 
 use super::Rewriter;
 
@@ -18,15 +17,9 @@ pub(crate) fn make_printable(plan: &mut LogicalPlan, config: &ConfigOptions) -> 
         matches!(part.get_type(rewriter.schema), Ok(DataType::Date64))
             && rewriter.evaluated(part) == Some(ScalarValue::Date64(Some(i64::MIN)))
     };
-    plan.apply_with_subqueries_dyn(|node| {
-        node.apply_expressions_dyn(|expr| {
-            if contains(expr, is_least_date) {
-                not_impl_err!("EXPLAIN of the least Date64")
-            } else {
-                Ok(TreeNodeRecursion::Continue)
-            }
-        })
-    })?;
+    if has_subexpression(plan, is_least_date) {
+        return not_impl_err!("EXPLAIN of the least Date64");
+    }
     // The tree format uses character counts as byte offsets when it wraps text, so non-ASCII text can make it panic.
     if let LogicalPlan::Explain(explain) = plan
         && explain.explain_format == ExplainFormat::Tree

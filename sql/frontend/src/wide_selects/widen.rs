@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use datafusion::common::display::{PlanType, ToStringifiedPlan as _};
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, DFSchema, DataFusionError, Result, SchemaError};
 use datafusion::logical_expr::builder::validate_unique_names;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
@@ -15,7 +14,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::ast::{Query, SetExpr, SetQuantifier, TableFactor};
 use flightcache_dialect::nodes::{self, derived};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, contains};
+use flightcache_dialect::walk::{contains, has_subexpression};
 
 use super::items::{Columns, Grouping, Source};
 use super::narrow::{Hidden, Run, left_of_union, narrow};
@@ -127,14 +126,9 @@ pub(super) fn statement(plan: LogicalPlan) -> Result<LogicalPlan> {
     };
     let is_marker = |expr: &Expr| {
         let name = expr.try_as_col().map(Column::name);
-        Ok(name.or_else(|| text(expr)).is_some_and(|text| text.starts_with(MARKER)))
+        name.or_else(|| text(expr)).is_some_and(|text| text.starts_with(MARKER))
     };
-    plan.apply_with_subqueries_dyn(|node| {
-        node.apply_expressions_dyn(
-            |expr| if expr.exists_dyn(is_marker)? { Err(unfit()) } else { Ok(TreeNodeRecursion::Continue) },
-        )
-    })?;
-    Ok(plan)
+    if has_subexpression(&plan, is_marker) { Err(unfit()) } else { Ok(plan) }
 }
 
 /// Restores the hidden items of one query.

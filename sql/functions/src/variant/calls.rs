@@ -13,7 +13,6 @@ use datafusion::logical_expr::{
     ColumnarValue, Documentation, Expr, ExpressionPlacement, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
     Signature, Volatility, lit,
 };
-use flightcache_dialect::walk::ExprWalks as _;
 use flightcache_frontend::error::{Because as _, Cause, labelled};
 use flightcache_proto::ErrorKind;
 use flightcache_variant::{CastType, EXTRACT_FUNCTION, Extraction, Step, Target, has_variant_layout};
@@ -49,8 +48,8 @@ pub(crate) fn is_function(name: &str) -> bool {
 
 /// Returns whether an expression calls a VARIANT function or produces `jsonb`. Values of both types cannot be compared by their
 /// bytes, so comparisons must be rewritten.
-pub(super) fn has_call(expr: &Expr) -> Result<bool> {
-    expr.exists_dyn(|expr| Ok(matches!(expr, Expr::ScalarFunction(call) if is_function(call.name()) || call.name() == "_jsonb")))
+pub(super) fn is_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if is_function(call.name()) || call.name() == "_jsonb")
 }
 
 pub(super) fn extraction(steps: Vec<Step>, target: Target) -> Result<Extraction> {

@@ -10,11 +10,11 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, InSubquery, SetComparison, TryCast};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, cast, lit};
-use flightcache_dialect::walk::ExprWalks as _;
+use flightcache_dialect::walk::{ExprWalks as _, contains};
 use flightcache_frontend::error::{Because as _, Cause};
 use flightcache_variant::{CastType, Target, holds_variant, is_variant, ranked_constant};
 
-use super::calls::{as_call, extraction, has_call, merged_call};
+use super::calls::{as_call, extraction, is_call, merged_call};
 use super::marks::VariantTypes;
 use crate::forms::plain;
 use crate::json::{Mark, SORT_KEY};
@@ -38,7 +38,7 @@ pub(super) fn exact_number(expr: Expr) -> Expr {
 pub fn rewrite_variants(filter: Expr, table: &DFSchema) -> Result<Expr> {
     let mut types = VariantTypes::default();
     types.add(table.fields());
-    if !types.has_variants() && !has_call(&filter)? {
+    if !types.has_variants() && !contains(&filter, is_call) {
         return Ok(filter);
     }
     Rewriter { schema: table, types: &types, zone: None }.rewrite(filter)

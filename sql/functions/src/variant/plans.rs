@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -12,12 +12,12 @@ use datafusion::logical_expr::{
     Aggregate, DescribeTable, Distinct, Expr, JoinConstraint, LogicalPlan, Projection, Union, Unnest, Values, lit,
 };
 use flightcache_dialect::AnalyzerPass;
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::{PlanWalks as _, for_each_node, has_subexpression};
 use flightcache_frontend::stand_in::stand_in;
 use flightcache_piece::map_children;
 use flightcache_variant::{Target, holds_variant, is_variant};
 
-use super::calls::has_call;
+use super::calls::is_call;
 use super::expressions::{Rewriter, wrap_in_extraction};
 use super::marks::VariantTypes;
 use crate::json::{self, Mark};
@@ -27,18 +27,14 @@ pub const VARIANTS: AnalyzerPass = AnalyzerPass("variants", |plan, config| {
         return Ok(described(table).unwrap_or(plan));
     }
     let mut types = VariantTypes::default();
-    let mut is_called = false;
-    plan.apply_with_subqueries_dyn(|node| {
+    let mut has_jsonb = false;
+    for_each_node(&plan, |node| {
         if node.inputs().is_empty() {
             types.add(node.schema().fields());
         }
-        is_called |= node.schema().fields().iter().any(|field| Mark::of(field) == Some(Mark::Jsonb));
-        node.apply_expressions_dyn(|expr| {
-            is_called |= has_call(expr)?;
-            Ok(TreeNodeRecursion::Continue)
-        })
-    })?;
-    if !types.has_variants() && !is_called {
+        has_jsonb |= node.schema().fields().iter().any(|field| Mark::of(field) == Some(Mark::Jsonb));
+    });
+    if !types.has_variants() && !has_jsonb && !has_subexpression(&plan, is_call) {
         return Ok(plan);
     }
     let zone = config.execution.time_zone.as_deref().filter(|zone| *zone != "UTC");

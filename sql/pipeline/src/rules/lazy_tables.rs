@@ -4,24 +4,24 @@
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _};
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::unnormalize_cols;
 use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use flightcache_datafusion::CachedTable;
+use flightcache_dialect::walk::for_each_node;
 
 use super::estimate::table_statistics;
 
 /// Loads the statistics of each scan's columns, if estimates need them: for joins, and for plans that may be repeated.
 pub(super) async fn load_columns(plan: &LogicalPlan, has_join: bool) -> Result<()> {
     let mut scans = Vec::new();
-    plan.apply_with_subqueries(|node| {
+    for_each_node(plan, |node| {
         if let LogicalPlan::TableScan(scan) = node {
             scans.extend(source_as_provider(&scan.source).ok().map(|table| (table, scan.projection.clone())));
         }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    });
     if has_join || scans.len() > 1 {
         for (table, columns) in scans {
             CachedTable::load_statistics(&*table, columns.as_ref()).await?;
@@ -34,15 +34,14 @@ pub(super) async fn load_columns(plan: &LogicalPlan, has_join: bool) -> Result<(
 /// reuses these file lists.
 pub(super) async fn describe(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let mut scans: Vec<TableScan> = Vec::new();
-    plan.apply_with_subqueries(|node| {
+    for_each_node(&plan, |node| {
         if let LogicalPlan::TableScan(scan) = node
             && table_statistics(scan).is_none()
             && !scans.iter().any(|other| reads_the_same(scan, other))
         {
             scans.push(scan.clone());
         }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    });
     let mut described = Vec::new();
     for scan in scans {
         let Ok(provider) = source_as_provider(&scan.source) else { continue };

@@ -5,24 +5,21 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _};
 use datafusion::common::{DFSchema, Result};
 use datafusion::datasource::source_as_provider;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::{Aggregate, EmptyRelation, Expr, LogicalPlan, Projection, TableScan, lit};
 use flightcache_datafusion::CachedTable;
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::for_each_node;
 
 use crate::barrier::is_barrier;
 
 /// Replaces each `count(*)` in an optimised plan by a constant, if the table's metadata has the count.
 pub(super) async fn replace(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let mut inputs = Vec::new();
-    plan.apply_with_subqueries_dyn(|node| {
-        inputs.extend(only_counts(node).map(|aggregate| Arc::clone(&aggregate.input)));
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    for_each_node(&plan, |node| inputs.extend(only_counts(node).map(|aggregate| Arc::clone(&aggregate.input))));
     let mut counted = Vec::new();
     for input in inputs {
         let Some((scan, filter)) = filtered_scan(&input) else { continue };

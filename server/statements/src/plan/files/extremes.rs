@@ -14,11 +14,11 @@ use datafusion::common::{Column, Result};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, ident, lit};
 use flightcache_datafusion::{CachedTable, to_datafusion};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, for_each_node};
 
 use super::needs::NeedCollector;
 use crate::plan::scope::StatementScope;
-use crate::plan::walk::{for_each_node, scanned};
+use crate::plan::walk::scanned;
 use crate::resolve::Tables;
 
 /// Replaces the `min` and `max` aggregates of partition columns by constants, and adds the files that they need to `collector`.

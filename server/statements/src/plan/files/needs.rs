@@ -14,10 +14,10 @@ use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, TableScan};
 use flightcache_datafusion::predicate;
+use flightcache_dialect::walk::{contains, for_each_expr, for_each_node};
 use flightcache_engine::describe::{FileFilter, NeededFiles};
 
 use super::types::{TypeUses, has_leaf};
-use crate::plan::walk::{for_each_expr, for_each_node, has_part};
 use crate::resolve::{DirectoryId, Need, Needs, STAND_IN};
 
 /// A directory of which a statement may need only some files.
@@ -170,7 +170,7 @@ impl<'a> NeedCollector<'a> {
         if let Some(rows) = scan.fetch.filter(|&rows| rows > 0 && scan.filters.is_empty()) {
             return Need::Files(NeededFiles::Rows(rows as u64));
         }
-        let has_subquery = |part: Expr| has_part(&part, |expr| matches!(expr, Expr::ScalarSubquery(_)));
+        let has_subquery = |part: Expr| contains(&part, |expr| matches!(expr, Expr::ScalarSubquery(_)));
         let awaits_subquery = above.iter().filter_map(|part| on_partitions(part, directory)).any(has_subquery);
         // A filter compares a partition column with a subquery, so the files are best chosen after the subquery has run. By
         // then the client has already received the result's schema. Postpone the choice only if the chosen files cannot change

@@ -13,9 +13,7 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{BinaryExpr, Cast, Distinct, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
-
-use crate::plan::walk::{descend_while, for_each_part, has_part};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, contains, descend_while, for_each_part};
 
 /// Functions whose text result is the same for any numeric or temporal type of their argument.
 const SAME_TEXT: [&str; 6] = ["get_field", "array_element", "to_char", "strftime", "dayname", "monthname"];
@@ -153,9 +151,9 @@ fn shows_order(expr: &Expr, types: &Types) -> bool {
     match expr {
         Expr::BinaryExpr(binary) if matches!(binary.op, Operator::And | Operator::Or) => false,
         Expr::BinaryExpr(BinaryExpr { op: Operator::Eq | Operator::NotEq, .. }) | Expr::InList(_) => {
-            has_part(expr, |part| is_text(part) && !is_numeral(part))
+            contains(expr, |part| is_text(part) && !is_numeral(part))
         }
-        Expr::BinaryExpr(_) | Expr::Between(_) => expr.column_refs().len() > 1 || has_part(expr, is_text),
+        Expr::BinaryExpr(_) | Expr::Between(_) => expr.column_refs().len() > 1 || contains(expr, is_text),
         Expr::AggregateFunction(call) => !matches!(call.func.name(), "count" | "sum" | "avg"),
         Expr::ScalarFunction(call) if matches!(call.name(), "greatest" | "least") => true,
         _ => is_matched_with_text(expr, types) || matches!(expr, Expr::WindowFunction(_)),

@@ -23,6 +23,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_datafusion::{CachedTable, GenericPlan, OnlyScan, to_datafusion};
+use flightcache_dialect::walk::for_each_subexpression;
 use flightcache_guard::exempt;
 use parking_lot::Mutex;
 
@@ -31,7 +32,6 @@ use super::PlannedStatement;
 use super::analysed::{plan_bytes, with_sources};
 use super::cache::PlanCache;
 use super::sessions::{Spilling, StatementState};
-use super::walk::{for_each_expr, for_each_part};
 
 /// Maximum number of rows or partial aggregates that a scan may return for its execution to count as *small*. Small executions
 /// can use a cached single-threaded plan, because one thread processes this many rows in milliseconds.
@@ -162,9 +162,7 @@ impl PlannedStatement {
 
     fn entry(&self, split: &Split) -> Result<Arc<Mutex<Entry>>> {
         let mut literal_types = Vec::new();
-        for_each_expr(&split.rest, |_, expr| {
-            for_each_part(expr, |part| literal_types.extend(part.as_literal().map(ScalarValue::data_type)));
-        });
+        for_each_subexpression(&split.rest, |part| literal_types.extend(part.as_literal().map(ScalarValue::data_type)));
         let key = Key {
             rest: split.rest.clone(),
             literal_types,

@@ -15,13 +15,13 @@ use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, Filter, LogicalPlan, TableScan, Volatility, binary_expr, lit};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, contains, has_node, has_subexpression};
 use flightcache_engine::filter::only_compares;
 use flightcache_pipeline::barrier::is_barrier;
 
 use crate::plan::comparison::{Comparison, unnamed};
 use crate::plan::key::{may_be_in_constant, volatility};
-use crate::plan::walk::{for_each_expr, has_node, has_part, scanned};
+use crate::plan::walk::scanned;
 
 /// Maximum number of nodes in a plan that is split. The limit bounds the recursion over the plan.
 const MAX_NODES: usize = 64;
@@ -72,8 +72,7 @@ impl Split {
             }))
         });
         let rest = rest.ok().filter(|_| !comparisons.is_empty())?.data;
-        let mut may_vary = false;
-        for_each_expr(&rest, |_, expr| may_vary |= has_part(expr, |part| volatility(part) != Volatility::Immutable));
+        let may_vary = has_subexpression(&rest, |part| volatility(part) != Volatility::Immutable);
         let scan = scan.filter(|_| !may_vary)?;
         Some(Self { rest, table: scanned(&scan)?, scan, comparisons })
     }
@@ -115,8 +114,8 @@ fn is_comparing(condition: &Expr, schema: &DFSchema) -> bool {
             _ if Comparison::of(term, schema).is_some() => {}
             // Also accept a comparison of a local timestamp column with `now()`. The column is wrapped in a time zone
             // conversion, but the optimizer moves that conversion to the constant.
-            _ if has_part(term, |part| volatility(part) == Volatility::Stable)
-                && !has_part(term, |part| !matches!(part, Expr::Column(_)) && !may_be_in_constant(part)) => {}
+            _ if contains(term, |part| volatility(part) == Volatility::Stable)
+                && !contains(term, |part| !matches!(part, Expr::Column(_)) && !may_be_in_constant(part)) => {}
             _ => return false,
         }
     }

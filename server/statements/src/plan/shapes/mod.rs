@@ -20,7 +20,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{ExprSchema as _, ScalarValue};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use flightcache_dialect::Text;
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _, for_each_node, for_each_part};
 use flightcache_frontend::literals::is_utc;
 use flightcache_proto::Result;
 
@@ -31,7 +31,6 @@ use super::cache::{CachedStatement, MAX_STATEMENT_BYTES, PlanCache};
 use super::comparison::Comparison;
 use super::scope::StatementScope;
 use super::views::NameResolver;
-use super::walk::{for_each_node, for_each_part};
 use crate::parse::{Grammar, Statement};
 use crate::request::StatementRequest;
 use crate::resolve::FileChoice;

@@ -29,6 +29,7 @@ use datafusion::physical_plan::joins::{HashJoinExec, HashJoinExecBuilder, Partit
 use datafusion_distributed::{BroadcastExec, NetworkBoundary, NetworkBoundaryExt as _, NetworkBroadcastExec, Stage};
 use flightcache_datafusion::join_filters::{column_of, drops_unmatched_probe_rows, source_of};
 use flightcache_datafusion::output_size::has_filter;
+use flightcache_dialect::walk::for_each_physical;
 
 pub(super) use self::exec::{KeepKeysExec, KeptKeysExec, NodeKeys};
 use super::Plan;
@@ -37,16 +38,12 @@ use super::boundaries::{rows_of, with_child, with_rows};
 /// Sends the keys of the selective joins of `cut`, which is the plan `whole` in stages.
 pub(super) fn send_join_keys(whole: &Plan, cut: Plan, config: &ConfigOptions) -> Result<Plan> {
     let mut sender = Sender { config, selective: Vec::new(), stages: 0 };
-    whole.apply(|plan| {
+    for_each_physical(whole, |plan| {
         let join = plan.downcast_ref::<HashJoinExec>().filter(|join| *join.partition_mode() == PartitionMode::CollectLeft);
         let join = join.filter(|join| drops_unmatched_probe_rows(join) && has_filter(join.left()));
         sender.selective.extend(join.map(|join| Arc::clone(&join.on()[0].0)));
-        Ok(TreeNodeRecursion::Continue)
-    })?;
-    cut.apply(|plan| {
-        sender.stages += usize::from(plan.is_network_boundary());
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    });
+    for_each_physical(&cut, |plan| sender.stages += usize::from(plan.is_network_boundary()));
     Ok(cut.transform_up(|plan| Ok(sender.send(&plan)?.map_or(Transformed::no(plan), Transformed::yes)))?.data)
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::Statistics;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder, FileSource as _};
 use datafusion::datasource::source::DataSourceExec;
@@ -18,6 +18,7 @@ use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan as _, ExecutionPlanProperties as _};
 use flightcache_dialect::PhysicalRule;
+use flightcache_dialect::walk::for_each_physical;
 use flightcache_frontend::markers::unhidden;
 
 use super::estimate::Estimator;
@@ -50,12 +51,11 @@ const MIN_SORTED_REDUCTION: f64 = 32.0;
 /// it there.
 pub const AGGREGATE_PUSHDOWN: PhysicalRule = PhysicalRule::Whole("flightcache_aggregate_pushdown", |plan, config| {
     let mut dropped_filters = Vec::new();
-    plan.apply(|node| {
+    for_each_physical(&plan, |node| {
         if node.is::<SortExec>() || node.is::<AggregateExec>() {
             dropped_filters.extend(node.dynamic_expressions_produced().iter().filter_map(|filter| filter.expression_id()));
         }
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    });
     let push = |node: Plan| {
         Ok(match node.downcast_ref::<AggregateExec>().and_then(|aggregate| pushed(aggregate, &dropped_filters, config)) {
             Some(pushed) => Transformed::yes(pushed),

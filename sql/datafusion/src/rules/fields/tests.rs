@@ -6,10 +6,9 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::Statistics;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::execution::session_state::SessionStateBuilder;
-use datafusion::physical_plan::ExecutionPlan;
 use datafusion::prelude::SessionContext;
+use flightcache_dialect::walk::for_each_physical;
 use flightcache_frontend::schema;
 use flightcache_proto::action::{TableInfo, TableObject};
 use flightcache_proto::{Result, Share, predicate};
@@ -57,11 +56,7 @@ async fn assert_narrow(session: SessionStateBuilder, statements: &[&str]) {
     for sql in statements {
         let plan = session.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let mut scanned = Vec::new();
-        let note = |node: &Arc<dyn ExecutionPlan>| {
-            scanned.extend(cached_scan(&**node).map(|_| node.schema().to_string()));
-            Ok(TreeNodeRecursion::Continue)
-        };
-        plan.apply(note).unwrap();
+        for_each_physical(&plan, |node| scanned.extend(cached_scan(&**node).map(|_| node.schema().to_string())));
         assert!(!scanned.is_empty() && !scanned.concat().contains("big"), "{sql}: {scanned:?}");
     }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{JoinType, NullEquality, Result};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
@@ -14,6 +14,7 @@ use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use flightcache_dialect::PhysicalRule;
+use flightcache_dialect::walk::for_each_physical;
 use flightcache_proto::predicate;
 
 use super::collect::{BuildKey, CollectKeysExec};
@@ -45,10 +46,9 @@ pub fn add_join_filters(plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) ->
 /// Tells each scan of `plan` which of its columns have join filters in `filtered`. Tasks add those filters themselves.
 fn with_joined_columns(plan: Arc<dyn ExecutionPlan>, filtered: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let mut columns: Vec<Vec<usize>> = Vec::new();
-    filtered.apply(|plan| {
+    for_each_physical(filtered, |plan| {
         columns.extend(cached_scan(&**plan).map(|(_, source)| source.join_filters.iter().map(|it| it.column.index()).collect()));
-        Ok(TreeNodeRecursion::Continue)
-    })?;
+    });
     let mut columns = columns.into_iter();
     plan.transform_up(|plan| {
         let scan = with_source(&*plan, |source| source.joined_columns = columns.next().unwrap_or_default());

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, internal_err};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::{FileOpener, FileScanConfig, FileSource, ParquetSource};
@@ -30,6 +30,7 @@ use datafusion::physical_plan::filter_pushdown::{FilterPushdownPropagation, Push
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use datafusion::physical_plan::sort_pushdown::SortOrderPushdownResult;
 use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan, apply_expression_roots};
+use flightcache_dialect::walk::for_each_physical;
 use flightcache_proto::action::SourcesInfo;
 use flightcache_proto::{ScanRequest, predicate};
 
@@ -227,10 +228,9 @@ impl CachedSource {
         let mut filter_hashes = Vec::new();
         for conjunct in self.exact.iter().flat_map(split_conjunction) {
             let mut hasher = DefaultHasher::new();
-            let _visited = conjunct.apply(|part| {
+            for_each_physical(conjunct, |part| {
                 part.downcast_ref::<Column>().map(Column::name).inspect(|name| name.hash(&mut hasher));
                 part.downcast_ref::<BinaryExpr>().map(BinaryExpr::op).inspect(|operator| operator.hash(&mut hasher));
-                Ok(TreeNodeRecursion::Continue)
             });
             filter_hashes.push(hasher.finish());
         }

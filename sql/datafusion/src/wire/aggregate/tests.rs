@@ -5,13 +5,13 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Decimal128Array, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::Schema;
 use arrow::util::pretty::pretty_format_batches;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::datasource::memory::MemorySourceConfig;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::col;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::{ExecutionPlan, collect};
 use datafusion::prelude::{SessionConfig, SessionContext};
+use flightcache_dialect::walk::for_each_physical;
 use flightcache_proto::ErrorKind;
 use flightcache_proto::action::SourcesInfo;
 use flightcache_proto::aggregation::{Aggregation, VERSION};
@@ -52,11 +52,7 @@ async fn partial_in(context: SessionContext, select: &str) -> AggregateExec {
     context.register_batch("t", batch()).unwrap();
     let plan = context.sql(&format!("SELECT {select}")).await.unwrap().create_physical_plan().await.unwrap();
     let mut lowest = None;
-    plan.apply(|node| {
-        lowest = node.downcast_ref::<AggregateExec>().cloned().or(lowest.take());
-        Ok(TreeNodeRecursion::Continue)
-    })
-    .unwrap();
+    for_each_physical(&plan, |node| lowest = node.downcast_ref::<AggregateExec>().cloned().or(lowest.take()));
     let exec = lowest.unwrap_or_else(|| panic!("{select}"));
     let (aggregates, filters) = (exec.aggr_expr().to_vec(), exec.filter_expr().to_vec());
     let (groups, rows) = (exec.group_expr().clone(), Arc::clone(exec.input()));

@@ -8,12 +8,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use datafusion::common::Column;
-use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{
     Aggregate, Expr, Filter, Join, LogicalPlan, Projection, SubqueryAlias, TableScanBuilder, TableSource, Window,
     build_join_schema,
 };
-use flightcache_dialect::walk::{ExprWalks as _, PlanWalks as _};
+use flightcache_dialect::walk::{ExprWalks as _, for_each_node};
 
 use crate::rules::lazy_tables::is_same_table;
 
@@ -183,12 +183,10 @@ fn as_projection(plan: &LogicalPlan) -> (Vec<Expr>, &LogicalPlan) {
 
 fn sources(plan: &LogicalPlan) -> Vec<Arc<dyn TableSource>> {
     let mut sources = Vec::new();
-    // The closure never fails.
-    let _ = plan.apply_with_subqueries_dyn(|node| {
+    for_each_node(plan, |node| {
         if let LogicalPlan::TableScan(scan) = node {
             sources.push(Arc::clone(&scan.source));
         }
-        Ok(TreeNodeRecursion::Continue)
     });
     sources
 }

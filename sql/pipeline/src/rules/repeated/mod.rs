@@ -11,7 +11,7 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _, TreeNodeRecursio
 use datafusion::common::{Column, Result};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection};
 use flightcache_corrections::mark_repeated;
-use flightcache_dialect::walk::PlanWalks as _;
+use flightcache_dialect::walk::has_subexpression;
 
 use self::fuse::fuse;
 use super::estimate::estimate;
@@ -101,7 +101,7 @@ fn columns_in(shared: &LogicalPlan, copy: &LogicalPlan) -> Option<Vec<Expr>> {
 }
 
 fn is_volatile(plan: &LogicalPlan) -> bool {
-    plan.exists_with_subqueries(|node| node.exists_expression(|expr| Ok(expr.is_volatile()))).unwrap_or(true)
+    has_subexpression(plan, Expr::is_volatile_node)
 }
 
 /// Returns whether `shared` does enough work to be worth sharing. A large result does not prevent sharing, because group counts

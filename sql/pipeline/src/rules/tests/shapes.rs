@@ -1,9 +1,9 @@
 //! Tests of the join plans that the optimizer chooses.
 
 use datafusion::common::JoinType;
-use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
+use flightcache_dialect::walk::for_each_physical;
 
 use super::{optimised, physical, shop};
 
@@ -111,11 +111,7 @@ async fn large_build_sides_are_partitioned_on_many_cores_and_in_clusters() {
         let mut modes = Vec::new();
         let context = shop(partitions, is_cluster);
         let plan = physical(&context, &optimised(&context, sql).await).await;
-        plan.apply(|node| {
-            modes.extend(node.downcast_ref::<HashJoinExec>().map(|join| *join.partition_mode()));
-            Ok(TreeNodeRecursion::Continue)
-        })
-        .unwrap();
+        for_each_physical(&plan, |node| modes.extend(node.downcast_ref::<HashJoinExec>().map(|join| *join.partition_mode())));
         assert_eq!(modes, [expected], "{sql}, {partitions} partitions, cluster: {is_cluster}");
     }
 }
