@@ -2,7 +2,6 @@
 //! and name their columns as `DuckDB` does. `tokens/pivot.rs` describes how their clauses are encoded in the syntax tree.
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 
 use arrow::datatypes::DataType;
 use datafusion::common::{Column, DFSchema, Result, UnnestOptions, plan_datafusion_err, plan_err};
@@ -18,7 +17,7 @@ use super::{Planning, column};
 use crate::nodes::{self, binary, derived, for_own_expressions, is_subquery, normalized, quoted, select_all};
 use crate::refuse;
 use crate::tokens::{PIVOT_MARKER, UNPIVOT_MARKER};
-use crate::walk::visit_expressions;
+use crate::walk::has_expression;
 
 /// Maximum number of columns that a `PIVOT` may generate. Each is an aggregate, and planning time is quadratic in their number.
 const MAX_COLUMNS: usize = 1_000;
@@ -38,12 +37,7 @@ impl Pivot {
     pub(crate) fn new(items: Vec<ExprWithAlias>) -> Result<Self> {
         let mut pivot = Self { is_unpivot: false, sections: Vec::new() };
         for item in items {
-            if visit_expressions(
-                &item.expr,
-                |part| if is_subquery(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) },
-            )
-            .is_break()
-            {
+            if has_expression(&item.expr, is_subquery) {
                 return refuse("a subquery, ANY or ALL in PIVOT or UNPIVOT");
             }
             match (&item.expr, pivot.sections.last_mut()) {

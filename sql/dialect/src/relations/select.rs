@@ -2,7 +2,6 @@
 //! clauses are then rewritten in terms of its columns, and `DataFusion` plans them.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::common::{DFSchema, Result, internal_err, plan_err};
@@ -21,7 +20,7 @@ use crate::nodes::{
     as_number, by_positions, derived, for_own_expressions, function_name, is_subquery, normalized, number, plain_text, quoted,
     sort_keys, take_expr,
 };
-use crate::walk::visit_expressions;
+use crate::walk::has_expression;
 
 /// The separator in the internal name of a duplicate result column. Column names in a plan must be unique, so the second `a` is
 /// named `a:again:1`.
@@ -152,7 +151,7 @@ impl Planning<'_> {
     /// Replaces a sort key of `SELECT DISTINCT` with the position of the select item that equals it. Otherwise the planner would
     /// fail because the key's columns are not selected.
     fn resolve_distinct_key(&mut self, key: &mut Expr, items: &mut [Item], schema: &DFSchema) {
-        if as_number(key).is_some() || has_subquery(key) {
+        if as_number(key).is_some() || has_expression(key, is_subquery) {
             return;
         }
         let text = plain_text(key, true);
@@ -253,17 +252,14 @@ impl Planning<'_> {
     }
 }
 
-fn has_subquery(expr: &Expr) -> bool {
-    visit_expressions(expr, |part| if is_subquery(part) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }).is_break()
-}
-
 /// Appends the `ORDER BY` keys that the planner cannot handle to the select list, as hidden columns. These are:
 ///
 /// - a position that refers to an unaliased item with a subquery;
 /// - a qualified column such as `t.a`, if the select list has `unnest` or a subquery whose column may be named `a`;
 /// - a column, if the select list has an unaliased cast, which the planner names after its operand.
 fn select_hidden_keys(keys: &mut [OrderByExpr], items: &mut Vec<Item>, renames: bool) {
-    let has_subquery = |item: &Item| renames && matches!(&item.item, SelectItem::UnnamedExpr(expr) if has_subquery(expr));
+    let has_subquery =
+        |item: &Item| renames && matches!(&item.item, SelectItem::UnnamedExpr(expr) if has_expression(expr, is_subquery));
     let is_unnest = |expr: &mut Expr| {
         let mut is_found = false;
         for_own_expressions(expr, |part| is_found |= function_name(part).is_some_and(|name| name == "unnest"));

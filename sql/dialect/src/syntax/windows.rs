@@ -2,7 +2,6 @@
 //! ignores the `w` in `OVER (w ORDER BY a)`, and mistakes `sum(a) OVER w` in `QUALIFY` or `ORDER BY` for an aggregate.
 
 use std::collections::HashMap;
-use std::ops::ControlFlow;
 
 use datafusion::common::{Result, plan_datafusion_err, plan_err};
 use datafusion::sql::sqlparser::ast::{
@@ -10,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use crate::nodes::normalized;
-use crate::walk::visit_expressions;
+use crate::walk::has_expression;
 
 /// The named windows of one `SELECT`, with all references between them already resolved.
 #[derive(Default)]
@@ -23,11 +22,7 @@ impl NamedWindows {
         for NamedWindowDefinition(name, definition) in definitions {
             // A window function in a definition could refer to the window being defined, and inlining would then never end.
             let is_window_call = |expr: &Expr| matches!(expr, Expr::Function(call) if call.over.is_some());
-            if visit_expressions(definition, |expr| {
-                if is_window_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })
-            .is_break()
-            {
+            if has_expression(definition, is_window_call) {
                 return plan_err!("the definition of the window {name} cannot call a window function");
             }
             let mut window = match definition {

@@ -15,7 +15,7 @@ pub use self::read::{
     contains, descend_while, for_each_expr, for_each_node, for_each_part, for_each_physical, for_each_subexpression, has_node,
     has_subexpression,
 };
-pub use self::syntax::{SyntaxNode, visit, visit_expressions, visit_expressions_mut, visit_mut, visit_relations};
+pub use self::syntax::{SyntaxNode, has_expression, visit, visit_expressions, visit_expressions_mut, visit_mut, visit_relations};
 
 /// Runs one step of a recursion over a plan or an expression, and first grows the stack if little of it is left.
 pub fn with_stack<T>(step: impl FnOnce() -> T) -> T {

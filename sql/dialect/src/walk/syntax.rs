@@ -108,19 +108,25 @@ pub fn visit_expressions<B>(node: &impl SyntaxNode, mut f: impl FnMut(&Expr) -> 
     visit(node, &mut Expressions(&mut f))
 }
 
+/// Returns whether any expression matches.
+pub fn has_expression(node: &impl SyntaxNode, mut is_match: impl FnMut(&Expr) -> bool) -> bool {
+    visit_expressions(node, |expr| if is_match(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }).is_break()
+}
+
 /// Calls `f` for each expression, inner ones first.
-pub fn visit_expressions_mut<B>(node: &mut impl SyntaxNode, mut f: impl FnMut(&mut Expr) -> ControlFlow<B>) -> ControlFlow<B> {
-    struct Expressions<'a, B>(&'a mut dyn FnMut(&mut Expr) -> ControlFlow<B>);
+pub fn visit_expressions_mut(node: &mut impl SyntaxNode, mut f: impl FnMut(&mut Expr)) {
+    struct Expressions<'a>(&'a mut dyn FnMut(&mut Expr));
 
-    impl<B> VisitorMut for Expressions<'_, B> {
-        type Break = B;
+    impl VisitorMut for Expressions<'_> {
+        type Break = ();
 
-        fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<B> {
-            (self.0)(expr)
+        fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+            (self.0)(expr);
+            ControlFlow::Continue(())
         }
     }
 
-    visit_mut(node, &mut Expressions(&mut f))
+    let _ = visit_mut(node, &mut Expressions(&mut f));
 }
 
 /// Calls `f` for each name of a table.

@@ -15,7 +15,6 @@ mod wide_dividends;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef, Fields};
@@ -52,20 +51,16 @@ const MAX_SINGLE_ROUNDS: usize = 3;
 /// lower-case column wins, and then the column that is spelled exactly as written.
 pub fn spell_as_in(expr: &mut Expr, columns: &Fields) {
     paths::rewrite_filter(expr, columns);
-    let _ = visit_expressions_mut(expr, |expr| {
-        match expr {
-            Expr::Identifier(name) => drop(spell(name, columns)),
-            Expr::CompoundIdentifier(names) => {
-                let mut fields = Some(columns);
-                for name in names {
-                    let found = fields.and_then(|fields| spell(name, fields));
-                    fields =
-                        found.and_then(|field| if let DataType::Struct(inner) = field.data_type() { Some(inner) } else { None });
-                }
+    visit_expressions_mut(expr, |expr| match expr {
+        Expr::Identifier(name) => drop(spell(name, columns)),
+        Expr::CompoundIdentifier(names) => {
+            let mut fields = Some(columns);
+            for name in names {
+                let found = fields.and_then(|fields| spell(name, fields));
+                fields = found.and_then(|field| if let DataType::Struct(inner) = field.data_type() { Some(inner) } else { None });
             }
-            _ => {}
         }
-        ControlFlow::<()>::Continue(())
+        _ => {}
     });
 }
 

@@ -5,7 +5,6 @@
 //! planning, so a statement with variants is planned twice.
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Fields};
@@ -78,7 +77,7 @@ pub(super) fn rewrite_statement(statement: &mut Statement, state: &SessionState)
         Statement::Explain(explain) => rewrite_statement(&mut explain.statement, state),
         Statement::Statement(sql) => {
             let variants = state.config().get_extension::<VariantNames>();
-            let _ = visit_expressions_mut(sql, |expr| rewrite(expr, variants.as_deref()));
+            visit_expressions_mut(sql, |expr| rewrite(expr, variants.as_deref()));
         }
         _ => {}
     }
@@ -87,10 +86,10 @@ pub(super) fn rewrite_statement(statement: &mut Statement, state: &SessionState)
 pub(super) fn rewrite_filter(filter: &mut Expr, columns: &Fields) {
     let mut variants = VariantNames::default();
     columns.iter().for_each(|column| variants.add(column));
-    let _ = visit_expressions_mut(filter, |expr| rewrite(expr, Some(&variants).filter(|names| !names.0.is_empty())));
+    visit_expressions_mut(filter, |expr| rewrite(expr, Some(&variants).filter(|names| !names.0.is_empty())));
 }
 
-fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) -> ControlFlow<()> {
+fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) {
     if let Expr::CompoundFieldAccess { root, access_chain } = expr {
         // The path's leading names become one compound identifier. Names after a subscript become string literals.
         if let Expr::Identifier(first) = &**root {
@@ -98,7 +97,7 @@ fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) -> ControlFlow<()> 
             if names.len() > 1 {
                 access_chain.drain(..names.len() - 1);
                 **root = Expr::CompoundIdentifier(names);
-                let _ = rewrite(root, variants);
+                rewrite(root, variants);
             }
         }
         for step in access_chain.iter_mut() {
@@ -120,7 +119,6 @@ fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) -> ControlFlow<()> 
         }
         _ => {}
     }
-    ControlFlow::Continue(())
 }
 
 /// Returns the name after a dot, even if the parser has read it as a function, a boolean or NULL.

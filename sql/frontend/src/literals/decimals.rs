@@ -5,8 +5,6 @@
 //! `TRY_CAST(CAST('…' AS DOUBLE) AS DOUBLE)`. This form has the same value, retains the digits, and does not occur in users'
 //! SQL. If the other operand turns out to be a decimal, the literal becomes a decimal.
 
-use std::ops::ControlFlow;
-
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DECIMAL256_MAX_PRECISION, DataType, i256};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::expr::{BinaryExpr, TryCast};
@@ -27,7 +25,7 @@ pub(crate) fn may_have_long_number(sql: &str) -> bool {
 
 pub(crate) fn keep_digits_of_statement(statement: &mut Statement) {
     match statement {
-        Statement::Statement(statement) => _ = visit_expressions_mut(statement, keep_digits_of_operands),
+        Statement::Statement(statement) => visit_expressions_mut(statement, keep_digits_of_operands),
         Statement::Explain(explain) => keep_digits_of_statement(&mut explain.statement),
         _ => {}
     }
@@ -36,10 +34,10 @@ pub(crate) fn keep_digits_of_statement(statement: &mut Statement) {
 /// Preserves the digits of numeric literals that a double would round, where they are compared or cast to a decimal. Call it on
 /// parsed SQL, before planning.
 pub fn keep_digits(expr: &mut ast::Expr) {
-    let _ = visit_expressions_mut(expr, keep_digits_of_operands);
+    visit_expressions_mut(expr, keep_digits_of_operands);
 }
 
-fn keep_digits_of_operands(expr: &mut ast::Expr) -> ControlFlow<()> {
+fn keep_digits_of_operands(expr: &mut ast::Expr) {
     use BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq, NotEq, Spaceship};
     let text = |digits| ast::Expr::value(Value::SingleQuotedString(digits));
     let keep = |operand: &mut ast::Expr| {
@@ -63,7 +61,6 @@ fn keep_digits_of_operands(expr: &mut ast::Expr) -> ControlFlow<()> {
         }
         _ => {}
     }
-    ControlFlow::Continue(())
 }
 
 /// Returns the text of a numeric literal that would lose digits when read as a double. A literal with an exponent is meant to be

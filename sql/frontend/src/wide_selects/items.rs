@@ -1,7 +1,6 @@
 //! Plans hidden select items. Each item costs as much as its own text, however many columns and aggregates its query has.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arrow::datatypes::FieldRef;
@@ -91,10 +90,7 @@ impl Source<'_> {
         let fields = named.into_iter().map(|at| schema.qualified_field(at)).map(|(table, it)| (table.cloned(), Arc::clone(it)));
         let named = DFSchema::new_with_metadata(fields.collect(), HashMap::new())?;
         let planned = self.context.sql_to_expr(expr.clone(), &named).or_else(|_| {
-            let _ = visit_expressions_mut(&mut expr, |part| {
-                self.respell(part);
-                ControlFlow::<()>::Continue(())
-            });
+            visit_expressions_mut(&mut expr, |part| self.respell(part));
             self.context.sql_to_expr(expr, &named)
         });
         normalize_col_with_schemas_and_ambiguity_check(planned?, &[&[&named]], &self.using)

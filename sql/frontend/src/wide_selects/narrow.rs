@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{
     WildcardAdditionalOptions,
 };
 use flightcache_dialect::nodes::{self, as_number, derived, is_named, is_subquery, is_wildcard, normalized, quoted, select_all};
-use flightcache_dialect::walk::{visit_expressions, visit_mut};
+use flightcache_dialect::walk::{has_expression, visit_expressions, visit_mut};
 
 use super::{ENCLOSED, MARKER, MIN_COLUMNS, POSITION};
 
@@ -207,13 +207,11 @@ fn hidden(item: &SelectItem, may_be_computed: bool) -> Option<Hidden> {
 
 /// Returns whether an expression needs no plan node other than an aggregate, and has no names other than those of columns.
 fn stands_alone(expr: &Expr) -> bool {
-    let walked = visit_expressions(expr, |part| match part {
-        Expr::Function(call) if call.over.is_some() || is_named(&call.name, "unnest") => ControlFlow::Break(()),
-        Expr::Lambda(_) | Expr::CompoundFieldAccess { .. } => ControlFlow::Break(()),
-        _ if is_subquery(part) => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
-    });
-    walked.is_continue()
+    !has_expression(expr, |part| match part {
+        Expr::Function(call) => call.over.is_some() || is_named(&call.name, "unnest"),
+        Expr::Lambda(_) | Expr::CompoundFieldAccess { .. } => true,
+        _ => is_subquery(part),
+    })
 }
 
 fn wildcard(table: Option<TableReference>, options: &WildcardAdditionalOptions) -> Option<Hidden> {

@@ -1,7 +1,5 @@
 //! Expands `PostgreSQL` functions into equivalent SQL expressions, like macros.
 
-use std::ops::ControlFlow;
-
 use datafusion::common::{Result, not_impl_err, plan_err};
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, Array, BinaryOperator, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator,
@@ -329,7 +327,7 @@ pub(super) fn show_name(expr: &mut Expr) {
 
 fn filled(template: &str, arguments: &[Expr], scope: &Scope) -> Result<Expr> {
     let mut expr = Parser::new(&GenericDialect {}).try_with_sql(template)?.parse_expr()?;
-    let _ = visit_expressions_mut(&mut expr, |part| {
+    visit_expressions_mut(&mut expr, |part| {
         if let Expr::Value(value) = part
             && let Value::Placeholder(name) = &value.value
         {
@@ -345,7 +343,6 @@ fn filled(template: &str, arguments: &[Expr], scope: &Scope) -> Result<Expr> {
             };
             *part = Expr::Nested(Box::new(filling.unwrap_or(Expr::value(Value::Null))));
         }
-        ControlFlow::<()>::Continue(())
     });
     Ok(Expr::Nested(Box::new(expr)))
 }
@@ -364,14 +361,13 @@ fn array_of(query: &mut Query, scope: &Scope) -> Result<Expr> {
         return filled(&template, &[list.clone(), item.clone()], scope);
     }
     let mut array = filled("coalesce((SELECT array_agg(item) FROM (SELECT 1) AS items(item)), ARRAY[])", &[], scope)?;
-    let _ = visit_expressions_mut(&mut array, |expr| {
+    visit_expressions_mut(&mut array, |expr| {
         if let Expr::Subquery(outer) = expr
             && let SetExpr::Select(select) = &mut *outer.body
             && let TableFactor::Derived { subquery, .. } = &mut select.from[0].relation
         {
             std::mem::swap(&mut **subquery, query);
         }
-        ControlFlow::<()>::Continue(())
     });
     Ok(array)
 }

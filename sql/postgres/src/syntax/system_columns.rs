@@ -1,8 +1,6 @@
 //! Provides the system columns `xmin` and `tableoid` for catalog tables. References to them are replaced by constants, because
 //! real columns would appear in `SELECT *`.
 
-use std::ops::ControlFlow;
-
 use datafusion::sql::sqlparser::ast::{
     Expr, Ident, OrderBy, OrderByKind, Query, Select, SelectItem, SetExpr, TableFactor, Value,
 };
@@ -29,11 +27,10 @@ pub(super) fn in_select(select: &mut Select) {
     }
     for_own_expressions(select, |expr| replace(expr, &tables));
     // Also replace qualified references, such as `c.xmin`, inside subqueries.
-    let _ = visit_expressions_mut(select, |expr| {
+    visit_expressions_mut(select, |expr| {
         if matches!(expr, Expr::CompoundIdentifier(_)) {
             replace(expr, &tables);
         }
-        ControlFlow::<()>::Continue(())
     });
 }
 

@@ -74,13 +74,12 @@ pub(super) fn where_clauses(parsed: &Parsed) -> Option<String> {
 
         fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
             let mut clause = select.selection.clone();
-            let _ = visit_expressions_mut(&mut clause, |expr| {
+            visit_expressions_mut(&mut clause, |expr| {
                 if let Expr::CompoundIdentifier(names) = expr
                     && let Some(name) = names.pop()
                 {
                     *expr = Expr::Identifier(name);
                 }
-                ControlFlow::<()>::Continue(())
             });
             self.0.extend(clause.map(|clause| format!("({clause})")));
             ControlFlow::Continue(())

@@ -68,11 +68,10 @@ impl WrittenNumbers {
             ControlFlow::<()>::Continue(())
         });
         if is_ambiguous {
-            let _ = visit_expressions_mut(sql, |expr| {
+            visit_expressions_mut(sql, |expr| {
                 if let Some((_, digits)) = written(expr).filter(|(bits, digits)| decimal(&numbers[bits]) != decimal(digits)) {
                     *expr = with_own_type(take_expr(expr), digits);
                 }
-                ControlFlow::<()>::Continue(())
             });
         }
         Self(numbers)
