@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 use datafusion::logical_expr::{ScalarUDF, Volatility};
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, GroupByExpr, Ident,
-    ObjectName, OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Query, Select, SelectFlavor, SelectItem, SetExpr, TableFactor,
-    TableWithJoins, Value, Values, VisitorMut, WildcardAdditionalOptions,
+    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments,
+    GroupByExpr, Ident, ObjectName, OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Query, Select, SelectFlavor, SelectItem,
+    SetExpr, TableAlias, TableFactor, TableWithJoins, Value, ValueWithSpan, Values, VisitorMut, WildcardAdditionalOptions,
 };
 
 use crate::walk::{SyntaxNode, visit_mut};
@@ -79,22 +79,32 @@ pub fn derived(query: Query) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: Box::new(query), alias: None, sample: None }
 }
 
+/// Builds `UNNEST(…) [WITH ORDINALITY] [AS alias]`.
+pub fn unnest(array_exprs: Vec<Expr>, with_ordinality: bool, alias: Option<TableAlias>) -> TableFactor {
+    TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality }
+}
+
+/// Builds `AS name`, without names for the columns.
+pub fn table_alias(name: Ident) -> TableAlias {
+    TableAlias { explicit: true, name, columns: Vec::new(), at: None }
+}
+
+pub fn string(text: &str) -> Expr {
+    Expr::value(Value::SingleQuotedString(text.to_owned()))
+}
+
+pub fn cast(expr: Expr, data_type: DataType) -> Expr {
+    Expr::Cast { kind: CastKind::Cast, expr: Box::new(expr), data_type, array: false, format: None }
+}
+
 pub(crate) fn number(value: usize) -> Expr {
     Expr::value(Value::Number(value.to_string(), false))
 }
 
 /// Returns the value of an unsigned integer literal, such as the position in `ORDER BY 2`.
 pub fn as_number(expr: &Expr) -> Option<usize> {
-    match expr {
-        Expr::Value(value) => {
-            if let Value::Number(digits, _) = &value.value {
-                digits.parse().ok()
-            } else {
-                None
-            }
-        }
-        _ => None,
-    }
+    let Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) = expr else { return None };
+    digits.parse().ok()
 }
 
 /// Builds the sort keys of `ORDER BY 1, 2, …, columns`, each with `options`.

@@ -17,7 +17,7 @@ use super::sample::{SampleSize, sample_of_from};
 use super::unnest::is_unnest_of_columns;
 use super::wildcards::{VisibleColumn, VisibleColumns};
 use super::{Planning, is_deferred};
-use crate::nodes::{self, binary, call, derived, is_named, select_all};
+use crate::nodes::{self, binary, call, derived, is_named, select_all, string};
 use crate::refuse;
 
 /// The plan of one or more joined tables, with the columns that a `SELECT` can refer to.
@@ -289,9 +289,8 @@ impl Planning<'_> {
                 match &mut column.expr {
                     // `coalesce` drops the UUID extension type, so restore it with `with_metadata`.
                     first if let Some(uuid) = uuid.filter(|_| self.is_postgres()) => {
-                        let text = |text: &str| Expr::value(Value::SingleQuotedString(text.to_owned()));
                         let merged = call("coalesce", [first.clone(), next]);
-                        *first = call("with_metadata", [merged, text(EXTENSION_NAME), text(uuid)]);
+                        *first = call("with_metadata", [merged, string(EXTENSION_NAME), string(uuid)]);
                     }
                     // Extend the existing call, because the optimizer duplicates a `coalesce` that is nested in another.
                     Expr::Function(Function { args: FunctionArguments::List(list), name, .. }) if is_named(name, "coalesce") => {

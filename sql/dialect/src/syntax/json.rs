@@ -1,11 +1,9 @@
 //! Rewrites JSON table functions such as `json_each` into an `UNNEST` of a list of structs.
 
 use datafusion::common::{Result, plan_err};
-use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor, TableFunctionArgs, Value,
-};
+use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableFactor, TableFunctionArgs};
 
-use crate::nodes::{call, call_of, normalized, take_expr};
+use crate::nodes::{call, call_of, normalized, string, table_alias, take_expr, unnest};
 
 /// The name of the internal function that returns the rows of a JSON table function as a list of structs, with a field for each
 /// column.
@@ -33,9 +31,8 @@ pub fn unnest_json(table: &mut TableFactor, rows: impl FnOnce(&str, Vec<Expr>) -
         other => plan_err!("{name} does not take the argument {other}"),
     });
     let array_exprs = vec![rows(&name, values.collect::<Result<_>>()?)?];
-    let alias = alias.take().or(Some(TableAlias { explicit: true, name: Ident::new(name), columns: Vec::new(), at: None }));
-    let with_ordinality = *with_ordinality;
-    *table = TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality };
+    let alias = alias.take().or(Some(table_alias(Ident::new(name))));
+    *table = unnest(array_exprs, *with_ordinality, alias);
     Ok(())
 }
 
@@ -44,7 +41,6 @@ pub(super) fn each(name: &str, mut values: Vec<Expr>) -> Result<Expr> {
     if name != "json_each" || !(1..=2).contains(&values.len()) {
         return plan_err!("{name} cannot be called so in place of a table: write json_each(json[, path])");
     }
-    let text = |text: &str| Expr::value(Value::SingleQuotedString(text.to_owned()));
-    values.resize(2, text("$"));
-    Ok(call(JSON_ROWS, [call_of("json_extract", values), text("")]))
+    values.resize(2, string("$"));
+    Ok(call(JSON_ROWS, [call_of("json_extract", values), string("")]))
 }

@@ -8,12 +8,13 @@ use datafusion::common::{Result, plan_err};
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
     Cte, Distinct, Expr, ExprWithAliasAndOrderBy, Fetch, LimitClause, ObjectName, Offset, OrderBy, OrderByExpr, OrderByKind,
-    OrderByOptions, PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, TableAlias, TableFactor, Values, Visitor,
-    With,
+    OrderByOptions, PipeOperator, Query, Select, SetExpr, SetOperator, SetQuantifier, TableFactor, Values, Visitor, With,
 };
 
 use super::{Rewriter, repeated_names, rows, selects, tables};
-use crate::nodes::{self, by_positions, derived, is_wildcard, normalized, number, quoted, select_all, sort_keys, take_body};
+use crate::nodes::{
+    self, by_positions, derived, is_wildcard, normalized, number, quoted, select_all, sort_keys, table_alias, take_body,
+};
 use crate::relations::{Operation, has_using, names_an_alias, table_named};
 use crate::tokens::MATERIALIZED_ALIAS;
 use crate::walk::{visit, visit_expressions, visit_relations, with_stack};
@@ -209,7 +210,7 @@ fn may_read_twice(query: &Query) -> bool {
 fn mark_materialized(table: &mut Cte, is_recursive: bool, suffix: &str) {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let name = quoted(&format!("{MATERIALIZED_ALIAS}.{}{suffix}", COUNT.fetch_add(1, Ordering::Relaxed)));
-    let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+    let alias = Some(table_alias(name));
     let all_of = |table| nodes::query(SetExpr::Select(Box::new(select_all(table))));
     let mut subquery = table.query.clone();
     // The planner requires a recursive query's union at the top level, so the query gets its own `WITH` inside the wrapper.

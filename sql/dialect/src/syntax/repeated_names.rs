@@ -4,10 +4,10 @@
 use std::collections::HashMap;
 
 use datafusion::execution::SessionState;
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Function, Ident, OrderBy, Select, TableAlias, TableFactor};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Function, Ident, OrderBy, Select, TableFactor};
 
 use super::tables;
-use crate::nodes::{self, for_own_expressions, is_subquery, normalized, plain_text, take_expr};
+use crate::nodes::{self, for_own_expressions, is_subquery, normalized, plain_text, table_alias, take_expr};
 
 /// Adds an alias to each joined subquery that lacks one, so that columns of the same name have different table qualifiers.
 pub(super) fn name_subqueries(select: &mut Select) {
@@ -17,12 +17,7 @@ pub(super) fn name_subqueries(select: &mut Select) {
     }
     for (table, position) in tables.into_iter().zip(1..) {
         if let TableFactor::Derived { alias: alias @ None, .. } = table {
-            *alias = Some(TableAlias {
-                explicit: true,
-                name: Ident::new(format!("subquery{position}")),
-                columns: Vec::new(),
-                at: None,
-            });
+            *alias = Some(table_alias(Ident::new(format!("subquery{position}"))));
         }
     }
 }

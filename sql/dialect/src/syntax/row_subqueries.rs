@@ -3,9 +3,9 @@
 //! The planner supports only single-column subqueries, so both sides are packed into structs. Subquery decorrelation later
 //! unpacks them.
 
-use datafusion::sql::sqlparser::ast::{Expr, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, Values};
+use datafusion::sql::sqlparser::ast::{Expr, SelectItem, SetExpr, TableAlias, TableAliasColumnDef, TableFactor};
 
-use crate::nodes::{query, quoted, select_all};
+use crate::nodes::{no_rows, query, quoted, select_all};
 
 /// The name of the struct column into which a subquery's columns are packed, for comparisons such as `(a, b) IN (SELECT …)`.
 pub const ROW_COLUMN: &str = "flightcache.row";
@@ -25,8 +25,7 @@ pub(super) fn pack(expr: &mut Expr) {
 
     let columns = names.iter().map(|name| TableAliasColumnDef { name: name.clone(), data_type: None }).collect();
     let alias = TableAlias { explicit: true, name: quoted(ROW_COLUMN), columns, at: None };
-    let empty = SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() });
-    let rows = std::mem::replace(subquery, Box::new(query(empty)));
+    let rows = std::mem::replace(subquery, Box::new(query(no_rows())));
     let mut select = select_all(TableFactor::Derived { lateral: false, subquery: rows, alias: Some(alias), sample: None });
     let row = Expr::Struct { values: names.into_iter().map(Expr::Identifier).collect(), fields: Vec::new() };
     select.projection = vec![SelectItem::ExprWithAlias { expr: row, alias: quoted(ROW_COLUMN) }];

@@ -4,12 +4,12 @@ use std::collections::HashSet;
 
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::sqlparser::ast::{
-    Distinct, Expr, GroupByExpr, GroupByWithModifier, Ident, Select, SelectFlavor, SelectItem, TableAlias, TableAliasColumnDef,
-    TableFactor, WildcardAdditionalOptions,
+    Distinct, Expr, GroupByExpr, GroupByWithModifier, Ident, Select, SelectFlavor, SelectItem, TableAliasColumnDef, TableFactor,
+    WildcardAdditionalOptions,
 };
 
 use super::tables;
-use crate::nodes::{as_number, for_own_expressions, is_wildcard};
+use crate::nodes::{as_number, for_own_expressions, is_wildcard, table_alias};
 use crate::relations::{has_own_joins, is_of_json, is_unnest_of_columns, sample_of_from};
 use crate::{refuse, refuse_any};
 
@@ -167,8 +167,7 @@ fn name_unnested_columns(select: &mut Select) {
             _ => Ident::new(UNNEST),
         };
         if is_of_columns || (array_exprs.len() == 1 && used.contains(&name.value.to_lowercase())) {
-            let unnamed = TableAlias { explicit: true, name: Ident::new(UNNEST), columns: Vec::new(), at: None };
-            alias.get_or_insert(unnamed).columns.push(TableAliasColumnDef { name, data_type: None });
+            alias.get_or_insert(table_alias(Ident::new(UNNEST))).columns.push(TableAliasColumnDef { name, data_type: None });
         }
     }
 }

@@ -4,11 +4,10 @@
 use datafusion::common::{Result, plan_err};
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, ObjectName, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs,
-    Value,
+    Expr, FunctionArg, FunctionArgExpr, ObjectName, SetExpr, TableAliasColumnDef, TableFactor, TableFunctionArgs, Value,
 };
 
-use crate::nodes::{self, call_of, for_own_expressions, is_named, quoted, select_all, take_expr};
+use crate::nodes::{self, call_of, for_own_expressions, is_named, quoted, select_all, table_alias, take_expr};
 
 /// Returns the function's name if it is `generate_series` or `range`. The arguments of these table functions are not evaluated
 /// during planning.
@@ -40,17 +39,11 @@ pub(super) fn rewrite(table: &mut TableFactor, state: &SessionState) -> Result<(
     let mut has_column = false;
     for_own_expressions(&mut list, |expr| has_column |= matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)));
     let name = quoted(&format!("{function}()"));
-    let mut alias = alias.take().unwrap_or(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+    let mut alias = alias.take().unwrap_or(table_alias(name));
     if alias.columns.is_empty() {
         alias.columns.push(TableAliasColumnDef::from_name("value"));
     }
-    let unnest = |alias| TableFactor::UNNEST {
-        alias,
-        array_exprs: vec![list],
-        with_offset: false,
-        with_offset_alias: None,
-        with_ordinality: false,
-    };
+    let unnest = |alias| nodes::unnest(vec![list], false, alias);
     // `UNNEST` is lateral, which rules out `USING` and right joins. Wrapping it in a subquery avoids that restriction.
     *table = if has_column {
         unnest(Some(alias))

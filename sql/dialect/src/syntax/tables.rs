@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::json;
-use crate::nodes::{self, is_named, normalized, select_all};
+use crate::nodes::{self, is_named, normalized, select_all, table_alias, unnest};
 use crate::relations::{Operation, Operations, ParquetFiles, Pivot, SampleSize, is_deferred, table_named};
 use crate::tokens::{ASOF_ALIAS, SAMPLE_ALIAS, SUMMARIZE_ALIAS};
 use crate::{refuse, refuse_any};
@@ -119,7 +119,7 @@ fn read_parquet(args: &[FunctionArg], alias: Option<TableAlias>, operations: &mu
     if let ([url], None) = (&urls[..], &name_column) {
         return Ok(table_named(url, alias));
     }
-    let alias = alias.unwrap_or(TableAlias { explicit: true, name: Ident::new("read_parquet"), columns: Vec::new(), at: None });
+    let alias = alias.unwrap_or(table_alias(Ident::new("read_parquet")));
     Ok(operations.defer(Operation::ReadParquet { name_column }, urls.iter().map(|url| table_named(url, None)), Some(alias)))
 }
 
@@ -136,17 +136,11 @@ fn as_unnest(table: &TableFactor) -> Option<TableFactor> {
     if !is_named(&call.name, "unnest") {
         return None;
     }
-    let mut alias = alias.clone().unwrap_or(TableAlias { explicit: true, name: name.clone(), columns: Vec::new(), at: None });
+    let mut alias = alias.clone().unwrap_or(table_alias(name.clone()));
     if alias.columns.is_empty() {
         alias.columns.push(TableAliasColumnDef { name, data_type: None });
     }
-    Some(TableFactor::UNNEST {
-        alias: Some(alias),
-        array_exprs: vec![list.clone()],
-        with_offset: false,
-        with_offset_alias: None,
-        with_ordinality: false,
-    })
+    Some(unnest(vec![list.clone()], false, Some(alias)))
 }
 
 /// Returns the select item if the query is just `SELECT item`, with no other clause.

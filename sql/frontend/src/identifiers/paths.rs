@@ -11,10 +11,8 @@ use arrow::datatypes::{Field, Fields};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr as Planned, LogicalPlan};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    AccessExpr, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArguments, Ident, Value,
-};
-use flightcache_dialect::nodes::take_expr;
+use datafusion::sql::sqlparser::ast::{AccessExpr, DataType, ExactNumberInfo, Expr, Function, FunctionArguments, Ident, Value};
+use flightcache_dialect::nodes::{cast, take_expr};
 use flightcache_dialect::walk::{for_each_subexpression, visit_expressions_mut};
 use flightcache_piece::children;
 use flightcache_variant::{EXTRACT_FUNCTION, is_variant};
@@ -114,8 +112,7 @@ fn rewrite(expr: &mut Expr, variants: Option<&VariantNames>) {
         // A `VARIANT` compares differently with the decimal `2.5` than with the double `2.5e0`. The planner parses both as
         // doubles, so wrap a literal with an exponent in a cast to tell them apart.
         (Some(_), Expr::Value(value)) if matches!(&value.value, Value::Number(digits, _) if digits.contains(['e', 'E'])) => {
-            let data_type = DataType::Double(ExactNumberInfo::None);
-            *expr = Expr::Cast { kind: CastKind::Cast, expr: Box::new(take_expr(expr)), data_type, array: false, format: None };
+            *expr = cast(take_expr(expr), DataType::Double(ExactNumberInfo::None));
         }
         _ => {}
     }

@@ -19,14 +19,13 @@ use std::ops::ControlFlow;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, ObjectNamePart, Query, Statement as Sql, TableAlias, TableFactor,
-    VisitorMut,
+    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, ObjectNamePart, Query, Statement as Sql, TableFactor, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect, PostgreSqlDialect};
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Span, TokenWithSpan};
 use flightcache_dialect::Grammar;
-use flightcache_dialect::nodes::{is_named, normalized};
+use flightcache_dialect::nodes::{is_named, normalized, table_alias};
 use flightcache_dialect::walk::visit_mut;
 use flightcache_proto::Error;
 use flightcache_proto::table::{at_timestamp, at_version};
@@ -175,7 +174,7 @@ impl VisitorMut for TableRenamer {
             TableFactor::Table { version: Some(_), .. } => return ControlFlow::Break(invalid(NOT_A_LITERAL)),
             TableFactor::Table { name, alias, args: None, .. } => {
                 if let Some(name) = self.rename(name)? {
-                    alias.get_or_insert(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
+                    alias.get_or_insert(table_alias(name));
                 }
             }
             TableFactor::Table { name, alias, args, .. } if is_named(name, "table_snapshots") => {
@@ -183,12 +182,7 @@ impl VisitorMut for TableRenamer {
                     return ControlFlow::Break(invalid("table_snapshots takes a table's name or URL in quotes"));
                 };
                 *name = table;
-                alias.get_or_insert(TableAlias {
-                    explicit: true,
-                    name: Ident::new("table_snapshots"),
-                    columns: Vec::new(),
-                    at: None,
-                });
+                alias.get_or_insert(table_alias(Ident::new("table_snapshots")));
             }
             _ => {}
         }

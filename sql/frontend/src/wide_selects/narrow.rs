@@ -9,10 +9,12 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
     Distinct, Expr, GroupByExpr, ObjectName, OrderBy, OrderByExpr, OrderByKind, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, SetOperator, SetQuantifier, Statement as Sql, Value, VisitorMut,
+    SelectItemQualifiedWildcardKind, SetExpr, SetOperator, SetQuantifier, Statement as Sql, VisitorMut,
     WildcardAdditionalOptions,
 };
-use flightcache_dialect::nodes::{self, as_number, derived, is_named, is_subquery, is_wildcard, normalized, quoted, select_all};
+use flightcache_dialect::nodes::{
+    self, as_number, derived, is_named, is_subquery, is_wildcard, normalized, quoted, select_all, string,
+};
 use flightcache_dialect::walk::{has_expression, visit_expressions, visit_mut};
 
 use super::{ENCLOSED, MARKER, MIN_COLUMNS, POSITION};
@@ -163,7 +165,7 @@ fn narrow_select(select: &mut Select, order: &mut [OrderByExpr]) -> Vec<Run> {
     }
     for key in order.iter_mut().filter(|_| !runs.is_empty()) {
         if let Some(position) = as_number(unnested(&key.expr)) {
-            key.expr = text(format!("{POSITION}{position}"));
+            key.expr = string(&format!("{POSITION}{position}"));
         }
     }
     runs
@@ -226,9 +228,5 @@ fn unnested(expr: &Expr) -> &Expr {
 }
 
 fn marker(name: &str) -> SelectItem {
-    SelectItem::ExprWithAlias { expr: text(name.to_owned()), alias: quoted(name) }
-}
-
-fn text(text: String) -> Expr {
-    Expr::value(Value::SingleQuotedString(text))
+    SelectItem::ExprWithAlias { expr: string(name), alias: quoted(name) }
 }

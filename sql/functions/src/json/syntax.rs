@@ -2,8 +2,8 @@
 //!
 //! This must be decided on the syntax tree. The types do not show it, because `->` and casts to JSON return plain text.
 
-use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, Expr, Function, Value};
-use flightcache_dialect::nodes::{arguments, call, call_of, is_named, take_expr};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, DataType, Expr, Function};
+use flightcache_dialect::nodes::{arguments, call, call_of, is_named, string, take_expr};
 
 const BUILDERS: [&str; 3] = ["json_object", "json_array", "to_json"];
 
@@ -24,21 +24,20 @@ pub(crate) fn mark_arguments(function: &mut Function) {
 /// Returns whether an expression produces JSON. A list or a struct that contains JSON is also rewritten to a JSON array or
 /// object, because its elements would otherwise be treated as strings.
 fn is_json(expr: &mut Expr) -> bool {
-    let text = |text: &str| Expr::value(Value::SingleQuotedString(text.to_owned()));
     let is_list_of_json = match expr {
         Expr::Array(list) => !list.elem.is_empty() && list.elem.iter_mut().all(is_json),
         Expr::Function(call) if is_among(call, &["list", "array_agg"]) => arguments(call).into_iter().any(is_json),
         _ => false,
     };
     if is_list_of_json {
-        *expr = call("_json_join", [take_expr(expr), text("[|,|,|]")]);
+        *expr = call("_json_join", [take_expr(expr), string("[|,|,|]")]);
         return true;
     }
     match expr {
         Expr::Dictionary(fields) => {
             let has_json = fields.iter_mut().any(|field| is_json(&mut field.value));
             if has_json {
-                let pairs = fields.iter_mut().flat_map(|field| [text(&field.key.value), take_expr(&mut field.value)]);
+                let pairs = fields.iter_mut().flat_map(|field| [string(&field.key.value), take_expr(&mut field.value)]);
                 *expr = call_of("json_object", pairs.collect());
             }
             has_json

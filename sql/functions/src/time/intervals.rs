@@ -6,10 +6,10 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::planner::RawBinaryExpr;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, lit};
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, CastKind, DataType as SqlType, DateTimeField, Expr as SqlExpr, Interval as SqlInterval, Value,
+    BinaryOperator, DataType as SqlType, DateTimeField, Expr as SqlExpr, Interval as SqlInterval, Value,
 };
 use flightcache_datafusion::calendar::scale_interval;
-use flightcache_dialect::nodes::{binary, call, take_expr};
+use flightcache_dialect::nodes::{self, binary, call, string, take_expr};
 
 use super::arithmetic::justified;
 use crate::arguments::{Arguments, cast, position};
@@ -60,8 +60,7 @@ pub(crate) fn cast_text(expr: &mut SqlExpr) {
     if let SqlExpr::Interval(SqlInterval { value, leading_field: None, .. }) = expr
         && matches!(**value, SqlExpr::Nested(_))
     {
-        let (text, data_type) = (Box::new(take_expr(value)), SqlType::Interval { fields: None, precision: None });
-        *expr = SqlExpr::Cast { kind: CastKind::Cast, expr: text, data_type, array: false, format: None };
+        *expr = nodes::cast(take_expr(value), SqlType::Interval { fields: None, precision: None });
     }
 }
 
@@ -76,11 +75,9 @@ pub(crate) fn multiply_unit(expr: &mut SqlExpr) {
     {
         return;
     }
-    let count = Box::new(take_expr(value));
-    let count =
-        SqlExpr::Cast { kind: CastKind::Cast, expr: count, data_type: SqlType::DoublePrecision, array: false, format: None };
+    let count = nodes::cast(take_expr(value), SqlType::DoublePrecision);
     let count = if unit.to_string().contains("SECOND") { count } else { call("trunc", [count]) };
-    **value = SqlExpr::value(Value::SingleQuotedString(if *unit == Unit::Quarter { "3" } else { "1" }.to_owned()));
+    **value = string(if *unit == Unit::Quarter { "3" } else { "1" });
     if *unit == Unit::Quarter {
         *unit = Unit::Month;
     }

@@ -5,15 +5,11 @@ use datafusion::sql::sqlparser::ast::{
     FunctionArgExpr, FunctionArguments, Ident, Interval, ObjectName, Subscript, TypedString, UnaryOperator, Value, Values,
     WindowFrameBound, WindowSpec, WindowType,
 };
-use flightcache_dialect::nodes::{binary, call, call_of, normalized, take_expr};
+use flightcache_dialect::nodes::{self, binary, call, call_of, normalized, string, take_expr};
 
 use super::functions::arguments;
 use crate::planner::{AMONG, ARROW, AS, CALL, CAST, CHOICES, HOOKED, LONG_ARROW, PASSING, UNIFY};
 use crate::types::{Scalar, Type};
-
-pub(super) fn string(text: &str) -> Expr {
-    Expr::value(Value::SingleQuotedString(text.to_owned()))
-}
 
 fn nested(expr: Expr) -> Expr {
     Expr::Nested(Box::new(expr))
@@ -253,13 +249,7 @@ fn cast(inner: &mut Expr, data_type: &DataType) -> Option<Expr> {
         Expr::Cast { expr, data_type: DataType::Bit(Some(64)), .. } if to == Scalar::Int8.into() => call("_pg_bit64", [*expr]),
         inner => inner,
     };
-    let native = |inner| Expr::Cast {
-        kind: CastKind::Cast,
-        expr: Box::new(inner),
-        data_type: data_type.clone(),
-        array: false,
-        format: None,
-    };
+    let native = |inner| nodes::cast(inner, data_type.clone());
     let cut = |inner, length: u64| call("left", [cast_to(inner, to), Expr::value(Value::Number(length.to_string(), false))]);
     Some(match data_type {
         DataType::Numeric(digits) | DataType::Decimal(digits) if *digits != ExactNumberInfo::None => {

@@ -2,17 +2,17 @@
 
 use datafusion::common::{Result, not_impl_err, plan_err};
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, Array, BinaryOperator, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator,
-    FunctionArguments, Ident, Query, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
+    AccessExpr, Array, BinaryOperator, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator, FunctionArguments,
+    Ident, Query, SelectItem, SetExpr, TableFactor, TableWithJoins, Value,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 pub(super) use flightcache_dialect::nodes::arguments;
-use flightcache_dialect::nodes::{binary, normalized, take_expr};
+use flightcache_dialect::nodes::{binary, cast, normalized, string, take_expr};
 use flightcache_dialect::walk::visit_expressions_mut;
 
 use super::Scope;
-use super::expressions::{hook, string};
+use super::expressions::hook;
 use super::tables::strip_catalog;
 use crate::planner::PATH_ARROWS;
 
@@ -315,13 +315,7 @@ fn named_reference(expr: &mut Expr) -> Option<(&'static str, &mut Expr)> {
 /// Casts an expression such as `x::regclass` to text, so that it shows the object's name rather than its OID.
 pub(super) fn show_name(expr: &mut Expr) {
     if named_reference(expr).is_some() {
-        *expr = Expr::Cast {
-            kind: CastKind::Cast,
-            expr: Box::new(take_expr(expr)),
-            data_type: DataType::Text,
-            array: false,
-            format: None,
-        };
+        *expr = cast(take_expr(expr), DataType::Text);
     }
 }
 

@@ -7,11 +7,11 @@ use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Select, SelectItem, SetExpr,
     TableFactor, TableWithJoins,
 };
-use flightcache_dialect::nodes::{arguments, binary, call, call_of, normalized, take_expr};
+use flightcache_dialect::nodes::{arguments, binary, call, call_of, normalized, string, take_expr};
 use flightcache_dialect::walk::{SyntaxNode, visit_expressions};
 use flightcache_dialect::{JSON_ROWS, json_table_function};
 
-use super::expressions::{cast_to, hook, string};
+use super::expressions::{cast_to, hook};
 use super::tables::{name_column, strip_catalog};
 use crate::planner::{AS, PATH_ARROWS, pointer_to};
 use crate::types::Scalar;

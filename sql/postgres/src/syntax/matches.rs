@@ -1,7 +1,7 @@
 //! Rewrites `regexp_matches`, which returns a row for each match, in scalar subqueries and in `FROM`.
 
 use datafusion::sql::sqlparser::ast::{Expr, FunctionArg, FunctionArgExpr, Ident, SelectItem, SetExpr, TableFactor, Value};
-use flightcache_dialect::nodes::{call, call_of, take_expr};
+use flightcache_dialect::nodes::{call, call_of, take_expr, unnest};
 
 use super::functions::arguments;
 use super::tables::strip_catalog;
@@ -46,6 +46,5 @@ pub(super) fn in_from(table: &mut TableFactor) {
     });
     let array_exprs = vec![call_of("_pg_regexp_matches", values.collect())];
     super::tables::name_column(alias, "regexp_matches");
-    *table =
-        TableFactor::UNNEST { alias: alias.take(), array_exprs, with_offset: false, with_offset_alias: None, with_ordinality };
+    *table = unnest(array_exprs, with_ordinality, alias.take());
 }

@@ -8,7 +8,7 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use flightcache_dialect::json_table_function;
-use flightcache_dialect::nodes::{call_of, for_own_expressions, normalized, quoted, take_expr};
+use flightcache_dialect::nodes::{call_of, for_own_expressions, normalized, quoted, table_alias, take_expr, unnest};
 
 use super::expressions::hook;
 use super::{Rewriter, SCHEMA_SEPARATOR};
@@ -69,10 +69,6 @@ pub(super) fn drop_lateral(table: &mut TableFactor) {
     };
 }
 
-fn alias_of(name: Ident) -> TableAlias {
-    TableAlias { explicit: true, name, columns: Vec::new(), at: None }
-}
-
 impl Rewriter<'_> {
     /// Qualifies a table name, so that it no longer depends on the connection's database and search path. A system catalog table
     /// becomes `pg_catalog."its name"`.
@@ -128,7 +124,7 @@ impl Rewriter<'_> {
                 let own = name.0.last().and_then(|last| last.as_ident()).cloned();
                 self.qualify(name);
                 if alias.is_none() && catalog_table(name).is_some() {
-                    *alias = own.map(alias_of);
+                    *alias = own.map(table_alias);
                 }
             }
             TableFactor::Table { name, args, alias, with_ordinality, .. } => {
@@ -148,7 +144,7 @@ impl Rewriter<'_> {
                         // constant argument might not be NULL, so such a call is not replaced.
                         if values.iter_mut().all(|value| has_column(value)) =>
                     {
-                        alias.get_or_insert_with(|| alias_of(quoted(&function)));
+                        alias.get_or_insert_with(|| table_alias(quoted(&function)));
                         *name = vec![quoted(PG_CATALOG), quoted(&function.replace("show_all_", ""))].into();
                         *args = None;
                         return;
@@ -182,13 +178,7 @@ impl Rewriter<'_> {
                 if function != "unnest" && !with_ordinality {
                     name_column(alias, &function);
                 }
-                *table = TableFactor::UNNEST {
-                    alias: alias.take(),
-                    array_exprs,
-                    with_offset: false,
-                    with_offset_alias: None,
-                    with_ordinality,
-                };
+                *table = unnest(array_exprs, with_ordinality, alias.take());
                 self.table(table);
             }
             TableFactor::UNNEST { alias, array_exprs, with_ordinality: false, .. } if array_exprs.len() == 1 => {
@@ -208,7 +198,7 @@ fn has_column(expr: &mut Expr) -> bool {
 /// Names the column of a table function after the table's alias, or after `function` if there is no alias. An explicit column
 /// name is kept.
 pub(super) fn name_column(alias: &mut Option<TableAlias>, function: &str) {
-    let alias = alias.get_or_insert_with(|| alias_of(Ident::new(function)));
+    let alias = alias.get_or_insert_with(|| table_alias(Ident::new(function)));
     if alias.columns.is_empty() {
         alias.columns.push(TableAliasColumnDef { name: alias.name.clone(), data_type: None });
     }

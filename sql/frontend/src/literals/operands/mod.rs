@@ -34,8 +34,8 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::binary::comparison_coercion;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{self, CastKind, ExactNumberInfo, Value};
-use flightcache_dialect::nodes::take_expr;
+use datafusion::sql::sqlparser::ast::{self, ExactNumberInfo, Value};
+use flightcache_dialect::nodes::{self, string, take_expr};
 use flightcache_dialect::walk::{SyntaxNode, visit_expressions, visit_expressions_mut};
 
 pub use self::lists::{item_type, with_items};
@@ -70,7 +70,7 @@ impl WrittenNumbers {
         if is_ambiguous {
             visit_expressions_mut(sql, |expr| {
                 if let Some((_, digits)) = written(expr).filter(|(bits, digits)| decimal(&numbers[bits]) != decimal(digits)) {
-                    *expr = with_own_type(take_expr(expr), digits);
+                    *expr = with_own_type(take_expr(expr), &digits);
                 }
             });
         }
@@ -118,16 +118,15 @@ fn written(expr: &ast::Expr) -> Option<(u64, String)> {
     Some((digits.parse::<f64>().ok()?.to_bits(), digits))
 }
 
-fn with_own_type(literal: ast::Expr, digits: String) -> ast::Expr {
-    let (expr, data_type) = match decimal(&digits) {
+fn with_own_type(literal: ast::Expr, digits: &str) -> ast::Expr {
+    let data_type = match decimal(digits) {
         _ if digits.parse::<u64>().is_ok() => return literal,
-        Some((_, precision @ ..=DECIMAL128_MAX_PRECISION, scale)) => (
-            ast::Expr::value(Value::SingleQuotedString(digits)),
-            ast::DataType::Decimal(ExactNumberInfo::PrecisionAndScale(precision.into(), scale.into())),
-        ),
-        _ => (ast::Expr::value(Value::SingleQuotedString(digits)), ast::DataType::Double(ExactNumberInfo::None)),
+        Some((_, precision @ ..=DECIMAL128_MAX_PRECISION, scale)) => {
+            ast::DataType::Decimal(ExactNumberInfo::PrecisionAndScale(precision.into(), scale.into()))
+        }
+        _ => ast::DataType::Double(ExactNumberInfo::None),
     };
-    ast::Expr::Cast { kind: CastKind::Cast, expr: Box::new(expr), data_type, array: false, format: None }
+    nodes::cast(string(digits), data_type)
 }
 
 /// The origin and precision of a plan's computed numeric columns.
