@@ -16,7 +16,7 @@ use datafusion::common::Result;
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 
 pub use self::expressions::{
-    ChooseTypes, NUMBER_DRAWS, OrientFilters, RoundCasts, SpellPaddedKeys, WidenDividends, simplify_filter, simplify_guarded,
+    ChooseTypes, NUMBER_DRAWS, OrientFilters, RoundCasts, SPELL_PADDED_KEYS, WidenDividends, simplify_filter, simplify_guarded,
     spell_padded_keys,
 };
 pub use self::operators::{

@@ -50,7 +50,7 @@ use datafusion::logical_expr::scalar_doc_sections::{
 use datafusion::logical_expr::{DocSection, ScalarUDF};
 use flightcache_datafusion::calendar;
 pub use format::grain::COARSEN_TIME_KEYS;
-pub use mixed_numbers::{GuardMixedNumbers, guard_mixed_numbers};
+pub use mixed_numbers::{GUARD_MIXED_NUMBERS, guard_mixed_numbers};
 pub use time::frames::CalendarFrames;
 pub use time::series::STREAM_SERIES;
 pub use time::zone::{TimeZones, cast_in_zone, set_time_zone, table_as_of, zone_name};

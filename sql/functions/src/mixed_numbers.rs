@@ -3,11 +3,10 @@
 
 use arrow::array::AsArray as _;
 use arrow::datatypes::{DataType, Float64Type};
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DFSchema, Result, ScalarValue, exec_err, plan_err};
-use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, LogicalPlan, Operator, TryCast, lit};
-use datafusion::optimizer::AnalyzerRule;
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable as _, Operator, TryCast, lit};
+use flightcache_dialect::AnalyzerPass;
 use flightcache_frontend::marks::{Mark, Marked, literal};
 use flightcache_frontend::schema::MIXED_NUMBERS;
 
@@ -34,18 +33,9 @@ const MIXED: Mark = Mark {
 };
 
 /// This rule precedes type coercion, which turns all operands of such a column into doubles.
-#[derive(Debug)]
-pub struct GuardMixedNumbers;
-
-impl AnalyzerRule for GuardMixedNumbers {
-    fn name(&self) -> &'static str {
-        "guard_mixed_numbers"
-    }
-
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        MIXED.rewrite(plan, |expr, columns| expr.transform_up(|part| guarded(part, columns)))
-    }
-}
+pub const GUARD_MIXED_NUMBERS: AnalyzerPass = AnalyzerPass("guard_mixed_numbers", |plan, _| {
+    MIXED.rewrite(plan, |expr, columns| expr.transform_up(|part| guarded(part, columns)))
+});
 
 /// Returns the mixed operand of an operator, and the other operand.
 fn operands<'a>(BinaryExpr { left, right, .. }: &'a BinaryExpr, columns: &Marked<'_>) -> Option<(&'a Expr, &'a Expr)> {

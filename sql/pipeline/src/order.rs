@@ -85,7 +85,7 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         // File functions are volatile, so `NUMBER_DRAWS` would number their calls like calls of `random()` if it ran first.
         tables::rules::REPLACE_FILE_FUNCTIONS => is_statement,
         corrections::NUMBER_DRAWS,
-        functions::GuardMixedNumbers => is_statement,
+        functions::GUARD_MIXED_NUMBERS => is_statement,
         // This rule needs the grouping expressions as the user wrote them.
         corrections::NAME_GROUPING_KEYS,
         // This precedes the type coercion rules, so that they see the comparisons of `IN` and `ANY` as ordinary comparisons.
@@ -98,7 +98,7 @@ pub(crate) fn analyzer(profile: Profile) -> Analyzer {
         df::analyzer::type_coercion::TypeCoercion::new(),
         functions::TimeZones { is_coerced: true } => is_statement,
         ApplyFunctionRewrites::new(vec![Arc::new(corrections::RoundCasts::ToOthers)]) => is_statement,
-        corrections::SpellPaddedKeys => is_statement,
+        corrections::SPELL_PADDED_KEYS => is_statement,
         checked::CHECK_ARITHMETIC => is_statement,
         // This rule evaluates constant arguments, so it follows all rules that change their meaning.
         functions::STREAM_SERIES,

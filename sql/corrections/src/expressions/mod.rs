@@ -33,7 +33,7 @@ pub use self::division::WidenDividends;
 pub use self::draws::NUMBER_DRAWS;
 pub(crate) use self::draws::renumbered;
 pub(crate) use self::floats::is_interval;
-pub use self::padded_keys::{SpellPaddedKeys, spell_padded_keys};
+pub use self::padded_keys::{SPELL_PADDED_KEYS, spell_padded_keys};
 pub use self::rounding::RoundCasts;
 pub use self::simplifier::{OrientFilters, simplify_filter, simplify_guarded};
 pub use self::types::ChooseTypes;

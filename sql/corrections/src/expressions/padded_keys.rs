@@ -2,14 +2,13 @@
 //! integer, so `year || month || day` would otherwise merge days.
 
 use arrow::datatypes::DataType;
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DFSchema, Result, plan_err};
 use datafusion::functions::expr_fn::{character_length, lpad};
 use datafusion::functions_nested::expr_fn::array_replace_all;
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, LogicalPlan, TryCast, cast, lit, when};
-use datafusion::optimizer::AnalyzerRule;
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable as _, TryCast, cast, lit, when};
 use flightcache_datafusion::schema::PADDED_KEY;
+use flightcache_dialect::AnalyzerPass;
 use flightcache_frontend::marks::{Mark, Marked, Share};
 
 const PADDED: Mark = Mark { key: PADDED_KEY, fits: DataType::is_integer, also_through: "", made_by: None };
@@ -17,18 +16,7 @@ const PADDED: Mark = Mark { key: PADDED_KEY, fits: DataType::is_integer, also_th
 const OF_LISTS: [&str; 2] = ["array_to_string", "_print_list"];
 
 /// This rule follows type coercion, after which every conversion to text is a cast.
-#[derive(Debug)]
-pub struct SpellPaddedKeys;
-
-impl AnalyzerRule for SpellPaddedKeys {
-    fn name(&self) -> &'static str {
-        "spell_padded_keys"
-    }
-
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        PADDED.rewrite(plan, spelled)
-    }
-}
+pub const SPELL_PADDED_KEYS: AnalyzerPass = AnalyzerPass("spell_padded_keys", |plan, _| PADDED.rewrite(plan, spelled));
 
 /// Applies the rule to the filter of a scan.
 pub fn spell_padded_keys(filter: Expr, table: &DFSchema) -> Result<Expr> {
