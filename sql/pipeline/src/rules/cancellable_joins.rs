@@ -12,9 +12,8 @@ use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr_common::physical_expr::proto_encode::PhysicalExprEncodeCtx;
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::joins::utils::JoinFilter;
-use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, NestedLoopJoinExecBuilder, SortMergeJoinExec};
 use datafusion_proto::protobuf::PhysicalExprNode;
+use flightcache_datafusion::checked::with_join_condition;
 use flightcache_datafusion::to_datafusion;
 use flightcache_proto::{Error, ErrorKind};
 use tokio_util::sync::CancellationToken;
@@ -25,31 +24,10 @@ use tokio_util::sync::CancellationToken;
 /// matches nothing produces no batches, so it can run for minutes without yielding. It does evaluate its condition for every few
 /// thousand pairs of rows, so the condition is wrapped to check for cancellation.
 pub fn end_joins_with(ended: &CancellationToken, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let until_ended = |filter: &JoinFilter| {
-        let condition = UntilEnded { condition: Arc::clone(filter.expression()), ended: ended.clone() };
-        Some(JoinFilter::new(Arc::new(condition), filter.column_indices().to_vec(), Arc::clone(filter.schema())))
+    let until_ended = |condition: &Arc<dyn PhysicalExpr>| -> Result<Option<Arc<dyn PhysicalExpr>>> {
+        Ok(Some(Arc::new(UntilEnded { condition: Arc::clone(condition), ended: ended.clone() })))
     };
-    plan.transform_up(|plan| {
-        let join: Arc<dyn ExecutionPlan> = if let Some(join) = plan.downcast_ref::<NestedLoopJoinExec>()
-            && let Some(filter) = join.filter()
-        {
-            Arc::new(NestedLoopJoinExecBuilder::from(join).with_filter(until_ended(filter)).build()?)
-        } else if let Some(join) = plan.downcast_ref::<HashJoinExec>()
-            && let Some(filter) = join.filter()
-        {
-            join.builder().with_filter(until_ended(filter)).build_exec()?
-        } else if let Some(join) = plan.downcast_ref::<SortMergeJoinExec>()
-            && let Some(filter) = join.filter()
-        {
-            let (left, right, filter) = (Arc::clone(join.left()), Arc::clone(join.right()), until_ended(filter));
-            let (on, options) = (join.on().to_vec(), join.sort_options().to_vec());
-            Arc::new(SortMergeJoinExec::try_new(left, right, on, filter, join.join_type(), options, join.null_equality())?)
-        } else {
-            return Ok(Transformed::no(plan));
-        };
-        Ok(Transformed::yes(join))
-    })
-    .data()
+    plan.transform_up(|plan| Ok(with_join_condition(&plan, until_ended)?.map_or(Transformed::no(plan), Transformed::yes))).data()
 }
 
 /// Wraps a join condition so that evaluating it fails once the statement has ended.

@@ -67,27 +67,31 @@ pub fn guarded(condition: &Expr) -> Result<Option<Expr>> {
 pub const GUARD_ARITHMETIC: PhysicalRule = PhysicalRule::BottomUp("flightcache_guard_arithmetic", |plan, _| with_guard(plan));
 
 fn with_guard(plan: &Plan) -> Result<Option<Plan>> {
-    Ok(Some(if let Some(filter) = plan.downcast_ref::<FilterExec>() {
-        let Some(predicate) = guarded(filter.predicate())? else { return Ok(None) };
-        Arc::new(FilterExecBuilder::from(filter).with_predicate(predicate).build()?)
-    } else if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
-        let Some(filter) = guarded_join_filter(join.filter())? else { return Ok(None) };
+    let Some(filter) = plan.downcast_ref::<FilterExec>() else { return with_join_condition(plan, guarded) };
+    let Some(predicate) = guarded(filter.predicate())? else { return Ok(None) };
+    Ok(Some(Arc::new(FilterExecBuilder::from(filter).with_predicate(predicate).build()?)))
+}
+
+/// Rebuilds a join with the condition that `replace` returns for its own. Returns `None` if `plan` is not a join with a
+/// condition, or if `replace` returns `None`.
+pub fn with_join_condition(plan: &Plan, replace: impl Fn(&Expr) -> Result<Option<Expr>>) -> Result<Option<Plan>> {
+    let replaced = |filter: Option<&JoinFilter>| -> Result<Option<JoinFilter>> {
+        let Some(filter) = filter else { return Ok(None) };
+        let with = |condition| JoinFilter::new(condition, filter.column_indices().to_vec(), Arc::clone(filter.schema()));
+        Ok(replace(filter.expression())?.map(with))
+    };
+    Ok(Some(if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
+        let Some(filter) = replaced(join.filter())? else { return Ok(None) };
         join.builder().with_filter(Some(filter)).build_exec()?
     } else if let Some(join) = plan.downcast_ref::<NestedLoopJoinExec>() {
-        let Some(filter) = guarded_join_filter(join.filter())? else { return Ok(None) };
+        let Some(filter) = replaced(join.filter())? else { return Ok(None) };
         Arc::new(NestedLoopJoinExecBuilder::from(join).with_filter(Some(filter)).build()?)
     } else if let Some(join) = plan.downcast_ref::<SortMergeJoinExec>() {
-        let Some(filter) = guarded_join_filter(join.filter().as_ref())? else { return Ok(None) };
-        let mut join = join.clone();
-        join.filter = Some(filter);
-        Arc::new(join)
+        let Some(filter) = replaced(join.filter().as_ref())? else { return Ok(None) };
+        let (left, right) = (Arc::clone(join.left()), Arc::clone(join.right()));
+        let (on, options) = (join.on().to_vec(), join.sort_options().to_vec());
+        Arc::new(SortMergeJoinExec::try_new(left, right, on, Some(filter), join.join_type(), options, join.null_equality())?)
     } else {
         return Ok(None);
     }))
-}
-
-fn guarded_join_filter(filter: Option<&JoinFilter>) -> Result<Option<JoinFilter>> {
-    let Some(filter) = filter else { return Ok(None) };
-    let with = |condition| JoinFilter::new(condition, filter.column_indices().to_vec(), Arc::clone(filter.schema()));
-    Ok(guarded(filter.expression())?.map(with))
 }

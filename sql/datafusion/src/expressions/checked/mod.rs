@@ -39,7 +39,7 @@ pub(crate) use self::aggregate::wire_name;
 pub use self::aggregate::{avg_udaf, built_in, sum_udaf};
 pub(crate) use self::bounds::never_fails;
 pub(crate) use self::guard::may_fail;
-pub use self::guard::{GUARD_ARITHMETIC, guarded};
+pub use self::guard::{GUARD_ARITHMETIC, guarded, with_join_condition};
 pub use self::operation::{Operation, as_binary, is_function};
 pub use self::rewrite::rewrite;
 pub use self::rewrite::{CHECK_ARITHMETIC, CheckConstants};
