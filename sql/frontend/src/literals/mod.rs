@@ -45,7 +45,7 @@ pub(crate) use decimals::{keep_digits_of_statement, may_have_long_number};
 pub(crate) use explain::make_printable;
 pub use instants::{NoSessionZone, is_utc, session_zone};
 pub use operands::{WrittenNumbers, item_type, with_items};
-pub use plan::{EXACT_LITERALS, with_exact_literals};
+pub use plan::{EXACT_LITERALS, cast_union_column, with_exact_literals};
 
 /// Rewrites an expression whose types are not coerced yet, as [`with_exact_literals`] does in statements.
 pub fn exact_literals(expr: Expr, schema: &DFSchema, config: &ConfigOptions) -> Result<Expr> {

@@ -116,10 +116,7 @@ impl Pass<'_> {
             if types.iter().chain([union.schema.field(at).data_type()]).all(|of| *of == common) {
                 continue;
             }
-            for input in &mut union.inputs {
-                *input = Arc::new(coerce_plan_expr_for_schema((**input).clone(), &with_type(input.schema(), at, &common)?)?);
-            }
-            union.schema = Arc::new(with_type(&union.schema, at, &common)?);
+            cast_union_column(&mut union, at, &common)?;
             is_changed = true;
         }
         self.has_new_types |= is_changed;
@@ -138,6 +135,15 @@ impl Pass<'_> {
         };
         plans.iter().map(need).max().unwrap_or(Need::Nothing)
     }
+}
+
+/// Casts a column of a union to `data_type` in all its inputs.
+pub fn cast_union_column(union: &mut Union, column: usize, data_type: &DataType) -> Result<()> {
+    for input in &mut union.inputs {
+        *input = Arc::new(coerce_plan_expr_for_schema((**input).clone(), &with_type(input.schema(), column, data_type)?)?);
+    }
+    union.schema = Arc::new(with_type(&union.schema, column, data_type)?);
+    Ok(())
 }
 
 pub(super) fn with_type(schema: &DFSchema, column: usize, data_type: &DataType) -> Result<DFSchema> {

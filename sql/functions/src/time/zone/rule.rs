@@ -11,7 +11,7 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{BinaryExpr, Cast, ScalarFunction, TryCast};
-use datafusion::logical_expr::expr_rewriter::{NamePreserver, coerce_plan_expr_for_schema};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::scalar_doc_sections::DOC_SECTION_DATETIME;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable as _, LogicalPlan, Operator, Projection, Union, cast, lit};
@@ -25,7 +25,7 @@ use super::casts::{self, depends_on_zone, is_instant, is_local, unit_for};
 use super::clock::{ADD, PARTS, has_days};
 use super::labels;
 use crate::forms::plain;
-use flightcache_frontend::literals::session_zone;
+use flightcache_frontend::literals::{cast_union_column, session_zone};
 use flightcache_frontend::stand_in::stand_in;
 
 /// Functions whose arguments are all coerced to a common type.
@@ -102,11 +102,6 @@ pub(crate) fn rewrite_expressions(
 /// If a union's column is a timestamp with a time zone in any input, casts it to such a type in all inputs. The session's zone
 /// is applied to these casts later, after type coercion.
 fn unify_inputs(mut union: Union, zone: &Arc<str>) -> Result<Transformed<LogicalPlan>> {
-    let with_type = |schema: &DFSchema, column: usize, to: &DataType| {
-        let mut fields: Vec<_> = schema.iter().map(|(table, field)| (table.cloned(), Arc::clone(field))).collect();
-        Arc::make_mut(&mut fields[column].1).set_data_type(to.clone());
-        DFSchema::new_with_metadata(fields, schema.metadata().clone())
-    };
     let mut is_changed = false;
     for at in 0..union.schema.fields().len() {
         let types: Vec<_> = union.inputs.iter().map(|input| input.schema().field(at).data_type().clone()).collect();
@@ -114,10 +109,7 @@ fn unify_inputs(mut union: Union, zone: &Arc<str>) -> Result<Transformed<Logical
             continue;
         }
         let to = DataType::Timestamp(types.iter().map(unit_for).max().unwrap_or(TimeUnit::Microsecond), Some(Arc::clone(zone)));
-        for input in &mut union.inputs {
-            *input = Arc::new(coerce_plan_expr_for_schema((**input).clone(), &with_type(input.schema(), at, &to)?)?);
-        }
-        union.schema = Arc::new(with_type(&union.schema, at, &to)?);
+        cast_union_column(&mut union, at, &to)?;
         is_changed = true;
     }
     Ok(Transformed::new_transformed(LogicalPlan::Union(union), is_changed))
