@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, IntervalUnit, TimeUnit};
 use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, ExactNumberInfo, TimezoneInfo};
+use flightcache_dialect::parameters::decimal;
 use flightcache_frontend::schema::{JSON, UUID};
 
 const EXTENSION_KEY: &str = "ARROW:extension:name";
@@ -214,10 +215,7 @@ impl Type {
     pub fn modifier(data_type: &DataType) -> i32 {
         use DataType as T;
         match *data_type {
-            T::Decimal32(precision, scale)
-            | T::Decimal64(precision, scale)
-            | T::Decimal128(precision, scale)
-            | T::Decimal256(precision, scale) => {
+            _ if let Some((precision, scale)) = decimal(data_type) => {
                 ((i32::from(precision) - i32::from(scale.min(0))) << 16 | i32::from(scale.max(0))) + 4
             }
             T::UInt64 => (20 << 16) + 4,

@@ -21,6 +21,7 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, lit,
 };
+use flightcache_dialect::parameters::decimal;
 use flightcache_frontend::literals::nanos_of_unit;
 use flightcache_piece::children;
 
@@ -44,13 +45,7 @@ pub fn is_needed(from: &DataType, to: &DataType) -> bool {
         (DataType::Dictionary(_, from), _) => is_needed(from, to),
         (_, DataType::Dictionary(_, to)) => is_needed(from, to),
         (DataType::Timestamp(finer, _), DataType::Timestamp(unit, _)) => finer > unit,
-        (
-            DataType::Decimal32(_, scale)
-            | DataType::Decimal64(_, scale)
-            | DataType::Decimal128(_, scale)
-            | DataType::Decimal256(_, scale),
-            _,
-        ) => *scale > 0 && to.is_integer(),
+        _ if let Some((_, scale)) = decimal(from) => scale > 0 && to.is_integer(),
         _ if from.is_nested() => targets(from, to).any(|(from, to)| is_needed(from, to)),
         _ => from.is_floating() && to.is_integer() || from.is_string() && (to.is_decimal() || is_local(to)),
     }

@@ -11,6 +11,7 @@ use datafusion::logical_expr::expr::{BinaryExpr, TryCast};
 use datafusion::logical_expr::{Expr, ExprSchemable as _, cast, lit};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, BinaryOperator, CastKind, ExactNumberInfo, UnaryOperator, Value};
+use flightcache_dialect::parameters;
 use flightcache_dialect::walk::visit_expressions_mut;
 
 use super::{Rewriter, is_comparison, is_constant};
@@ -117,12 +118,9 @@ impl Rewriter<'_> {
         // convert to its double.
         let is_large = |number: &Expr| matches!(number, Expr::Literal(ScalarValue::Float64(Some(value)), _) if (9e15..2e19).contains(&value.abs()));
         let has_long_number = numbers.iter().any(|number| is_long_number(number) || is_large(number));
-        let widths = types.iter().filter_map(|data_type| match data_type {
-            DataType::Decimal32(precision, scale)
-            | DataType::Decimal64(precision, scale)
-            | DataType::Decimal128(precision, scale)
-            | DataType::Decimal256(precision, scale) => Some((i32::from(*precision) - i32::from(*scale), i32::from(*scale))),
-            integer => (integer.is_integer() && has_long_number).then_some((20, 0)),
+        let widths = types.iter().filter_map(|data_type| match parameters::decimal(data_type) {
+            Some((precision, scale)) => Some((i32::from(precision) - i32::from(scale), i32::from(scale))),
+            None => (data_type.is_integer() && has_long_number).then_some((20, 0)),
         });
         let widths: Vec<(i32, i32)> = widths.collect();
         let values = numbers.iter().map(|number| decimal(&double_text(number)?)).collect::<Option<Vec<_>>>();
