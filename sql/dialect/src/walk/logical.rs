@@ -54,7 +54,6 @@ impl ExprWalks for Expr {
 pub trait PlanWalks: Sized {
     fn apply_dyn<'n>(&'n self, f: impl FnMut(&'n LogicalPlan) -> Visited) -> Visited;
     fn apply_expressions_dyn(&self, f: impl FnMut(&Expr) -> Visited) -> Visited;
-    fn apply_subqueries_dyn(&self, f: impl FnMut(&LogicalPlan) -> Visited) -> Visited;
     fn apply_with_subqueries_dyn(&self, f: impl FnMut(&LogicalPlan) -> Visited) -> Visited;
     fn exists_dyn(&self, f: impl FnMut(&LogicalPlan) -> Result<bool>) -> Result<bool>;
     /// Returns whether `f` holds for one of the node's own expressions. Their operands are not visited.
@@ -76,10 +75,6 @@ impl PlanWalks for LogicalPlan {
 
     fn apply_expressions_dyn(&self, mut f: impl FnMut(&Expr) -> Visited) -> Visited {
         compile_once!(apply_expressions(self: &LogicalPlan, f: &Expr => Visited) -> Visited)
-    }
-
-    fn apply_subqueries_dyn(&self, mut f: impl FnMut(&LogicalPlan) -> Visited) -> Visited {
-        compile_once!(apply_subqueries(self: &LogicalPlan, f: &LogicalPlan => Visited) -> Visited)
     }
 
     fn apply_with_subqueries_dyn(&self, mut f: impl FnMut(&LogicalPlan) -> Visited) -> Visited {
