@@ -205,6 +205,8 @@ def test_a_local_time_of_time_travel_is_in_the_sessions_zone(tmp_path):
         for zone, time, version in [("UTC", "12:00", 1), ("Asia/Tokyo", "12:00", 0), ("Asia/Tokyo", "12:00:00Z", 1), ("-8", "00:00", 1)]:
             both.table(f"SET TimeZone = '{zone}'")
             assert both.ours(f"SELECT n FROM 'file://{tmp_path}/log/' TIMESTAMP AS OF '2026-05-01 {time}'") == [(version,)], (zone, time)
+        with pytest.raises(adbc.Error, match="its oldest version is of 2026-05-01 00:00:00 UTC"):
+            both.ours(f"SELECT n FROM 'file://{tmp_path}/log/' TIMESTAMP AS OF '2026-04-01'")
 
 
 def test_a_result_of_many_batches_keeps_its_order_in_another_zone(tmp_path):

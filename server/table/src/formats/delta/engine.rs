@@ -10,6 +10,7 @@ use delta_kernel::actions::{Metadata, Protocol};
 use delta_kernel::engine::arrow_conversion::TryIntoKernel as _;
 use delta_kernel::engine::arrow_expression::ArrowEvaluationHandler;
 use delta_kernel::engine::{arrow_utils, reader_options};
+use delta_kernel::history_manager::error::{LogHistoryError, NearestTimestamp};
 use delta_kernel::log_segment::LogSegment;
 use delta_kernel::log_segment_files::LogSegmentFiles;
 use delta_kernel::schema::SchemaRef;
@@ -177,10 +178,15 @@ impl LogEngine {
             }
             KernelError::MissingVersion(0) => FORMAT.damaged(location, "its log has neither a checkpoint nor its first commit"),
             KernelError::FileNotFound(message) => Error::new(ErrorKind::NotFound, message),
-            KernelError::LogHistory(_) => Error::new(
-                ErrorKind::NotFound,
-                format!("{location}: the Delta table has no version as of that time: {}", text(&error)),
-            ),
+            KernelError::LogHistory(history) => {
+                let cause = match *history {
+                    LogHistoryError::TimestampOutOfRange { nearest_timestamp: NearestTimestamp::Earliest(ms), .. } => {
+                        format!("its oldest version is of {}", chrono::DateTime::from_timestamp_millis(ms).unwrap_or_default())
+                    }
+                    other => text(&other),
+                };
+                Error::new(ErrorKind::NotFound, format!("{location}: the Delta table has no version as of that time: {cause}"))
+            }
             _ => FORMAT.damaged(location, text(&error)),
         }
     }
