@@ -1,6 +1,6 @@
 """Times each way in which rows enter and leave a server, beside DuckDB on local files. Prints Markdown.
 
-It needs Linux, psql, the packages of ci/requirements.txt and the package `flightcache`. The rows are TPC-H's `orders`. DuckDB writes Parquet with zstd.
+It needs Linux, psql, the packages of ci/requirements.txt and the package `flightcache`. The rows are a table of TPC-H. DuckDB writes Parquet with zstd.
 """
 
 import argparse
@@ -23,21 +23,23 @@ import pyarrow.parquet as pq
 Work = Callable[[], Any]
 
 
-def best_ms(work: Work, rounds: int) -> float:
-    times = []
-    for _ in range(rounds):
+def best_ms(sides: tuple[Work, Work], rounds: int) -> list[float]:
+    """Returns the shortest time of each side. The sides take turns."""
+
+    def timed(work: Work) -> float:
         began = time.perf_counter()
         work()
-        times.append(time.perf_counter() - began)
-    return min(times) * 1e3
+        return (time.perf_counter() - began) * 1e3
+
+    return [min(times) for times in zip(*([timed(work) for work in sides] for _ in range(rounds)), strict=True)]
 
 
-def sides(program: pathlib.Path, server: nodes.Node, folder: str) -> dict[str, tuple[Work, Work]]:
+def sides(program: pathlib.Path, server: nodes.Node, folder: str, name: str) -> dict[str, tuple[Work, Work]]:
     """Returns our work and its peer's for each interface."""
-    address, path = server.addresses["flight"], f"{folder}/orders.parquet"
+    address, path = server.addresses["flight"], f"{folder}/{name}.parquet"
     url, target = f"file://{path}", f"file://{folder}/out/put.parquet"
     duck, cache, table = duckdb.connect(), flightcache.connect(address), pq.read_table(path)
-    duck.register("in_memory", table).execute(f"COPY in_memory TO '{folder}/orders.csv'")
+    duck.register("in_memory", table).execute(f"COPY in_memory TO '{folder}/in.csv'")
 
     def command(*words: str) -> Work:
         return lambda: subprocess.run([program, "--server", address, *words], check=True, capture_output=True)
@@ -55,7 +57,7 @@ def sides(program: pathlib.Path, server: nodes.Node, folder: str) -> dict[str, t
             cursor.fetch_arrow_table()
 
     return {
-        "`put` of CSV": (command("put", f"{folder}/orders.csv", target), copy(f"'{folder}/orders.csv'", "duck.parquet")),
+        "`put` of CSV": (command("put", f"{folder}/in.csv", target), copy(f"'{folder}/in.csv'", "duck.parquet")),
         "`put` of an Arrow table from Python": (lambda: cache.put(target, table), copy("in_memory", "duck.parquet")),
         "`get -o out.csv`": (command("get", url, "-o", f"{folder}/get.csv"), copy(f"'{path}'", "duck.csv")),
         "`get -o out.parquet`": (command("get", url, "-o", f"{folder}/get.parquet"), copy(f"'{path}'", "duck.parquet")),
@@ -70,6 +72,7 @@ def sides(program: pathlib.Path, server: nodes.Node, folder: str) -> dict[str, t
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=pathlib.Path, help="a build of flightcache")
+    parser.add_argument("--table", default="orders", help="the table of TPC-H")
     parser.add_argument("--scales", nargs="+", default=["0.01", "1"], help="scale factors of TPC-H")
     parser.add_argument("--rounds", type=int, default=5, help="each figure is the best of so many runs")
     parser.add_argument("--only", default="", help="measure only the interfaces whose names contain this text")
@@ -78,12 +81,12 @@ def main() -> None:
     for scale in options.scales:
         with tempfile.TemporaryDirectory() as folder:
             generator = pathlib.Path(sys.executable).with_name("tpchgen-cli")
-            subprocess.run([generator, "parquet", "--scale-factor", scale, "--tables", "orders", "--output-dir", folder], check=True, capture_output=True)
-            flags = ["--source", f"file://{folder}/", "--writable", f"file://{folder}/out/", "--capacity", "2GiB"]
+            subprocess.run([generator, "parquet", "--scale-factor", scale, "--tables", options.table, "--output-dir", folder], check=True, capture_output=True)
+            flags = ["--source", f"file://{folder}/", "--writable", f"file://{folder}/out/", "--capacity", "4GiB", "--reuse", "off"]
             with nodes.running([str(options.program), "serve", *flags]) as [server]:
-                for name, both in sides(options.program, server, folder).items():
+                for name, both in sides(options.program, server, folder, options.table).items():
                     if options.only in name:
-                        ours, theirs = (best_ms(work, options.rounds) for work in both)
+                        ours, theirs = best_ms(both, options.rounds)
                         print(f"| {name} | {scale} | {ours:,.0f} | {theirs:,.0f} | {ours / theirs:.2f} |", flush=True)
 
 
