@@ -18,9 +18,8 @@ fn all_sides_read_the_same_and_are_reported() {
     let wire: serde_json::Value = serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap();
     let wire = &wire["wire"];
     let points = wire["points"].as_array().unwrap();
-    // For each of three tables: Flightcache sending chunks and Arrow, each with and without TLS; raw TCP; and three arrow-rs
-    // configurations with two batch sizes each.
-    assert_eq!(points.len(), 3 * (2 * 2 + 1 + 3 * 2));
+    // For each of three tables: Flightcache sending chunks and Arrow, each with and without TLS; and arrow-rs with two batch sizes.
+    assert_eq!(points.len(), 3 * (2 * 2 + 2));
     assert!(points.iter().all(|point| point["gib_per_s"].as_f64().unwrap() > 0.0));
     // Four configurations: Flightcache with DoGet, with DoExchange and with TLS, and arrow-rs.
     assert_eq!(wire["rates"].as_array().unwrap().len(), 4 * 3);

@@ -1,9 +1,9 @@
 //! The `wire` command: measures the cost of serving cached columns against other servers and clients, each in its own process.
 //!
 //! ```text
-//!  wire (runs each pair, measures CPU usage) ─ process ┬─ end, server  (flightcache, arrow-rs, raw TCP) ─┐
-//!                                                      ├─ end, reader  (ours, arrow-rs, raw TCP) ────────┤ TCP
-//!                                                      └─ pyarrow.py   (server, reader) ─────────────────┘
+//!  wire (runs each pair, measures CPU usage) ─ process ┬─ end, server  (flightcache, arrow-rs) ─┐
+//!                                                      ├─ end, reader  (ours, arrow-rs) ────────┤ TCP
+//!                                                      └─ pyarrow.py   (server, reader) ────────┘
 //! ```
 //!
 //! Reading order: `tables` (what is served), `process` and `end` (who serves and who reads), `whole` and `small` (what is
@@ -12,7 +12,6 @@
 mod arrow_rs;
 mod end;
 mod process;
-mod raw;
 mod reader;
 mod show;
 mod small;
@@ -106,10 +105,8 @@ fn notes(options: &Options) -> Vec<String> {
             options.bytes.display().iec(),
             options.rounds.max(1)
         ),
-        "arrow-rs is tonic's server with FlightDataEncoder and arrow-flight's FlightClient: once with its defaults (messages of 2 MiB, HTTP/2 frames \
-         of 16 KiB), once with messages of 1 MiB, once with frames of 1 MiB as well. pyarrow's server sends a RecordBatchStream of a table in memory. \
-         raw TCP is as many bytes, written 1 MiB at a time from memory, and read into 1 MiB. What travels as chunks still counts as \
-         the Arrow it stands for."
+        "arrow-rs is tonic's server with FlightDataEncoder and arrow-flight's FlightClient, with their defaults. pyarrow's server sends \
+         a RecordBatchStream of a table in memory. What travels as chunks still counts as the Arrow it stands for."
             .to_owned(),
     ]
 }

@@ -66,7 +66,6 @@ fn wire(number: f64) -> Report {
         gib_per_s: number,
         server_cpu_s_per_gib: number,
         client_cpu_s_per_gib: number,
-        to_raw: Some(number),
         to_pyarrow: None,
     };
     let rate = |in_flight| WireRate { side: "a".into(), in_flight, requests_per_s: number, ..WireRate::default() };

@@ -30,8 +30,6 @@ pub struct WirePoint {
     pub gib_per_s: f64,
     pub server_cpu_s_per_gib: f64,
     pub client_cpu_s_per_gib: f64,
-    /// Throughput as a multiple of raw TCP's.
-    pub to_raw: Option<f64>,
     /// Throughput as a multiple of that of a pyarrow server and client, at the batch size that suits them best.
     pub to_pyarrow: Option<f64>,
 }
@@ -129,7 +127,7 @@ fn point_table(points: &[&WirePoint]) -> Html {
         div.scroll { table {
             thead { tr {
                 th.name scope="col" { "server → client" }
-                @for name in ["rows of a batch", "GiB/s", "server CPU-s/GiB", "client CPU-s/GiB", "to raw TCP", "to pyarrow → pyarrow"] {
+                @for name in ["rows of a batch", "GiB/s", "server CPU-s/GiB", "client CPU-s/GiB", "to pyarrow → pyarrow"] {
                     th scope="col" { (name) }
                 }
             } }
@@ -139,7 +137,6 @@ fn point_table(points: &[&WirePoint]) -> Html {
                 td { (number(point.gib_per_s)) }
                 td { (number(point.server_cpu_s_per_gib)) }
                 td { (number(point.client_cpu_s_per_gib)) }
-                td { (ratio(point.to_raw)) }
                 td { (ratio(point.to_pyarrow)) }
             } } }
         } }

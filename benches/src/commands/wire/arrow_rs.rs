@@ -27,9 +27,6 @@ use tonic::{Request, Response, Status, Streaming};
 type TonicResult<T> = Result<Response<T>, Status>;
 type TonicStream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// A ticket suffix that requests messages of 1 MiB instead of the default of 2 MiB.
-pub(super) const SMALLER: &str = "/1MiB";
-
 /// The served tables, keyed by their file name without its extension.
 struct Tables(HashMap<String, (SchemaRef, Arc<Vec<RecordBatch>>)>);
 
@@ -82,15 +79,11 @@ impl FlightService for Tables {
 
     async fn do_get(&self, request: Request<Ticket>) -> TonicResult<Self::DoGetStream> {
         let ticket = request.into_inner().ticket;
-        let ticket = std::str::from_utf8(&ticket).map_err(|_| Status::invalid_argument("a ticket is text"))?;
-        let (name, is_smaller) = ticket.strip_suffix(SMALLER).map_or((ticket, false), |name| (name, true));
+        let name = std::str::from_utf8(&ticket).map_err(|_| Status::invalid_argument("a ticket is text"))?;
         let (schema, batches) = self.0.get(name).ok_or_else(|| Status::not_found(format!("no table {name}")))?;
         let (batches, count) = (Arc::clone(batches), batches.len());
         let batches = futures::stream::iter((0..count).map(move |at| Ok(batches[at].clone())));
-        let mut encoder = FlightDataEncoderBuilder::new().with_schema(Arc::clone(schema));
-        if is_smaller {
-            encoder = encoder.with_max_flight_data_size(1 << 20);
-        }
+        let encoder = FlightDataEncoderBuilder::new().with_schema(Arc::clone(schema));
         Ok(Response::new(encoder.build(batches).map_err(Into::into).boxed()))
     }
 

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use flightcache_server::{Server, Settings};
 
 use super::process::{ReadRequest, ReadResult, ServerReady};
-use super::{arrow_rs, raw, reader, tables, tls};
+use super::{arrow_rs, reader, tables, tls};
 
 /// Arguments that select the server or reader to run in a child process of the `wire` benchmark.
 #[derive(Args, Debug)]
@@ -32,11 +32,6 @@ enum EndCommand {
         /// The Arrow IPC files to serve. A client requests a file by sending its name as the Flight ticket.
         files: Vec<PathBuf>,
     },
-    /// Run a baseline server that sends raw bytes over TCP.
-    Raw {
-        #[arg(long)]
-        bytes: u64,
-    },
     /// Run a client that takes read requests from standard input and prints their results, both as JSON lines.
     Reader { kind: reader::Kind },
 }
@@ -54,10 +49,6 @@ pub async fn run_end(options: EndOptions) -> Result<(), Box<dyn std::error::Erro
         }
         EndCommand::ArrowRs { files } => {
             let address = arrow_rs::serve(&files)?;
-            until_the_end(&address.to_string()).await
-        }
-        EndCommand::Raw { bytes } => {
-            let address = raw::serve(bytes)?;
             until_the_end(&address.to_string()).await
         }
         EndCommand::Reader { kind } => {

@@ -40,14 +40,10 @@ pub(super) struct ReadRequest {
     pub(super) in_flight: usize,
     /// Whether to sum the first column, as a checksum of the data.
     pub(super) checksum: bool,
-    /// The maximum HTTP/2 frame size in bytes for an arrow-rs client, or `None` for its default.
-    pub(super) frame_bytes: Option<u32>,
     /// Whether to request rows as encoded column chunks where possible, instead of as Arrow.
     pub(super) chunks: bool,
     /// The directory with the server's certificate, if the Flightcache client is to connect with TLS.
     pub(super) tls: Option<PathBuf>,
-    /// Number of bytes in each read over raw TCP.
-    pub(super) bytes: u64,
 }
 
 /// The totals that a reader process reports for one `ReadRequest`.
@@ -109,13 +105,6 @@ impl Launcher {
         start_server(command)
     }
 
-    /// Starts a server that sends raw bytes over TCP, from a buffer of `bytes` bytes.
-    pub(super) fn raw(&self, bytes: u64) -> Result<(Process, ServerReady)> {
-        let mut command = self.end("raw");
-        command.args(["--bytes", &bytes.to_string()]);
-        start_server(command)
-    }
-
     /// Starts pyarrow's Flight server over Arrow IPC files, or returns `None` if pyarrow is not available.
     pub(super) fn pyarrow(&self, files: &[(usize, PathBuf)]) -> Result<Option<(Process, ServerReady)>> {
         let Ok(python) = &self.python else { return Ok(None) };
@@ -124,7 +113,7 @@ impl Launcher {
         start_server(command).map(Some)
     }
 
-    /// Starts a Rust reader of the given kind: `flightcache`, `exchange`, `receiver`, `arrow-rs` or `raw`.
+    /// Starts a Rust reader of the given kind: `flightcache`, `exchange`, `receiver` or `arrow-rs`.
     pub(super) fn reader(&self, kind: &str) -> Result<Process> {
         let mut command = self.end("reader");
         command.arg(kind);

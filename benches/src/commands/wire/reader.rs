@@ -1,5 +1,4 @@
-//! The readers that are written in Rust: Flightcache's client, its receiver against another server, arrow-flight's client,
-//! and a reader of raw bytes.
+//! The readers that are written in Rust: Flightcache's client, its receiver against another server, and arrow-flight's client.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::transport::{Channel, Endpoint};
 
 use super::process::{ReadRequest, ReadResult};
-use super::{raw, tls};
+use super::tls;
 
 /// The maximum HTTP/2 frame size in bytes. This and the window sizes below match the settings of Flightcache's client.
 const FRAME_BYTES: u32 = 4 << 20;
@@ -37,15 +36,13 @@ pub(super) enum Kind {
     Receiver,
     /// arrow-flight's client.
     ArrowRs,
-    /// A baseline client that reads raw bytes over TCP.
-    Raw,
 }
 
 /// A reader and its connections.
 pub(super) struct Reader {
     kind: Kind,
-    /// The open connections, keyed by server address and maximum frame size.
-    connections: HashMap<(String, Option<u32>), Connection>,
+    /// The open connections, keyed by server address.
+    connections: HashMap<String, Connection>,
 }
 
 #[derive(Clone)]
@@ -54,7 +51,6 @@ enum Connection {
     Exchange(Exchange, RowTemplate, Arc<[u64]>),
     Receiver(Channel),
     ArrowRs(Channel),
-    Raw(raw::Connection),
 }
 
 impl Reader {
@@ -63,12 +59,11 @@ impl Reader {
     }
 
     pub(super) async fn read(&mut self, ask: ReadRequest) -> Result<ReadResult, Error> {
-        let key = (ask.address.clone(), ask.frame_bytes);
-        let connection = if let Some(connection) = self.connections.get(&key) {
+        let connection = if let Some(connection) = self.connections.get(&ask.address) {
             connection.clone()
         } else {
             let connection = Connection::open(self.kind, &ask).await?;
-            self.connections.insert(key, connection.clone());
+            self.connections.insert(ask.address.clone(), connection.clone());
             connection
         };
         let started = Instant::now();
@@ -90,10 +85,7 @@ async fn read(connection: Connection, ask: ReadRequest, started: Instant) -> Res
     let time = Duration::from_secs_f64(ask.seconds);
     let mut answer = ReadResult::default();
     while answer.reads < ask.passes || started.elapsed() < time {
-        if let Connection::Raw(connection) = &connection {
-            let connection = connection.clone();
-            tokio::task::spawn_blocking(move || connection.read(ask.bytes)).await??;
-        } else if let Connection::Exchange(exchange, template, rows) = &connection {
+        if let Connection::Exchange(exchange, template, rows) = &connection {
             answer.rows += exchange.rows(template, Arc::clone(rows)).await?.num_rows() as u64;
         } else {
             let mut batches = connection.batches(&ask.ticket, ask.chunks).await?;
@@ -132,8 +124,7 @@ impl Connection {
                 let endpoint = endpoint.initial_stream_window_size(STREAM_WINDOW_BYTES);
                 Self::Receiver(endpoint.initial_connection_window_size(CONNECTION_WINDOW_BYTES).connect().await?)
             }
-            Kind::ArrowRs => Self::ArrowRs(endpoint()?.max_frame_size(ask.frame_bytes).connect().await?),
-            Kind::Raw => Self::Raw(raw::Connection::open(&ask.address)?),
+            Kind::ArrowRs => Self::ArrowRs(endpoint()?.connect().await?),
         })
     }
 
@@ -159,7 +150,7 @@ impl Connection {
                 let mut client = FlightClient::new(channel.clone());
                 client.do_get(Ticket::new(ticket.to_owned())).await?.map_err(Into::into).boxed()
             }
-            Self::Exchange(..) | Self::Raw(_) => return Err("this kind of reader does not return a stream of batches".into()),
+            Self::Exchange(..) => return Err("this kind of reader does not return a stream of batches".into()),
         })
     }
 }

@@ -6,16 +6,8 @@ use crate::report::output::labelled_table;
 use crate::report::{WirePoint, WireRate};
 
 pub(super) fn points(points: &[WirePoint]) -> Table {
-    let header = [
-        "data",
-        "server → client",
-        "batch\nrows",
-        "GiB/s",
-        "server\nCPU-s/GiB",
-        "client\nCPU-s/GiB",
-        "/ raw TCP",
-        "/ pyarrow\n→ pyarrow",
-    ];
+    let header =
+        ["data", "server → client", "batch\nrows", "GiB/s", "server\nCPU-s/GiB", "client\nCPU-s/GiB", "/ pyarrow\n→ pyarrow"];
     let ratio = |ratio: Option<f64>| ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}"));
     let mut table = labelled_table(header, 2);
     for point in points {
@@ -26,7 +18,6 @@ pub(super) fn points(points: &[WirePoint]) -> Table {
             format!("{:.2}", point.gib_per_s),
             format!("{:.3}", point.server_cpu_s_per_gib),
             format!("{:.3}", point.client_cpu_s_per_gib),
-            ratio(point.to_raw),
             ratio(point.to_pyarrow),
         ]);
     }

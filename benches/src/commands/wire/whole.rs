@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::Options;
 use super::process::{Launcher, Process, ReadRequest};
 use super::tables::{ServedTable, Table};
 use super::tls::Certificate;
-use super::{Options, arrow_rs};
 use crate::harness::server_program::ServerProgram;
 use crate::report::WirePoint;
 use crate::report::ranks::median;
@@ -17,9 +17,7 @@ const FLIGHTCACHE_TLS: &str = "flightcache, TLS";
 const PYARROW: &str = "pyarrow";
 const RECEIVER: &str = "receiver";
 const ARROW_RS: &str = "arrow-rs";
-const RAW: &str = "raw";
 
-const RAW_TCP: &str = "raw TCP";
 const PYARROW_ALONE: &str = "pyarrow → pyarrow";
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -76,11 +74,10 @@ fn start(launcher: &Launcher, table: &Table, served: &ServedTable) -> Result<End
         (FLIGHTCACHE, launcher.flightcache(table, None)?),
         (FLIGHTCACHE_TLS, launcher.flightcache(table, Some(&certificate))?),
         (ARROW_RS, launcher.arrow_rs(&served.files)?),
-        (RAW, launcher.raw(served.bytes)?),
     ];
     servers.extend(launcher.pyarrow(&served.files)?.map(|server| (PYARROW, server)));
     let mut readers = BTreeMap::new();
-    for name in [FLIGHTCACHE, RAW, ARROW_RS, RECEIVER] {
+    for name in [FLIGHTCACHE, ARROW_RS, RECEIVER] {
         readers.insert(name, launcher.reader(name)?);
     }
     readers.extend(launcher.pyarrow_reader()?.map(|reader| (PYARROW, reader)));
@@ -104,7 +101,7 @@ fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable) -> Result<Vec
     let side = |name, server: &'static str, client: &'static str, batch_rows, ask: ReadRequest| {
         let (_, address) = ends.servers.get(server)?;
         ends.readers.get(client)?;
-        let ask = ReadRequest { address: address.clone(), bytes: served.bytes, ..ask };
+        let ask = ReadRequest { address: address.clone(), ..ask };
         Some(Side { name, batch_rows, server, client, ask, samples: Vec::new() })
     };
     let ours = ReadRequest { ticket: table.url()?, ..ReadRequest::default() };
@@ -120,24 +117,22 @@ fn sides(ends: &EndProcesses, table: &Table, served: &ServedTable) -> Result<Vec
             side("… Arrow, within TLS", FLIGHTCACHE_TLS, FLIGHTCACHE, None, secret),
         ]);
     }
-    let by_rows = |name, server, client, suffix: &str, frame_bytes| {
-        let of_rows = move |(rows, _): &(usize, std::path::PathBuf)| {
-            side(
+    let others = [
+        (PYARROW_ALONE, PYARROW, PYARROW),
+        ("pyarrow → our receiver", PYARROW, RECEIVER),
+        ("arrow-rs → arrow-rs", ARROW_RS, ARROW_RS),
+    ];
+    for (name, server, client) in others {
+        for (rows, _) in &served.files {
+            sides.push(side(
                 name,
                 server,
                 client,
                 Some(*rows),
-                ReadRequest { ticket: format!("{rows}{suffix}"), frame_bytes, ..ReadRequest::default() },
-            )
-        };
-        served.files.iter().map(of_rows).collect::<Vec<_>>()
-    };
-    sides.extend(by_rows(PYARROW_ALONE, PYARROW, PYARROW, "", None));
-    sides.extend(by_rows("pyarrow → our receiver", PYARROW, RECEIVER, "", None));
-    sides.extend(by_rows("arrow-rs → arrow-rs", ARROW_RS, ARROW_RS, "", None));
-    sides.extend(by_rows("… messages of 1 MiB", ARROW_RS, ARROW_RS, arrow_rs::SMALLER, None));
-    sides.extend(by_rows("… and frames of 1 MiB", ARROW_RS, ARROW_RS, arrow_rs::SMALLER, Some(1 << 20)));
-    sides.push(side(RAW_TCP, RAW, RAW, None, ReadRequest::default()));
+                ReadRequest { ticket: rows.to_string(), ..ReadRequest::default() },
+            ));
+        }
+    }
     Ok(sides.into_iter().flatten().collect())
 }
 
@@ -148,7 +143,7 @@ fn check(ends: &mut EndProcesses, sides: &[Side], served: &ServedTable) -> Resul
         let ask = ReadRequest { passes: 1, checksum: true, ..side.ask.clone() };
         let reader = ends.readers.get_mut(side.client).ok_or("no such reader")?;
         let answer = reader.ask(&ask)?;
-        if side.server != RAW && (answer.rows, *first.get_or_insert(answer.checksum)) != (served.rows, answer.checksum) {
+        if (answer.rows, *first.get_or_insert(answer.checksum)) != (served.rows, answer.checksum) {
             let problem = format!("{} rows, sum {}, not {} rows, sum {first:?}", answer.rows, answer.checksum, served.rows);
             return Err(format!("{}: {problem}", side.name).into());
         }
@@ -168,7 +163,7 @@ impl EndProcesses {
         let before = (server.cpu(), reader.cpu());
         let answer = reader.ask(&side.ask)?;
         let after = (server.cpu(), reader.cpu());
-        if side.server != RAW && answer.rows != served.rows * answer.reads {
+        if answer.rows != served.rows * answer.reads {
             return Err(format!("{}: {} rows in {} reads of {}", side.name, answer.rows, answer.reads, served.rows).into());
         }
         let gib = (served.bytes * answer.reads) as f64 / GIB;
@@ -182,11 +177,8 @@ impl EndProcesses {
 
 fn points(data: &str, sides: &[Side]) -> Vec<WirePoint> {
     let of = |side: &Side, figure: fn(&Sample) -> f64| median(side.samples.iter().map(figure));
-    let best = |name: &str| {
-        let own = sides.iter().filter(|side| side.name == name).map(|side| of(side, |sample| sample.gib_per_s));
-        own.reduce(f64::max)
-    };
-    let (raw, pyarrow) = (best(RAW_TCP), best(PYARROW_ALONE));
+    let of_pyarrow = sides.iter().filter(|side| side.name == PYARROW_ALONE).map(|side| of(side, |sample| sample.gib_per_s));
+    let pyarrow = of_pyarrow.reduce(f64::max);
     let point = |side: &Side| {
         let gib_per_s = of(side, |sample| sample.gib_per_s);
         WirePoint {
@@ -196,7 +188,6 @@ fn points(data: &str, sides: &[Side]) -> Vec<WirePoint> {
             gib_per_s,
             server_cpu_s_per_gib: of(side, |sample| sample.server_cpu_s_per_gib),
             client_cpu_s_per_gib: of(side, |sample| sample.client_cpu_s_per_gib),
-            to_raw: raw.map(|raw| gib_per_s / raw),
             to_pyarrow: pyarrow.map(|pyarrow| gib_per_s / pyarrow),
         }
     };
@@ -208,18 +199,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sides_are_set_against_raw_tcp_and_the_better_pyarrow() {
+    fn sides_are_set_against_the_better_pyarrow() {
         let side = |name, batch_rows, rates: [f64; 3]| {
             let sample = |gib_per_s| Sample { gib_per_s, server_cpu_s_per_gib: 1.0, client_cpu_s_per_gib: 2.0 };
             let samples = rates.map(sample).to_vec();
-            Side { name, batch_rows, server: RAW, client: RAW, ask: ReadRequest::default(), samples }
+            Side { name, batch_rows, server: PYARROW, client: PYARROW, ask: ReadRequest::default(), samples }
         };
         let pyarrow = [side(PYARROW_ALONE, Some(8_192), [1.0, 1.0, 9.0]), side(PYARROW_ALONE, Some(65_536), [2.0, 0.5, 3.0])];
         let [small, large] = pyarrow;
-        let points =
-            points("numeric", &[side("ours", None, [3.0, 4.0, 5.0]), small, large, side(RAW_TCP, None, [8.0, 8.0, 1.0])]);
+        let points = points("numeric", &[side("ours", None, [3.0, 4.0, 5.0]), small, large]);
         let ours = &points[0];
-        assert_eq!((ours.gib_per_s, ours.to_raw, ours.to_pyarrow), (4.0, Some(0.5), Some(2.0)));
+        assert_eq!((ours.gib_per_s, ours.to_pyarrow), (4.0, Some(2.0)));
         assert_eq!(points[1].to_pyarrow, Some(0.5));
     }
 }
