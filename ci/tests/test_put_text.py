@@ -169,6 +169,9 @@ def test_the_first_column(cli, text, flags, values, warning):
         ("1.5", "int"), ("128", "Int8"), ("1e39", "Float32"), ("0.125", "decimal(5,2)"), ("1000", "decimal(5,2)"), ("2026-01-02 03:00", "date"),
         ("2026-01-02 03:00+01", "timestamp"), ("2026-01-02 03:00:00.0000001", "timestamp"), ("9999-01-01", "Timestamp(ns)"), ("2", "bool"),
     ]],
+    *[(f"a\n{time}\n", f"--type a=timestamptz --time-zone {zone}", 2, "clocks change") for time, zone in [
+        ("2026-03-29 02:30", "Europe/Zurich"), ("2026-10-25 02:30", "Europe/Zurich"), ("2018-11-04", "America/Sao_Paulo"),
+    ]],
     ('{"a": 1}\n{"a": "1"}', "", 2, "--type"),
     ('{"a": 1, "a": 2}', "", 1, "twice"),
     ('{"a": 1}\n{"a": 2', "", 2, "ends within"),

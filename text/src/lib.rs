@@ -4,6 +4,7 @@
 //! Tests: `ci/tests/test_put_text.py`, `traces/src/import/spreadsheet_tests.rs`.
 
 mod lines;
+mod marks;
 pub mod number;
 mod records;
 

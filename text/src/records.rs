@@ -3,21 +3,31 @@
 //! `csv-core`, on which Arrow's reader stands too, cannot do this. It accepts an unclosed quote and text after a closing quote, and
 //! so joins rows silently. It also reads `""` as an empty cell, and a quote after a space as text.
 
-use std::ops::Range;
-
+use crate::marks::Marks;
 use crate::{Lines, Problem, Result};
 
 pub const MAX_CELLS: usize = 20_000;
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
 
+/// The record that was read last. Earlier records that were [kept](Self::keep) share its buffers, so a batch needs no copy.
 #[derive(Default)]
 pub struct Record {
     /// The number of the line on which the record starts.
     pub line: u64,
-    /// The record's lines, followed by the cells whose doubled quotes had to be removed.
+    /// The lines of each record, followed by its cells whose doubled quotes had to be removed.
     text: String,
-    /// The place of each cell in `text`, and whether it had quotes.
-    cells: Vec<(Range<usize>, bool)>,
+    cells: Vec<Span>,
+    /// The lengths of `text` and of `cells` that belong to kept records.
+    kept_bytes: usize,
+    kept_cells: usize,
+}
+
+/// The place of a cell in [`Record::text`], and whether it had quotes.
+#[derive(Clone, Copy, Default)]
+struct Span {
+    start: u32,
+    end: u32,
+    is_quoted: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -27,22 +37,42 @@ pub struct Cell<'a> {
 }
 
 impl Record {
+    #[inline]
     pub fn width(&self) -> usize {
-        self.cells.len()
-    }
-
-    pub fn bytes(&self) -> usize {
-        self.text.len()
+        self.cells.len() - self.kept_cells
     }
 
     #[inline]
-    pub fn cell(&self, index: usize) -> Cell<'_> {
-        let (range, is_quoted) = self.cells[index].clone();
-        Cell { text: &self.text[range], is_quoted }
+    pub fn cells(&self) -> impl DoubleEndedIterator<Item = Cell<'_>> {
+        self.cells[self.kept_cells..].iter().map(|span| self.cell_at(*span))
     }
 
-    pub fn cells(&self) -> impl DoubleEndedIterator<Item = Cell<'_>> {
-        (0..self.width()).map(|index| self.cell(index))
+    #[inline]
+    fn cell_at(&self, Span { start, end, is_quoted }: Span) -> Cell<'_> {
+        Cell { text: &self.text[start as usize..end as usize], is_quoted }
+    }
+
+    /// Keeps the record with `width` cells, so that the next one does not replace it. Missing cells are empty. Returns the bytes of
+    /// all kept records, which must stay far below 4 GiB.
+    #[inline]
+    pub fn keep(&mut self, width: usize) -> usize {
+        self.kept_cells += width;
+        self.cells.resize(self.kept_cells, Span::default());
+        self.kept_bytes = self.text.len();
+        self.kept_bytes
+    }
+
+    /// Returns the cell at `index` of each record that was kept with `width` cells.
+    #[inline]
+    pub fn column(&self, index: usize, width: usize) -> impl ExactSizeIterator<Item = Cell<'_>> {
+        self.cells[..self.kept_cells].chunks_exact(width).map(move |row| self.cell_at(row[index]))
+    }
+
+    /// Returns this record, and leaves an empty one with the same capacity in its place.
+    #[must_use]
+    pub fn take(&mut self) -> Self {
+        let text = String::with_capacity(self.text.capacity());
+        std::mem::replace(self, Self { text, cells: Vec::with_capacity(self.cells.capacity()), ..Self::default() })
     }
 
     pub fn ends_in_delimiter(&self) -> bool {
@@ -71,62 +101,70 @@ pub struct Records<'a> {
 impl Records<'_> {
     /// Reads the next record into `record`. Returns `false` at the end of the input.
     pub fn read(&mut self, record: &mut Record) -> Result<bool> {
-        let Record { line, text, cells } = record;
-        text.clear();
-        cells.clear();
+        let Record { line, text, cells, kept_bytes, kept_cells } = record;
+        text.truncate(*kept_bytes);
+        cells.truncate(*kept_cells);
         let Some(first) = self.lines.read()? else { return Ok(false) };
         text.push_str(first);
         *line = self.lines.number;
-        let (mut at, mut has_doubled) = (0, false);
+        let span = |start: usize, end: usize, is_quoted| Span { start: start as u32, end: end as u32, is_quoted };
+        let mut delimiter = [0; 4];
+        let delimiter = self.delimiter.encode_utf8(&mut delimiter).as_bytes();
+        let mut marks = Marks::new([delimiter[0], b'"'], *kept_bytes);
+        let mut start = *kept_bytes;
+        let mut has_doubled = false;
         loop {
-            let start = self.after_spaces(text, at);
-            if self.has_quotes && text.as_bytes().get(start) == Some(&b'"') {
-                let opened = self.lines.number;
-                let end = self.closing_quote(text, start + 1, &mut has_doubled)?;
-                cells.push((start + 1..end, true));
-                at = self.after_spaces(text, end + 1);
-                if text[at..].starts_with(|next| next != self.delimiter && !LINE_ENDS.contains(&next)) {
-                    return Err((opened, Problem::TextAfterQuote(self.lines.number)));
-                }
-            } else {
-                let rest = &text[at..];
-                let found = if self.delimiter.is_ascii() {
-                    memchr::memchr(self.delimiter as u8, rest.as_bytes())
-                } else {
-                    rest.find(self.delimiter)
-                };
-                let end = at + found.unwrap_or_else(|| rest.trim_end_matches(LINE_ENDS).len());
-                cells.push((at..end, false));
-                at = end;
-            }
-            if text[at..].chars().next().is_none_or(|next| next != self.delimiter) {
+            let Some(mut mark) = marks.next(text.as_bytes()) else {
+                cells.push(span(start, start + text[start..].trim_end_matches(LINE_ENDS).len(), false));
                 break;
+            };
+            if text.as_bytes()[mark] != b'"' {
+                if delimiter.len() > 1 && !text.as_bytes()[mark..].starts_with(delimiter) {
+                    continue;
+                }
+                cells.push(span(start, mark, false));
+            } else if self.has_quotes && self.after_spaces(text, start) == mark {
+                let opened = self.lines.number;
+                let end = self.closing_quote(text, *kept_bytes, &mut marks, &mut has_doubled)?;
+                cells.push(span(mark + 1, end, true));
+                mark = self.after_spaces(text, end + 1);
+                match text[mark..].chars().next() {
+                    None | Some('\r' | '\n') => break,
+                    Some(next) if next == self.delimiter => marks.next(text.as_bytes()),
+                    Some(_) => return Err((opened, Problem::TextAfterQuote(self.lines.number))),
+                };
+            } else {
+                continue;
             }
-            if cells.len() == MAX_CELLS {
+            if cells.len() == *kept_cells + MAX_CELLS {
                 return Err((*line, Problem::TooWide));
             }
-            at += self.delimiter.len_utf8();
+            start = mark + delimiter.len();
         }
-        for (range, _) in cells.iter_mut().filter(|(_, is_quoted)| has_doubled && *is_quoted) {
-            let cell = text[range.clone()].replace("\"\"", "\"");
-            *range = text.len()..text.len() + cell.len();
-            text.push_str(&cell);
+        if has_doubled {
+            for cell in cells[*kept_cells..].iter_mut().filter(|cell| cell.is_quoted) {
+                let single = text[cell.start as usize..cell.end as usize].replace("\"\"", "\"");
+                *cell = span(text.len(), text.len() + single.len(), true);
+                text.push_str(&single);
+            }
         }
         Ok(true)
     }
 
-    /// Returns the offset of the first quote from `at` on that is not doubled. Appends further lines to `text` to find it.
-    fn closing_quote(&mut self, text: &mut String, mut at: usize, has_doubled: &mut bool) -> Result<usize> {
+    /// Returns the offset of the next quote that is not doubled. Appends further lines to `text` to find it. The record begins at
+    /// `start`.
+    #[inline]
+    fn closing_quote(&mut self, text: &mut String, start: usize, marks: &mut Marks, has_doubled: &mut bool) -> Result<usize> {
         let opened = self.lines.number;
         loop {
-            match memchr::memchr(b'"', &text.as_bytes()[at..]).map(|length| at + length) {
-                Some(quote) if text.as_bytes().get(quote + 1) == Some(&b'"') => (at, *has_doubled) = (quote + 2, true),
-                Some(quote) => return Ok(quote),
-                None if text.len() > self.lines.max_bytes => return Err((opened, Problem::LongQuote(self.lines.max_bytes))),
-                None => {
-                    at = text.len();
-                    text.push_str(self.lines.read()?.ok_or((opened, Problem::OpenQuote))?);
+            match marks.next(text.as_bytes()).map(|mark| (mark, &text.as_bytes()[mark..])) {
+                Some((_, [b'"', b'"', ..])) => *has_doubled = marks.next(text.as_bytes()).is_some(),
+                Some((quote, [b'"', ..])) => return Ok(quote),
+                Some(_) => {}
+                None if text.len() - start > self.lines.max_bytes => {
+                    return Err((opened, Problem::LongQuote(self.lines.max_bytes)));
                 }
+                None => text.push_str(self.lines.read()?.ok_or((opened, Problem::OpenQuote))?),
             }
         }
     }

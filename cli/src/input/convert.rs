@@ -53,7 +53,8 @@ pub(super) fn convert(texts: &StringArray, lines: &[Place], field: &Field, spell
     }
     // The cast turns an out-of-range value into NULL, which is reported as an error below.
     let array = cast(&respelled, data_type).map_err(failed)?;
-    match (0..texts.len()).find(|&row| array.is_null(row) && respelled.is_valid(row)) {
+    let searched_rows = if array.null_count() > respelled.null_count() { texts.len() } else { 0 };
+    match (0..searched_rows).find(|&row| array.is_null(row) && respelled.is_valid(row)) {
         Some(row) => Err(misfit(lines[row], &quoted(texts.value(row)), field)),
         None => Ok(array),
     }
@@ -103,22 +104,22 @@ impl Spelling {
         Ok(respelled.finish())
     }
 
-    /// Returns an error message if storing `text` in the target table's column would lose information or need a guess. The
-    /// message says how to proceed.
+    /// Returns an error message if storing `text` in the column would lose information or need a guess. The message says how to
+    /// proceed.
     fn loss(self, text: &str, field: &Field) -> Option<String> {
         let data_type = field.data_type();
-        if !self.is_strict {
-            return None;
-        }
         if matches!(data_type, DataType::Timestamp(_, Some(_))) {
             let moment = self.moment(text).filter(|moment| moment.offset.is_none())?;
             let Some(zone) = self.zone else {
-                return Some("has no offset, and the table has instants: add --time-zone, such as UTC".to_owned());
+                return self
+                    .is_strict
+                    .then(|| "has no offset, and the table has instants: add --time-zone, such as UTC".to_owned());
             };
-            let is_unique = zone.offset_from_local_datetime(&moment.date.and_time(moment.time?)).single().is_some();
+            let is_unique =
+                zone.offset_from_local_datetime(&moment.date.and_time(moment.time.unwrap_or_default())).single().is_some();
             return (!is_unique).then(|| "is skipped or repeated when the clocks change: write it with its offset".to_owned());
         }
-        let number = Number::parse(text, self.mark).filter(|_| data_type.is_numeric())?;
+        let number = (self.is_strict && data_type.is_numeric()).then(|| Number::parse(text, self.mark))??;
         let is_rounded = match data_type {
             DataType::Float32 => !number.fits::<f32>(),
             DataType::Float64 => !number.fits_f64(),
@@ -156,7 +157,6 @@ impl Spelling {
                 let fits = |moment: &Moment| holds(*unit, moment.nanoseconds()) && (zone.is_some() || moment.offset.is_none());
                 let mut moment = self.moment(text).filter(fits)?;
                 if let Some(stated) = self.zone.filter(|_| zone.is_some() && moment.offset.is_none()) {
-                    // Reject a local time that a daylight saving change skips or repeats.
                     let local = moment.date.and_time(moment.time.unwrap_or_default());
                     moment.offset = Some(stated.offset_from_local_datetime(&local).single()?.fix());
                 }

@@ -4,11 +4,11 @@
 //! Arrow's casts read such values as they are.
 
 use chrono::NaiveDate;
-use flightcache_text::number::after_digits;
+use flightcache_text::number::{after_digits, is_non_finite};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// Text that begins with a letter, and is no Boolean, NaN or infinity.
+    /// Text that begins with a letter, or ends in one that ends no time, and is no Boolean, NaN or infinity.
     Word,
     /// A number such as `-12.50`, without an exponent or a thousands separator. `whole` and `scale` count its digits.
     Number { is_negative: bool, starts_with_zero: bool, whole: u8, scale: u8, trailing_zeros: u8 },
@@ -17,28 +17,49 @@ pub(super) enum Form {
 }
 
 impl Form {
+    /// Returns a number that differs for each form, and is quicker to compare.
     #[inline]
+    pub(super) fn key(self) -> u32 {
+        let flags = |first, second| u8::from(first) << 2 | u8::from(second) << 3;
+        u32::from_le_bytes(match self {
+            Self::Word => [0; 4],
+            Self::Moment { has_time, has_offset } => [1 | flags(has_time, has_offset), 0, 0, 0],
+            Self::Number { is_negative, starts_with_zero, whole, scale, trailing_zeros } => {
+                [2 | flags(is_negative, starts_with_zero), whole, scale, trailing_zeros]
+            }
+        })
+    }
+
+    #[expect(clippy::inline_always, reason = "the callers' checks of the form merge with its branches")]
+    #[inline(always)]
     pub(super) fn of(text: &str) -> Option<Self> {
         match text.as_bytes() {
-            [b't' | b'T' | b'f' | b'F' | b'n' | b'N' | b'i' | b'I', ..] if (3..=8).contains(&text.len()) => None,
+            [.., b'e' | b'E' | b'n' | b'N' | b'f' | b'F' | b'y' | b'Y'] if (3..=9).contains(&text.len()) && is_special(text) => {
+                None
+            }
             [b'a'..=b'z' | b'A'..=b'Z', ..] => Some(Self::Word),
+            [.., last] if last.is_ascii_alphabetic() && !matches!(last, b'Z' | b'C' | b'M' | b'm') => Some(Self::Word),
             [b'1', b'9', _, _, b'-', ..] | [b'2', b'0', _, _, b'-', ..] => Self::of_moment(text),
-            _ => Self::of_number(text),
+            [b'-', digits @ ..] => Self::of_number(digits, true),
+            digits => Self::of_number(digits, false),
         }
     }
 
     #[inline]
-    fn of_number(text: &str) -> Option<Self> {
-        let (whole, rest) = after_digits(text.strip_prefix('-').unwrap_or(text));
-        let (fraction, end) = after_digits(rest.strip_prefix('.').unwrap_or(rest));
+    fn of_number(bytes: &[u8], is_negative: bool) -> Option<Self> {
+        let (whole, rest) = bytes.split_at(bytes.iter().take_while(|byte| byte.is_ascii_digit()).count());
+        let fraction = match rest {
+            [] => rest,
+            [b'.', fraction @ ..] if !fraction.is_empty() && fraction.iter().all(u8::is_ascii_digit) => fraction,
+            _ => return None,
+        };
         // A number of this length is finite as a float.
-        let is_short = text.len() <= f32::MAX_10_EXP as usize;
-        (is_short && !whole.is_empty() && end.is_empty() && rest.is_empty() == fraction.is_empty()).then(|| Self::Number {
-            is_negative: text.starts_with('-'),
-            starts_with_zero: whole.starts_with('0'),
+        (bytes.len() <= f32::MAX_10_EXP as usize).then_some(Self::Number {
+            is_negative,
+            starts_with_zero: *whole.first()? == b'0',
             whole: whole.len() as u8,
             scale: fraction.len() as u8,
-            trailing_zeros: fraction.bytes().rev().take_while(|digit| *digit == b'0').count() as u8,
+            trailing_zeros: fraction.iter().rev().take_while(|digit| **digit == b'0').count() as u8,
         })
     }
 
@@ -63,18 +84,25 @@ impl Form {
     }
 }
 
+fn is_special(word: &str) -> bool {
+    is_non_finite(word) || word.eq_ignore_ascii_case("true") || word.eq_ignore_ascii_case("false")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn only_plain_and_valid_values_have_a_form() {
-        for plain in ["F", "north-east", "0", "-12.50", "2024-02-29", "1999-12-31T23:59:59.123456Z", "2026-01-01 00:00:00+00"] {
+        for plain in ["F", "tree", "5-LOW", "0", "-12.50", "2024-02-29", "1999-12-31T23:59:59.123456Z", "2026-01-01 00:00:00+00"]
+        {
             assert!(Form::of(plain).is_some(), "{plain}");
         }
-        let numbers = ["", "-", "1.", ".5", "+1", "1e5", "1,5", "1.2.3", " 1", "True", "nan", "Infinity"];
+        let numbers = ["", "-", "1.", ".5", "+1", "1e5", "1,5", "1.2.3", " 1", "True", "nan", "-Infinity"];
         let moments = ["2023-02-29", "2024-1-011", "20x4-01-01", "2024-01-01 24:00:00", "2024-01-01 00:00:00.", "2024-01-é"];
-        for other in numbers.iter().chain(&moments).chain(&["2024-01-01 00:00:00.1234567", "2024-01-01 00:00:00+01"]) {
+        for other in
+            numbers.iter().chain(&moments).chain(&["2024-01-01 00:00:00.1234567", "2024-01-01 00:00:00+01", "1/2/2024 9:30 pm"])
+        {
             assert_eq!(Form::of(other), None, "{other}");
         }
     }

@@ -30,6 +30,7 @@ const MAX_FORMS: usize = 64;
 pub(super) struct Example(pub(super) Option<(u64, String)>);
 
 impl Example {
+    #[inline]
     pub(super) fn note(&mut self, is_one: bool, line: u64, text: &str) {
         if is_one && self.0.is_none() {
             self.0 = Some((line, quoted(text)));
@@ -193,13 +194,14 @@ pub(super) struct Evidence {
     offsets: u64,
     /// The first timestamp that shows that the column mixes values with and without a UTC offset.
     pub(super) mixed_offset: Example,
-    /// The forms that have occurred, each with what one of its values adds to [`Self::counts`].
-    forms: Vec<(Form, [u64; 6])>,
+    /// The keys of the forms that have occurred, each with what one of its values adds to [`Self::counts`].
+    forms: Vec<(u32, [u64; 6])>,
 }
 
 impl Evidence {
     /// Updates the statistics with one cell, whose `text` must be trimmed. If `order` is given, dates are parsed only in that
     /// order.
+    #[inline]
     pub(super) fn observe(&mut self, line: u64, text: &str, order: Option<DateOrder>) {
         if is_null_word(text) {
             if !text.is_empty() && !self.null_words.contains(text) {
@@ -207,10 +209,16 @@ impl Evidence {
             }
             return self.null_word.note(!text.is_empty(), line, text);
         }
-        let form = Form::of(text).filter(|form| !self.needs_digits(*form));
-        if let Some(&(_, added)) = self.forms.iter().find(|(known, _)| Some(*known) == form) {
-            return self.counts().into_iter().zip(added).for_each(|(count, added)| *count += added);
+        let form = Form::of(text).filter(|form| !self.needs_digits(*form)).map(Form::key);
+        match self.forms.iter().find(|(known, _)| Some(*known) == form) {
+            Some(&(_, added)) => self.counts().into_iter().zip(added).for_each(|(count, added)| *count += added),
+            None => self.parse_form(form, line, text, order),
         }
+    }
+
+    /// Parses a value, and records what it adds to the counters as the effect of its form.
+    #[inline(never)]
+    fn parse_form(&mut self, form: Option<u32>, line: u64, text: &str, order: Option<DateOrder>) {
         let before = self.counts().map(|count| *count);
         self.parse(line, text, order);
         let added = self.counts().map(|count| *count);

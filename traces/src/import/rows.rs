@@ -70,7 +70,7 @@ impl<'a> Rows<'a> {
         while self.records.read(&mut self.record)? {
             let line = self.record.line;
             if self.is_wrapped && self.record.width() == 1 {
-                let inner = self.record.cell(0).text.to_owned();
+                let inner = self.record.cells().map(|cell| cell.text).collect::<String>();
                 let mut inner = Rows::of(Lines::new(inner.as_bytes(), None, MAX_LINE_BYTES), self.delimiter(), false);
                 inner.records.read(&mut self.record).map_err(|(_, problem)| (line, problem))?;
             }

@@ -10,7 +10,7 @@ mod rows;
 use std::fs::File;
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, StringArray};
+use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 use flightcache::Result;
 use flightcache_text::{Records, stated_delimiter};
@@ -38,15 +38,15 @@ pub(super) fn read(file: &File, mut args: InputArgs, progress: &Progress) -> Res
     let mut evidence: Vec<Evidence> = rows.names.iter().map(|_| Evidence::default()).collect();
     let names = rows.names.clone();
     let mut next = rows.cells()?;
-    while let Some(Cells { places, columns }) = next {
-        let observe = |((evidence, texts), name): ((&mut Evidence, &StringArray), &String)| {
-            for (text, place) in texts.iter().zip(&places) {
-                let text = text.unwrap_or("").trim();
+    while let Some(cells) = next {
+        let observe = |(index, evidence): (usize, &mut Evidence)| {
+            for (text, place) in cells.column(index).zip(&cells.places) {
+                let Some(text) = text.map(trimmed) else { continue };
                 evidence.observe(place.line, text, args.date_order);
-                evidence.repeated_name.note(!text.is_empty() && text == name, place.line, text);
+                evidence.repeated_name.note(!text.is_empty() && text == names[index], place.line, text);
             }
         };
-        next = on_all_cores(evidence.iter_mut().zip(&columns).zip(&names), observe, || rows.cells())?;
+        next = on_all_cores(evidence.iter_mut().enumerate(), observe, || rows.cells())?;
     }
     let columns = columns::decide(&rows, &evidence, delimiter, &args, progress)?;
     rows.warn(progress);
@@ -62,10 +62,17 @@ pub(super) fn read(file: &File, mut args: InputArgs, progress: &Progress) -> Res
     Ok((schema, Box::new(batches)))
 }
 
+/// Trims whitespace. The check of two bytes spares most cells the decoding of their first and last characters.
+#[inline]
+fn trimmed(text: &str) -> &str {
+    let is_visible = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_graphic);
+    if is_visible(text.as_bytes().first()) && is_visible(text.as_bytes().last()) { text } else { text.trim() }
+}
+
 fn batch(cells: &Cells, columns: &[Column], schema: &SchemaRef, meanwhile: impl FnOnce()) -> Result<RecordBatch> {
     let mut arrays: Vec<_> = columns.iter().map(|_| None).collect();
     let fill = |(array, Column { index, field, spelling }): (&mut Option<_>, &Column)| {
-        let converted = convert(&cells.columns[*index], &cells.places, field, *spelling);
+        let converted = convert(&cells.column(*index).collect(), &cells.places, field, *spelling);
         *array = Some(converted.and_then(|values| check_nulls(values, &cells.places, field)));
     };
     on_all_cores(arrays.iter_mut().zip(columns), fill, meanwhile);

@@ -1,6 +1,5 @@
 //! Reads the header of a CSV file, and checks each data row against it.
 
-use arrow::array::{StringArray, StringBuilder};
 use flightcache::{Error, Result};
 
 use crate::input::lines::failed;
@@ -10,10 +9,24 @@ use flightcache_text::{Cell, Record, Records};
 /// Words in the first cell of the last row that suggest a spreadsheet's row of totals rather than data.
 const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
 
-/// The cells of consecutive rows, by column.
+/// The cells of consecutive rows.
 pub(super) struct Cells {
     pub(super) places: Vec<Place>,
-    pub(super) columns: Vec<StringArray>,
+    records: Record,
+    width: usize,
+    is_padded: bool,
+    nulls: Vec<String>,
+}
+
+impl Cells {
+    /// Returns the values of a column, with `None` for NULL. An empty cell is NULL unless it is quoted.
+    pub(super) fn column(&self, index: usize) -> impl Iterator<Item = Option<&str>> {
+        self.records.column(index, self.width).map(|Cell { text, is_quoted }| {
+            let text = if self.is_padded && !is_quoted { text.trim_matches(' ') } else { text };
+            let is_null = (text.is_empty() && !is_quoted) || self.nulls.iter().any(|null| null == text);
+            (!is_null).then_some(text)
+        })
+    }
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -99,7 +112,7 @@ impl Rows {
                     "it repeats the header, as in files that were joined. Remove it, or add --header if it is data",
                 ));
             }
-            let first = self.record.cell(0).text.trim_end_matches([':', ' ']);
+            let first = self.record.cells().next().map_or("", |cell| cell.text.trim_end_matches([':', ' ']));
             self.totals_line = TOTALS.iter().any(|word| first.eq_ignore_ascii_case(word)).then_some(line);
             return Ok(Some(line));
         }
@@ -130,28 +143,18 @@ impl Rows {
         at_line(self.record.line, cause)
     }
 
-    /// Returns a cell of the current row, or `None` for NULL. An empty cell is NULL unless it is quoted.
-    fn value(&self, index: usize) -> Option<&str> {
-        let Cell { text, is_quoted } = (index < self.record.width()).then(|| self.record.cell(index))?;
-        let text = if self.is_padded && !is_quoted { text.trim_matches(' ') } else { text };
-        let is_null = (text.is_empty() && !is_quoted) || self.nulls.iter().any(|null| null == text);
-        (!is_null).then_some(text)
-    }
-
     /// Returns the cells of the next batch of rows, or `None` at the end of the input.
     pub(super) fn cells(&mut self) -> Result<Option<Cells>> {
-        let mut columns: Vec<StringBuilder> = self.names.iter().map(|_| StringBuilder::with_capacity(0, 0)).collect();
+        let width = self.names.len();
         let mut places = Vec::new();
         let mut bytes = 0;
-        while bytes < BATCH_BYTES && places.len() * columns.len() < BATCH_VALUES {
+        while bytes < BATCH_BYTES && places.len() * width < BATCH_VALUES {
             let Some(line) = self.advance()? else { break };
             places.push(line.into());
-            bytes += self.record.bytes();
-            for (index, texts) in columns.iter_mut().enumerate() {
-                texts.append_option(self.value(index));
-            }
+            bytes = self.record.keep(width);
         }
-        Ok((!places.is_empty()).then(|| Cells { places, columns: columns.iter_mut().map(StringBuilder::finish).collect() }))
+        let cells = Cells { places, records: self.record.take(), width, is_padded: self.is_padded, nulls: self.nulls.clone() };
+        Ok(Some(cells).filter(|cells| !cells.places.is_empty()))
     }
 
     /// Prints warnings about skipped empty rows and a row of totals. Call it after the last row has been read.
