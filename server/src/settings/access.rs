@@ -10,6 +10,8 @@ use flightcache_proto::{Error, Result};
 use flightcache_table::CatalogTableName;
 use serde::{Deserialize, Serialize};
 
+use super::validate::refuse_if;
+
 pub(crate) const DIGEST_PREFIX: &str = "sha256:";
 /// Minimum value of a role's `sql_memory`. With less memory, not even a sort can spill.
 const MIN_MEMORY_BYTES: usize = 16 << 20;
@@ -45,16 +47,10 @@ pub struct AccessSettings {
 impl AccessSettings {
     /// Validates the settings without reading the files that they name.
     pub fn check(&self) -> Result<()> {
-        let mistake = |what: &str| Err(Error::invalid(format!("access: {what}")));
-        if self.certificate.is_some() != self.key.is_some() {
-            return mistake("a certificate needs its key, and a key its certificate");
-        }
-        if self.issuer.is_some() != self.audience.is_some() {
-            return mistake("an issuer needs an audience, and an audience an issuer");
-        }
-        if self.issuer.as_deref().is_some_and(|issuer| !is_trusted_url(issuer)) {
-            return mistake("the issuer must be an https:// URL");
-        }
+        let refuse = |is_refused: bool, what: &str| refuse_if(is_refused, format!("access: {what}"));
+        refuse(self.certificate.is_some() != self.key.is_some(), "a certificate needs its key, and a key its certificate")?;
+        refuse(self.issuer.is_some() != self.audience.is_some(), "an issuer needs an audience, and an audience an issuer")?;
+        refuse(self.issuer.as_deref().is_some_and(|issuer| !is_trusted_url(issuer)), "the issuer must be an https:// URL")?;
         let mut tokens = BTreeMap::new();
         for role in &self.roles {
             let mistake = |what: String| Err(Error::invalid(format!("access: role {:?}: {what}", role.name)));

@@ -22,15 +22,11 @@ const MIN_DISK_CAPACITY: ByteSize = ByteSize::mib(64);
 
 impl Settings {
     pub(super) fn check(&self) -> Result<()> {
-        if self.sources.is_empty() && !self.has_scratch() && !self.catalogs.iter().any(CatalogSettings::has_any_location) {
-            return Err(Error::invalid("no source is declared: pass --source s3://bucket/ or set [[source]] in the config file"));
-        }
-        if !(0.0..=1.0).contains(&self.protected_share) {
-            return Err(Error::invalid("protected_share must lie between 0 and 1"));
-        }
-        if !(0.0..=1.0).contains(&self.otlp_ratio) {
-            return Err(Error::invalid("otlp_ratio must lie between 0 and 1"));
-        }
+        let is_empty =
+            self.sources.is_empty() && !self.has_scratch() && !self.catalogs.iter().any(CatalogSettings::has_any_location);
+        refuse_if(is_empty, "no source is declared: pass --source s3://bucket/ or set [[source]] in the config file")?;
+        refuse_if(!(0.0..=1.0).contains(&self.protected_share), "protected_share must lie between 0 and 1")?;
+        refuse_if(!(0.0..=1.0).contains(&self.otlp_ratio), "otlp_ratio must lie between 0 and 1")?;
         if let Some(collector) = self.otlp.as_deref().filter(|url| !is_collector(url)) {
             return Err(Error::invalid(format!("otlp: {collector:?} is no URL such as http://collector:4317")));
         }
@@ -42,9 +38,8 @@ impl Settings {
             ));
         }
         tables::check(&self.tables)?;
-        if self.partitions == 0 || self.connections == 0 || self.store_requests == 0 || self.sql_statements == 0 {
-            return Err(Error::invalid("partitions, connections, store_requests and sql_statements must be at least 1"));
-        }
+        let has_zero = self.partitions == 0 || self.connections == 0 || self.store_requests == 0 || self.sql_statements == 0;
+        refuse_if(has_zero, "partitions, connections, store_requests and sql_statements must be at least 1")?;
         if !self.disk.is_empty() && self.disk_capacity.as_u64() / (self.disk.len() as u64) < MIN_DISK_CAPACITY.as_u64() {
             let found = too_small(self.disk_capacity);
             return Err(Error::invalid(format!("disk_capacity must be at least {MIN_DISK_CAPACITY} for each directory{found}")));
@@ -71,13 +66,11 @@ impl Settings {
 
     fn check_access(&self) -> Result<()> {
         if let Some(access) = &self.access {
-            if self.cluster.is_some() && access.cluster_secret.is_none() {
-                return Err(Error::invalid("access: in a cluster, servers need a cluster_secret to authenticate each other"));
-            }
+            let lacks_secret = self.cluster.is_some() && access.cluster_secret.is_none();
+            refuse_if(lacks_secret, "access: in a cluster, servers need a cluster_secret to authenticate each other")?;
             let is_tls = |uri: &String| uri.starts_with("grpc+tls://");
-            if access.certificate.is_some() && !self.advertise.as_ref().is_none_or(is_tls) {
-                return Err(Error::invalid("advertise: the server has a certificate, so its location begins with grpc+tls://"));
-            }
+            let lacks_tls = access.certificate.is_some() && !self.advertise.as_ref().is_none_or(is_tls);
+            refuse_if(lacks_tls, "advertise: the server has a certificate, so its location begins with grpc+tls://")?;
             return access.check();
         }
         let gossip = self.cluster.is_some().then(|| ("gossip", self.gossip_addr()));
@@ -97,14 +90,10 @@ impl Settings {
     fn check_cluster(&self) -> Result<()> {
         self.zone.as_deref().map_or(Ok(()), flightcache_proto::zones::check_name)?;
         let Some(name) = &self.cluster else {
-            if self.seeds.is_empty() {
-                return Ok(());
-            }
-            return Err(Error::invalid("seeds are set without a cluster: name it with --cluster"));
+            return refuse_if(!self.seeds.is_empty(), "seeds are set without a cluster: name it with --cluster");
         };
-        if name.is_empty() || name.len() > MAX_CLUSTER_NAME_BYTES {
-            return Err(Error::invalid(format!("cluster: a name has 1 to {MAX_CLUSTER_NAME_BYTES} bytes")));
-        }
+        let has_bad_length = name.is_empty() || name.len() > MAX_CLUSTER_NAME_BYTES;
+        refuse_if(has_bad_length, format!("cluster: a name has 1 to {MAX_CLUSTER_NAME_BYTES} bytes"))?;
         if self.listen.ip().is_unspecified() && self.advertise.is_none() {
             return Err(Error::invalid(
                 "the server listens on every address: in a cluster --advertise has to name one that others reach",
@@ -119,24 +108,16 @@ impl Settings {
         if let Some(seed) = self.seeds.iter().find(|seed| !is_seed(seed)) {
             return Err(Error::invalid(format!("seed: {seed:?} is no host:port")));
         }
-        if self.seeds.len() > MAX_SEEDS {
-            return Err(Error::invalid(format!("seed: {} are more than {MAX_SEEDS}", self.seeds.len())));
-        }
-        if self.weight.is_some_and(|weight| !(1..=MAX_WEIGHT).contains(&weight)) {
-            return Err(Error::invalid(format!("weight must lie between 1 and {MAX_WEIGHT}")));
-        }
-        if !(1..=MAX_REPLICAS).contains(&self.replicas) {
-            return Err(Error::invalid(format!("replicas must lie between 1 and {MAX_REPLICAS}")));
-        }
+        refuse_if(self.seeds.len() > MAX_SEEDS, format!("seed: {} are more than {MAX_SEEDS}", self.seeds.len()))?;
+        let has_bad_weight = self.weight.is_some_and(|weight| !(1..=MAX_WEIGHT).contains(&weight));
+        refuse_if(has_bad_weight, format!("weight must lie between 1 and {MAX_WEIGHT}"))?;
+        refuse_if(!(1..=MAX_REPLICAS).contains(&self.replicas), format!("replicas must lie between 1 and {MAX_REPLICAS}"))?;
         if let Some(found) = self.peer_bandwidth.filter(|bandwidth| *bandwidth < MIN_PEER_BANDWIDTH).map(too_small) {
             return Err(Error::invalid(format!("peer_bandwidth must be at least {MIN_PEER_BANDWIDTH} a second{found}")));
         }
-        if self.move_rate.as_u64() == 0 {
-            return Err(Error::invalid("move_rate cannot be 0: set bytes a second, such as 64MiB"));
-        }
-        if !(Duration::from_millis(10)..=Duration::from_mins(1)).contains(&self.gossip_interval) {
-            return Err(Error::invalid("gossip_interval must lie between 10ms and 1m"));
-        }
+        refuse_if(self.move_rate.as_u64() == 0, "move_rate cannot be 0: set bytes a second, such as 64MiB")?;
+        let has_bad_interval = !(Duration::from_millis(10)..=Duration::from_mins(1)).contains(&self.gossip_interval);
+        refuse_if(has_bad_interval, "gossip_interval must lie between 10ms and 1m")?;
         let shortest = GossipTiming::shortest_bound(self.gossip_interval);
         if !(shortest..=Duration::from_hours(1)).contains(&self.detection_bound) {
             let shortest = humantime::format_duration(shortest);
@@ -144,6 +125,11 @@ impl Settings {
         }
         Ok(())
     }
+}
+
+/// Fails with `message` if `is_refused` is true.
+pub(super) fn refuse_if(is_refused: bool, message: impl Into<String>) -> Result<()> {
+    if is_refused { Err(Error::invalid(message)) } else { Ok(()) }
 }
 
 /// Returns a hint about a missing unit, to append to the error for a size that is too small. It is empty for 1 MiB or more.

@@ -3,12 +3,13 @@
 use std::collections::HashSet;
 
 use flightcache_engine::warm::WarmLimits;
+use flightcache_proto::Result;
 use flightcache_proto::action::{MAX_WARM_RULES, WarmRule};
-use flightcache_proto::{Error, Result};
 use serde::{Deserialize, Deserializer, de};
 
 use super::Settings;
 use super::paths::{BaseDirectory, as_url};
+use super::validate::refuse_if;
 
 /// Deserializes and validates the cache warming rules. A rule's name defaults to its table's name. A second unnamed rule for
 /// the same table gets the suffix `#2`.
@@ -50,12 +51,8 @@ impl Settings {
     }
 
     pub(super) fn check_warm(&self) -> Result<()> {
-        if !(0.0..=0.9).contains(&self.pin_share) || !(0.0..=0.5).contains(&self.disk_pin_share) {
-            return Err(Error::invalid("pin_share must lie between 0 and 0.9, and disk_pin_share between 0 and 0.5"));
-        }
-        if self.warm_rate.as_u64() < 1 << 10 {
-            return Err(Error::invalid("warm_rate must be at least 1 KiB a second: is the unit missing?"));
-        }
-        Ok(())
+        let is_out_of_range = !(0.0..=0.9).contains(&self.pin_share) || !(0.0..=0.5).contains(&self.disk_pin_share);
+        refuse_if(is_out_of_range, "pin_share must lie between 0 and 0.9, and disk_pin_share between 0 and 0.5")?;
+        refuse_if(self.warm_rate.as_u64() < 1 << 10, "warm_rate must be at least 1 KiB a second: is the unit missing?")
     }
 }

@@ -10,6 +10,7 @@ use flightcache_proto::{Error, Result};
 use super::Settings;
 use super::keys::duration_text;
 use super::paths::{BaseDirectory, as_url};
+use super::validate::refuse_if;
 
 /// Maximum TTL and repair delay of scratch datasets. A deadline this far ahead overflows no clock.
 const MAX_SCRATCH_TIME: Duration = Duration::from_hours(24 * 3_660);
@@ -26,25 +27,18 @@ impl Settings {
     }
 
     pub(super) fn check_scratch(&self) -> Result<()> {
-        if self.sources.iter().any(|source| source.url.starts_with(SCRATCH_ROOT)) {
-            return Err(Error::invalid("source: scratch:// is not declared as a source: --scratch-capacity turns it on"));
-        }
+        let is_source = self.sources.iter().any(|source| source.url.starts_with(SCRATCH_ROOT));
+        refuse_if(is_source, "source: scratch:// is not declared as a source: --scratch-capacity turns it on")?;
         for (name, ttl) in [("scratch_max_ttl", self.scratch_max_ttl), ("scratch_ttl", self.scratch_ttl)] {
-            if !(Duration::from_millis(1)..=MAX_SCRATCH_TIME).contains(&ttl) {
-                return Err(Error::invalid(format!("{name} must lie between 1ms and 10 years: every dataset expires")));
-            }
+            let is_out_of_range = !(Duration::from_millis(1)..=MAX_SCRATCH_TIME).contains(&ttl);
+            refuse_if(is_out_of_range, format!("{name} must lie between 1ms and 10 years: every dataset expires"))?;
         }
         if self.scratch_ttl > self.scratch_max_ttl {
             let [ttl, max_ttl] = [self.scratch_ttl, self.scratch_max_ttl].map(duration_text);
             return Err(Error::invalid(format!("scratch_ttl is {ttl}, which is longer than scratch_max_ttl, {max_ttl}")));
         }
-        if self.scratch_repair_delay > MAX_SCRATCH_TIME {
-            return Err(Error::invalid("scratch_repair_delay must be at most 10 years"));
-        }
-        if self.scratch_repair_rate.as_u64() == 0 {
-            return Err(Error::invalid("scratch_repair_rate cannot be 0: set bytes a second, such as 64MiB"));
-        }
-        Ok(())
+        refuse_if(self.scratch_repair_delay > MAX_SCRATCH_TIME, "scratch_repair_delay must be at most 10 years")?;
+        refuse_if(self.scratch_repair_rate.as_u64() == 0, "scratch_repair_rate cannot be 0: set bytes a second, such as 64MiB")
     }
 }
 
