@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::command::{Command, INSERT_TAG};
 use super::execute::Portal;
-use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result, SYNTAX_ERROR};
+use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, PROTOCOL_VIOLATION, Result, SYNTAX_ERROR, refuse_if};
 use super::lifetime::Lifetime;
 use super::prepared::{Prepared, SharedView};
 use super::rows::{self, Formats};
@@ -256,9 +256,7 @@ impl Connection {
         }
         let mut statements = script::statements(&query);
         let text = statements.next().unwrap_or_default();
-        if statements.next().is_some() {
-            return Err(Failure::new(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement"));
-        }
+        refuse_if(statements.next().is_some(), SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")?;
         let stated = type_oids.into_iter().map(|oid| match (oid, Type::of_oid(oid)) {
             // The type OIDs 0 and 705 (`unknown`) both leave the parameter's type unspecified.
             (0 | 705, _) => Ok(None),
@@ -272,9 +270,8 @@ impl Connection {
         bytes.grow(ENTRY_BYTES + name.len() + text.len() + size_of_val(&types[..]))?;
         let is_inferred = types.iter().map(Option::is_none).collect();
         let types = self.analyse(text, types).await?;
-        if self.statements.get(&name).is_some_and(|known| !known.has_failed) {
-            return Err(Failure::new("42P05", format!("prepared statement \"{name:.100}\" already exists")));
-        }
+        let is_taken = self.statements.get(&name).is_some_and(|known| !known.has_failed);
+        refuse_if(is_taken, "42P05", format_args!("prepared statement \"{name:.100}\" already exists"))?;
         let view = if name.is_empty() {
             let key = (xxh3_128(text.as_bytes()), xxh3_128(format!("{types:?}").as_bytes()));
             Arc::clone(self.unnamed_views.get_or_insert(key, SharedView::default))
@@ -367,11 +364,9 @@ impl Connection {
         let statement = self.statement(&name)?.prepared.clone();
         let Prepared { text, parameters: types, .. } = &statement;
         self.set_active(text);
-        if bind.parameters.len() != types.len() {
-            let message =
-                format!("bind message supplies {} parameters, but the statement requires {}", bind.parameters.len(), types.len());
-            return Err(Failure::new(PROTOCOL_VIOLATION, message));
-        }
+        let supplied = bind.parameters.len();
+        let message = format_args!("bind message supplies {supplied} parameters, but the statement requires {}", types.len());
+        refuse_if(supplied != types.len(), PROTOCOL_VIOLATION, message)?;
         let formats = Formats(bind.parameter_format_codes);
         formats.check(types.len())?;
         let bytes = RequestBytes::new(&self.budget);

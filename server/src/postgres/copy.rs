@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use flightcache_postgres::values::rows::Lines;
 
 use super::command::syntax_error;
-use super::failure::{Failure, NOT_SUPPORTED, Result, SYNTAX_ERROR};
+use super::failure::{Failure, NOT_SUPPORTED, Result, SYNTAX_ERROR, refuse_if};
 use super::script::Words;
 
 /// The header of binary `COPY` output: the signature, empty flags and an empty extension area.
@@ -155,8 +155,4 @@ fn byte(given: Option<&str>, default: u8) -> Result<u8> {
         Some(&[byte]) => Ok(byte),
         Some(_) => Err(Failure::new(NOT_SUPPORTED, "COPY delimiter, quote and escape must be a single one-byte character")),
     }
-}
-
-fn refuse_if(is_refused: bool, code: &'static str, message: &str) -> Result<()> {
-    if is_refused { Err(Failure::new(code, message)) } else { Ok(()) }
 }

@@ -11,7 +11,7 @@ use pgwire::messages::response::{CommandComplete, EmptyQueryResponse, Transactio
 use super::command::Command;
 use super::connection::{Connection, ENTRY_BYTES};
 use super::description::Description;
-use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, Result};
+use super::failure::{CANCELLED, Failure, LIMIT_EXCEEDED, Result, refuse_if};
 use super::prepared::Prepared;
 use super::rows::{self, Formats, Rows};
 use crate::access::Caller;
@@ -83,15 +83,9 @@ impl Connection {
     }
 
     pub(super) fn add_portal(&mut self, name: String, portal: Portal) -> Result<()> {
-        if self.portals.contains_key(&name) {
-            return Err(Failure::new("42P03", format!("cursor \"{name:.100}\" already exists")));
-        }
-        if self.portals.len() >= MAX_PORTALS {
-            return Err(Failure::new(
-                LIMIT_EXCEEDED,
-                format!("a connection may have {MAX_PORTALS} portals and cursors: close some"),
-            ));
-        }
+        refuse_if(self.portals.contains_key(&name), "42P03", format_args!("cursor \"{name:.100}\" already exists"))?;
+        let message = format_args!("a connection may have {MAX_PORTALS} portals and cursors: close some");
+        refuse_if(self.portals.len() >= MAX_PORTALS, LIMIT_EXCEEDED, message)?;
         self.portals.insert(name, portal);
         Ok(())
     }
@@ -103,15 +97,10 @@ impl Connection {
     }
 
     pub(super) fn check_not_failed(&self, command: &Command) -> Result<()> {
-        if self.session.status == TransactionStatus::Error
-            && !matches!(
-                command,
-                Command::Session(SessionStatement::End { .. } | SessionStatement::RollbackTo(_)) | Command::Empty
-            )
-        {
-            return Err(Failure::new("25P02", "current transaction is aborted, commands ignored until end of transaction block"));
-        }
-        Ok(())
+        let is_allowed =
+            matches!(command, Command::Session(SessionStatement::End { .. } | SessionStatement::RollbackTo(_)) | Command::Empty);
+        let message = "current transaction is aborted, commands ignored until end of transaction block";
+        refuse_if(self.session.status == TransactionStatus::Error && !is_allowed, "25P02", message)
     }
 
     /// Returns the result columns of `SHOW` or `FETCH`, which need no planning. Returns `None` for other commands.

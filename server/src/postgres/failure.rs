@@ -65,6 +65,11 @@ impl Failure {
     }
 }
 
+/// Fails with `code` if `is_refused` is true. Only then is `message` formatted.
+pub(super) fn refuse_if(is_refused: bool, code: &'static str, message: impl std::fmt::Display) -> Result<()> {
+    if is_refused { Err(Failure::new(code, message.to_string())) } else { Ok(()) }
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::new(error.cause.map_or_else(|| code_of_kind(error.kind), code_of_cause), error.message)

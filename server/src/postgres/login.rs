@@ -19,7 +19,7 @@ use tokio_util::either::Either;
 
 use super::PostgresPort;
 use super::connection::Connection;
-use super::failure::{Failure, NOT_SUPPORTED, PROTOCOL_VIOLATION, Result};
+use super::failure::{Failure, NOT_SUPPORTED, PROTOCOL_VIOLATION, Result, refuse_if};
 use super::session::Session;
 use super::settings::Settings;
 use super::wire::{self, Reader};
@@ -150,9 +150,7 @@ async fn authenticate(port: &PostgresPort, stream: &mut SecureStream, client: &C
         return Err(Failure::new("28000", message));
     }
     send(stream, &Authentication::CleartextPassword).await?;
-    if stream.read_u8().await? != b'p' {
-        return Err(Failure::new(PROTOCOL_VIOLATION, "expected a password"));
-    }
+    refuse_if(stream.read_u8().await? != b'p', PROTOCOL_VIOLATION, "expected a password")?;
     let packet = read_packet(stream, MAX_PASSWORD_BYTES).await?;
     let bearer = HeaderValue::from_bytes(&[b"Bearer ", packet[4..].strip_suffix(&[0]).unwrap_or_default().trim_ascii()].concat());
     headers.extend(bearer.ok().map(|bearer| (AUTHORIZATION, bearer)));

@@ -14,7 +14,7 @@ use flightcache_statements::{Assignment, CATALOG, SCHEMA, Snapshots};
 use pgwire::messages::response::TransactionStatus;
 
 use super::PostgresPort;
-use super::failure::{Failure, NOT_SUPPORTED, Result};
+use super::failure::{Failure, NOT_SUPPORTED, Result, refuse_if};
 use super::settings::Settings;
 use crate::access::{Access, Caller};
 use crate::flight::RequestBytes;
@@ -142,9 +142,8 @@ impl Session {
         let mut settings = self.settings.clone();
         settings.set(&name, value.as_deref(), is_local)?;
         let changes_level = name.eq_ignore_ascii_case(ISOLATION) && settings.get(ISOLATION) != self.settings.get(ISOLATION);
-        if changes_level && (self.has_read || !self.savepoints.is_empty()) {
-            return Err(Failure::new("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query or savepoint"));
-        }
+        let is_late = changes_level && (self.has_read || !self.savepoints.is_empty());
+        refuse_if(is_late, "25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query or savepoint")?;
         self.settings = settings;
         Ok(())
     }
@@ -194,17 +193,13 @@ impl Session {
         self.has_read = false;
         self.began_at = None;
         self.snapshots = None;
-        if std::mem::take(&mut self.has_changed) && !is_commit {
-            return Err(Failure::new(NOT_SUPPORTED, "ROLLBACK has undone nothing: the changes before it took effect at once"));
-        }
-        Ok(())
+        let cannot_undo = std::mem::take(&mut self.has_changed) && !is_commit;
+        refuse_if(cannot_undo, NOT_SUPPORTED, "ROLLBACK has undone nothing: the changes before it took effect at once")
     }
 
     pub(super) fn check_in_transaction(&self, statement: &str) -> Result<()> {
-        if self.status == TransactionStatus::Idle {
-            return Err(Failure::new("25P01", format!("{statement} can only be used in transaction blocks")));
-        }
-        Ok(())
+        let is_idle = self.status == TransactionStatus::Idle;
+        refuse_if(is_idle, "25P01", format_args!("{statement} can only be used in transaction blocks"))
     }
 
     pub(super) fn save(&mut self, name: String, bytes: RequestBytes) -> Result<()> {

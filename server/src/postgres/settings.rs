@@ -11,7 +11,7 @@ use flightcache_statements::settings::{
     Takes, postgres_time_zone, postgres_version,
 };
 
-use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result};
+use super::failure::{Failure, LIMIT_EXCEEDED, NOT_SUPPORTED, Result, refuse_if};
 
 /// The settings that are reported to the client at login and whenever they change.
 pub(super) const REPORTED: [&str; 13] = [
@@ -115,9 +115,8 @@ impl Settings {
             (None, Ok((own, value))) if own.eq_ignore_ascii_case(name) => (own.to_owned(), value.to_owned()),
             (None, found) => checked(name, found.map_or("", |(_, value)| value))?,
         };
-        if self.bytes() + name.len() + value.len() > MAX_BYTES {
-            return Err(Failure::new(LIMIT_EXCEEDED, format!("a connection's settings may have {MAX_BYTES} bytes")));
-        }
+        let bytes = self.bytes() + name.len() + value.len();
+        refuse_if(bytes > MAX_BYTES, LIMIT_EXCEEDED, format_args!("a connection's settings may have {MAX_BYTES} bytes"))?;
         Arc::make_mut(&mut self.local).remove(&name);
         Arc::make_mut(if is_local || is_mode(&name) { &mut self.local } else { &mut self.of_session }).insert(name, value);
         Ok(())
