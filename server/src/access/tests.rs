@@ -2,12 +2,11 @@
 
 mod roles;
 
-use std::io::Write;
+use std::fs::File;
 use std::path::PathBuf;
 
 use axum::serve::Listener as _;
 use flightcache_proto::ErrorKind;
-use parking_lot::Mutex;
 use rcgen::{CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -45,6 +44,16 @@ impl Files {
 
     fn write(&self, name: &str, contents: &str) {
         std::fs::write(self.path(name), contents).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    /// Writes this thread's log output to the file `log` until the guard is dropped.
+    fn capture_log(&self) -> DefaultGuard {
+        let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).with_ansi(false);
+        tracing::subscriber::set_default(subscriber.with_writer(File::create(self.path("log")).unwrap()).finish())
     }
 
     /// Writes `config` to the config file, and starts access control from it.
@@ -134,39 +143,10 @@ async fn listen(access: &Arc<Access>, port: Port) -> (SecureListener, String) {
     (SecureListener::new(tcp, Arc::clone(access), port, HANDSHAKE_TIMEOUT), address)
 }
 
-/// A buffer that captures log output.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Log {
-    /// Captures this thread's log output until the guard is dropped.
-    fn begin(&self) -> DefaultGuard {
-        let log = self.clone();
-        let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).with_ansi(false);
-        tracing::subscriber::set_default(subscriber.with_writer(move || log.clone()).finish())
-    }
-
-    fn text(&self) -> String {
-        String::from_utf8(self.0.lock().clone()).unwrap()
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn rights_follow_the_settings() {
-    let log = Log::default();
-    let _logging = log.begin();
     let (files, (secret, digest)) = (Files::new(), token("etl"));
+    let _logging = files.capture_log();
     let access = files.start(&reader_of("s3://lake/risk/", &digest)).await;
     let caller = access.authenticate(&headers(&secret), &local()).await.unwrap();
     assert!(caller.may_read("s3://lake/risk/a") && !caller.may_read("s3://lake/hr/a") && !caller.may_manage());
@@ -180,28 +160,28 @@ async fn rights_follow_the_settings() {
     assert_eq!(access.replace(files.section()).await, Ok(true));
     assert_eq!(access.renew(&caller).unwrap_err().kind, ErrorKind::Unauthenticated);
     assert_eq!(access.authenticate(&headers(&secret), &local()).await.unwrap_err().kind, ErrorKind::Unauthenticated);
-    let shown = format!("{}{access:?}{caller:?}", log.text());
+    let shown = format!("{}{access:?}{caller:?}", files.read("log"));
     assert!(!shown.contains(&secret), "{shown}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn refusals_of_strangers_displace_no_lines_of_others() {
-    let log = Log::default();
-    let _logging = log.begin();
     let (files, (secret, digest)) = (Files::new(), token("etl"));
+    let _logging = files.capture_log();
     let access = files.start(&reader_of("s3://lake/risk/", &digest)).await;
     let maintained = Arc::clone(&access);
     tokio::spawn(async move { maintained.maintain().await });
-    let lines = |text: &str| log.text().lines().filter(|line| line.contains(" audit: ") && line.contains(text)).count();
+    let log = || files.read("log");
+    let lines = |text: &str| log().lines().filter(|line| line.contains(" audit: ") && line.contains(text)).count();
     for interval in 1..=2 {
         for _ in 0..1_000 {
             access.authenticate(&headers("other"), &local()).await.unwrap_err();
         }
         let caller = access.authenticate(&headers(&secret), &local()).await.unwrap();
         caller.check_read("s3://lake/hr/a").unwrap_err();
-        assert_eq!((lines("does not know"), lines("token:etl")), (interval * 10, interval), "{}", log.text());
+        assert_eq!((lines("does not know"), lines("token:etl")), (interval * 10, interval), "{}", log());
         tokio::time::sleep(REFUSALS_INTERVAL * 3).await;
-        assert_eq!((lines("suppressed=990"), lines("suppressed")), (interval, interval), "{}", log.text());
+        assert_eq!((lines("suppressed=990"), lines("suppressed")), (interval, interval), "{}", log());
     }
 }
 
@@ -371,9 +351,9 @@ async fn certificates_change_and_connections_stay() {
     assert_eq!(client.get_ref().1.alpn_protocol(), Some(&b"http/1.1"[..]));
 
     // A new certificate fails to load until its matching key is written too.
-    let key = std::fs::read_to_string(files.path("tls.key")).unwrap();
+    let key = files.read("tls.key");
     files.certificate();
-    let other_key = std::fs::read_to_string(files.path("tls.key")).unwrap();
+    let other_key = files.read("tls.key");
     for (key, is_other) in [(key, false), (other_key, true)] {
         files.write("tls.key", &key);
         assert_eq!(access.replace(files.section()).await.is_ok(), is_other);
