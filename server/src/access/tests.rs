@@ -293,7 +293,7 @@ async fn client_certificates_name_their_roles() {
 }
 
 #[tokio::test]
-async fn a_connection_is_refused_once_its_certificate_has_expired() {
+async fn a_connection_is_refused_once_its_authority_is_gone_or_its_certificate_has_expired() {
     let files = Files::new();
     let role = "[[access.role]]\nread = ['s3://lake/']\ncertificates = ['etl']\n";
     let access = files.start(&format!("[access]\n{}{role}", files.certificate())).await;
@@ -301,23 +301,6 @@ async fn a_connection_is_refused_once_its_certificate_has_expired() {
     let client = files.connect(&address, Some(certificate(&files.ca, "etl", vec![])));
     let (_client, (_stream, mut connection)) = tokio::join!(client, listener.accept());
     let caller = access.authenticate(&HeaderMap::new(), &connection).await.unwrap();
-    // Simulate the certificate expiring while the connection is open.
-    Arc::make_mut(connection.certificate.as_mut().unwrap()).expires_at = unix_time();
-    let error = access.authenticate(&HeaderMap::new(), &connection).await.unwrap_err();
-    assert!(error.kind == ErrorKind::Unauthenticated && error.message.contains("expired"), "{error}");
-    assert!(access.renew(&caller).is_ok());
-    let expired = Identity::Certificate(connection.certificate.unwrap()).into_caller("", Vec::new());
-    assert_eq!(access.renew(&expired).unwrap_err(), error, "nor over a stream that is open");
-}
-
-#[tokio::test]
-async fn a_connection_is_refused_once_its_authority_is_gone() {
-    let files = Files::new();
-    let role = "[[access.role]]\nread = ['s3://lake/']\ncertificates = ['etl']\n";
-    let access = files.start(&format!("[access]\n{}{role}", files.certificate())).await;
-    let (mut listener, address) = listen(&access, Port::Flight).await;
-    let client = files.connect(&address, Some(certificate(&files.ca, "etl", vec![])));
-    let (_client, (_stream, connection)) = tokio::join!(client, listener.accept());
     let is_let_in = async || access.authenticate(&HeaderMap::new(), &connection).await.is_ok();
     assert!(is_let_in().await);
     let other = ca().pem();
@@ -326,6 +309,14 @@ async fn a_connection_is_refused_once_its_authority_is_gone() {
         assert_eq!(access.replace(files.section()).await, Ok(true));
         assert_eq!(is_let_in().await, is_valid);
     }
+
+    // Simulate the certificate expiring while the connection is open.
+    Arc::make_mut(connection.certificate.as_mut().unwrap()).expires_at = unix_time();
+    let error = access.authenticate(&HeaderMap::new(), &connection).await.unwrap_err();
+    assert!(error.kind == ErrorKind::Unauthenticated && error.message.contains("expired"), "{error}");
+    assert!(access.renew(&caller).is_ok());
+    let expired = Identity::Certificate(connection.certificate.unwrap()).into_caller("", Vec::new());
+    assert_eq!(access.renew(&expired).unwrap_err(), error, "nor over a stream that is open");
 }
 
 #[test]

@@ -265,7 +265,9 @@ async fn unknown_keys_are_asked_for_once_a_minute() {
     let service = LoginService::start().await;
     let issuer = service.issuer();
     let unknown = |kid: usize| service.sign(&json!({"alg": "ES256", "kid": kid.to_string()}), &service.claims(&json!({})));
-    let refused = futures_of((0..1_000).map(|kid| (Arc::clone(&issuer), unknown(kid)))).await;
+    let tokens: Vec<_> = (0..1_000).map(unknown).collect();
+    let outcomes = futures::future::join_all(tokens.iter().map(|token| verify(&issuer, token))).await;
+    let refused = outcomes.iter().filter(|outcome| outcome.is_err()).count();
     assert_eq!((refused, service.fetches()), (1_000, 1));
 
     // Cancelling the request that started a fetch must not block other requests from getting the keys.
@@ -276,15 +278,6 @@ async fn unknown_keys_are_asked_for_once_a_minute() {
     assert!(verify(&issuer, &leaving).now_or_never().is_none());
     assert!(verify(&issuer, &unknown(1_002)).await.is_err());
     assert_eq!(service.fetches(), 2);
-}
-
-/// Verifies all tokens concurrently, and returns how many are rejected.
-async fn futures_of(tokens: impl Iterator<Item = (Arc<Issuer>, String)>) -> usize {
-    let mut checks = tokio::task::JoinSet::new();
-    for (issuer, token) in tokens {
-        checks.spawn(async move { verify(&issuer, &token).await.is_err() });
-    }
-    checks.join_all().await.into_iter().filter(|refused| *refused).count()
 }
 
 #[tokio::test]
