@@ -6,8 +6,7 @@ mod views;
 mod written;
 
 use std::convert::Infallible;
-use std::future::{Ready, ready};
-use std::task::{Context, Poll};
+use std::future::ready;
 
 use arrow::array::{BinaryArray, Int64Array, ListArray, StringArray, StringViewArray, StructArray};
 use arrow::buffer::OffsetBuffer;
@@ -51,7 +50,16 @@ async fn decoded(data: impl IntoIterator<Item = FlightData>) -> Vec<RecordBatch>
 
 /// Decodes frames with the Flightcache client.
 async fn received(frames: Vec<Frame>) -> Vec<RecordBatch> {
-    let mut answer = flightcache::receive::do_get(Canned(frames), Bytes::new()).await.unwrap();
+    let data = frames.into_iter().map(|frame| {
+        let mut message = frame.into_message(b"", None);
+        http_body::Frame::data(message.copy_to_bytes(message.remaining()))
+    });
+    let good = http::HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), 0.into())]);
+    let frames: Vec<_> = data.chain([http_body::Frame::trailers(good)]).map(Ok::<_, Infallible>).collect();
+    let mut response = Some(http::Response::new(tonic::body::Body::new(StreamBody::new(futures::stream::iter(frames)))));
+    let connection =
+        tower::service_fn(move |_: http::Request<tonic::body::Body>| ready(Ok::<_, Infallible>(response.take().unwrap())));
+    let mut answer = flightcache::receive::do_get(connection, Bytes::new()).await.unwrap();
     let mut batches = Vec::new();
     while let Some(frame) = answer.next().await.unwrap() {
         if let flightcache::receive::Payload::Batch(batch) = frame.payload {
@@ -59,29 +67,6 @@ async fn received(frames: Vec<Frame>) -> Vec<RecordBatch> {
         }
     }
     batches
-}
-
-/// A mock connection that responds with the given frames.
-struct Canned(Vec<Frame>);
-
-impl tower::Service<http::Request<tonic::body::Body>> for Canned {
-    type Response = http::Response<tonic::body::Body>;
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: http::Request<tonic::body::Body>) -> Self::Future {
-        let data = self.0.drain(..).map(|frame| {
-            let mut message = frame.into_message(b"", None);
-            http_body::Frame::data(message.copy_to_bytes(message.remaining()))
-        });
-        let good = http::HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), 0.into())]);
-        let frames: Vec<_> = data.chain([http_body::Frame::trailers(good)]).map(Ok::<_, Infallible>).collect();
-        ready(Ok(http::Response::new(tonic::body::Body::new(StreamBody::new(futures::stream::iter(frames))))))
-    }
 }
 
 fn assert_same(expected: &[RecordBatch], read: &[RecordBatch]) {

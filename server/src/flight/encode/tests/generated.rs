@@ -5,7 +5,7 @@ use std::ops::Range;
 use arrow::array::{
     ArrayData, BinaryArray, BinaryViewArray, BooleanArray, FixedSizeBinaryArray, FixedSizeListArray, GenericListArray,
     GenericListViewArray, LargeBinaryArray, LargeStringArray, MapArray, NullArray, OffsetSizeTrait, StringArray, StringViewArray,
-    StructArray, UnionArray,
+    StructArray, UnionArray, make_view,
 };
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{Field, FieldRef, IntervalUnit, TimeUnit, UnionFields};
@@ -139,17 +139,7 @@ impl Numbers {
             let length = [self.below(13), 13 + self.below(30)][self.below(2)].min(buffer.len());
             let offset = if dense { at % (buffer.len() - length + 1) } else { self.below(buffer.len() - length + 1) };
             at += length;
-            let bytes = &buffer[offset..offset + length];
-            let mut view = [0; 16];
-            view[..4].copy_from_slice(&(length as u32).to_le_bytes());
-            if length <= 12 {
-                view[4..4 + length].copy_from_slice(bytes);
-            } else {
-                view[4..8].copy_from_slice(&bytes[..4]);
-                view[8..12].copy_from_slice(&(index as u32).to_le_bytes());
-                view[12..].copy_from_slice(&(offset as u32).to_le_bytes());
-            }
-            u128::from_le_bytes(view)
+            make_view(&buffer[offset..offset + length], index as u32, offset as u32)
         });
         let views = views.collect();
         (views, buffers, self.nulls(len))
