@@ -4,69 +4,38 @@ use arrow_flight::{FlightData, FlightDescriptor};
 use bytes::{Bytes, BytesMut};
 use flightcache_proto::ErrorKind;
 use proptest::prelude::*;
-use prost::Message as _;
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::{Message as _, encoding};
 
 use super::super::assemble::{Assembler, Message};
 use super::{MAX_BYTES, assemble, prefixed, wire};
 
-/// A protobuf field in one of the wire types.
-#[derive(Clone, Debug)]
-enum EncodedField {
-    Bytes(u32, Vec<u8>),
-    Varint(u32, u64),
-    Eight(u32, [u8; 8]),
-    Four(u32, [u8; 4]),
-}
-
-impl EncodedField {
-    fn write(&self, to: &mut Vec<u8>) {
-        match self {
-            Self::Bytes(tag, bytes) => {
-                encode_key(*tag, WireType::LengthDelimited, to);
-                encode_varint(bytes.len() as u64, to);
-                to.extend_from_slice(bytes);
-            }
-            Self::Varint(tag, value) => {
-                encode_key(*tag, WireType::Varint, to);
-                encode_varint(*value, to);
-            }
-            Self::Eight(tag, bytes) => {
-                encode_key(*tag, WireType::SixtyFourBit, to);
-                to.extend_from_slice(bytes);
-            }
-            Self::Four(tag, bytes) => {
-                encode_key(*tag, WireType::ThirtyTwoBit, to);
-                to.extend_from_slice(bytes);
-            }
-        }
+/// Returns a function that encodes a tag and a value as a protobuf field.
+fn encoded<T>(encode: fn(u32, &T, &mut Vec<u8>)) -> impl Fn((u32, T)) -> Vec<u8> {
+    move |(tag, value)| {
+        let mut field = Vec::new();
+        encode(tag, &value, &mut field);
+        field
     }
 }
 
-fn field() -> impl Strategy<Value = EncodedField> {
+/// Generates a protobuf field in one of the wire types.
+fn field() -> impl Strategy<Value = Vec<u8>> {
     let unknown = || prop_oneof![4_u32..1000, 1001_u32..(1 << 29)];
     let bytes = || proptest::collection::vec(any::<u8>(), 0..200);
+    let descriptor = "[a-z]{0,20}".prop_map(|path| FlightDescriptor::new_path(vec![path]).encode_to_vec());
     prop_oneof![
-        6 => (prop_oneof![Just(2_u32), Just(3), Just(1000)], bytes()).prop_map(|(tag, bytes)| EncodedField::Bytes(tag, bytes)),
-        1 => "[a-z]{0,20}".prop_map(|path| {
-            EncodedField::Bytes(1, FlightDescriptor::new_path(vec![path]).encode_to_vec())
-        }),
-        1 => (unknown(), bytes()).prop_map(|(tag, bytes)| EncodedField::Bytes(tag, bytes)),
-        1 => (unknown(), any::<u64>()).prop_map(|(tag, value)| EncodedField::Varint(tag, value)),
-        1 => (unknown(), any::<[u8; 8]>()).prop_map(|(tag, bytes)| EncodedField::Eight(tag, bytes)),
-        1 => (unknown(), any::<[u8; 4]>()).prop_map(|(tag, bytes)| EncodedField::Four(tag, bytes)),
+        6 => (prop_oneof![Just(2_u32), Just(3), Just(1000)], bytes()).prop_map(encoded::<Vec<u8>>(encoding::bytes::encode)),
+        1 => (Just(1_u32), descriptor).prop_map(encoded::<Vec<u8>>(encoding::bytes::encode)),
+        1 => (unknown(), bytes()).prop_map(encoded::<Vec<u8>>(encoding::bytes::encode)),
+        1 => (unknown(), any::<u64>()).prop_map(encoded::<u64>(encoding::uint64::encode)),
+        1 => (unknown(), any::<u64>()).prop_map(encoded::<u64>(encoding::fixed64::encode)),
+        1 => (unknown(), any::<u32>()).prop_map(encoded::<u32>(encoding::fixed32::encode)),
     ]
 }
 
 /// Generates messages whose fields come in any order, and may be repeated.
 fn messages() -> impl Strategy<Value = Vec<Vec<u8>>> {
-    let message = proptest::collection::vec(field(), 0..8).prop_map(|fields| {
-        let mut bytes = Vec::new();
-        for field in fields {
-            field.write(&mut bytes);
-        }
-        bytes
-    });
+    let message = proptest::collection::vec(field(), 0..8).prop_map(|fields| fields.concat());
     proptest::collection::vec(message, 0..5)
 }
 
