@@ -8,16 +8,17 @@ fn flags(args: &[&str]) -> Flags {
     Flags::try_parse_from([&["flightcache-server"], args].concat()).unwrap()
 }
 
+/// Returns the settings of a config file with the text `toml`, and of the flags in `args`.
+fn load(toml: &str, args: &[&str]) -> Result<Settings> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), toml).unwrap();
+    flags(&[&["--config", file.path().to_str().unwrap()], args].concat()).settings()
+}
+
 #[test]
 fn flags_win_over_the_file_and_print_what_results() {
-    let file = tempfile::NamedTempFile::new().unwrap();
     let toml = "capacity = \"2GiB\"\nfreshness = \"immutable\"\notlp_headers = \"api-key=hush\"\n[tables]\ntrips = \"s3://lake/trips/\"\n[[source]]\nurl = \"s3://lake/\"\n[source.options]\nsecret_access_key = \"hush\"\n";
-    std::fs::write(file.path(), toml).unwrap();
-    let path = file.path().to_str().unwrap();
-    let settings =
-        flags(&["--config", path, "--capacity", "3GiB", "--record", "t.jsonl", "--source", "file:///data/", "s3://lake/"])
-            .settings()
-            .unwrap();
+    let settings = load(toml, &["--capacity", "3GiB", "--record", "t.jsonl", "--source", "file:///data/", "s3://lake/"]).unwrap();
     assert_eq!(settings.capacity, ByteSize::gib(3));
     assert_eq!(settings.freshness, Freshness::Immutable);
     assert_eq!(settings.sources.len(), 2);
@@ -40,22 +41,18 @@ fn mistakes_are_named() {
         assert!(error.message.contains(named), "{mistake:?}: {error}");
     }
     flags(&["--source", "s3://b/", "--otlp", "https://collector:4317/"]).settings().unwrap();
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), "capacty = \"2GiB\"\n").unwrap();
-    let error = flags(&["--config", file.path().to_str().unwrap(), "--source", "s3://b/"]).settings().unwrap_err();
+    let error = load("capacty = \"2GiB\"\n", &["--source", "s3://b/"]).unwrap_err();
     assert!(error.message.contains("capacty"), "{error}");
     assert!(Flags::try_parse_from(["flightcache-server", "--freshness", "sometimes"]).is_err());
     // OTLP headers may be secret, so they are sent only over TLS or loopback.
-    std::fs::write(file.path(), "otlp_headers = \"api-key=hush\"\n").unwrap();
-    let exporting_to = |url| flags(&["--config", file.path().to_str().unwrap(), "--source", "s3://b/", "--otlp", url]).settings();
+    let exporting_to = |url| load("otlp_headers = \"api-key=hush\"\n", &["--source", "s3://b/", "--otlp", url]);
     assert!(exporting_to("https://collector:4317").is_ok() && exporting_to("http://127.0.0.1:4317").is_ok());
     let error = exporting_to("http://collector:4317").unwrap_err();
     assert!(error.message.contains("clear text") && !error.message.contains("hush"), "{error}");
     // Error messages must not reveal secrets.
     for (mistake, named) in [("hush", "line 4"), ("4711", "secret_access_key")] {
         let toml = format!("[[source]]\nurl = \"s3://b/\"\n[source.options]\nsecret_access_key = {mistake}\n");
-        std::fs::write(file.path(), toml).unwrap();
-        let error = flags(&["--config", file.path().to_str().unwrap()]).settings().unwrap_err();
+        let error = load(&toml, &[]).unwrap_err();
         assert!(error.message.contains(named) && !error.message.contains(mistake), "{error}");
     }
 }
@@ -104,11 +101,7 @@ fn a_cluster_is_set_by_flags_and_printed() {
 
 #[test]
 fn catalogs_are_read_and_printed_without_secrets() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let read = |toml: &str| {
-        std::fs::write(file.path(), toml).unwrap();
-        flags(&["--config", file.path().to_str().unwrap(), "--source", "s3://b/"]).settings()
-    };
+    let read = |toml: &str| load(toml, &["--source", "s3://b/"]);
     let prod = "[[catalog]]\nname = 'prod'\nkind = 'iceberg-rest'\nuri = 'https://catalog.example/'\n";
     let glue =
         "[[catalog]]\nname = 'aws'\nkind = 'glue'\nglue.id = 123456789012\naccess_key_id = 'id'\nsecret_access_key = 'hush'\n";
