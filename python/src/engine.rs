@@ -4,7 +4,7 @@ mod saved;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
@@ -40,6 +40,7 @@ use self::saved::ViewText;
 use crate::catalogs::CatalogTables;
 use crate::connection::{Connection, Settings};
 use crate::parameters::Parameters;
+use crate::runtime::lock;
 use crate::view;
 use crate::writes::{Place, Refresh, WriteRouter};
 
@@ -104,7 +105,7 @@ impl Engine {
             .await?
             .is_some_and(|found| std::ptr::addr_eq(Arc::as_ptr(&found), Arc::as_ptr(&table)))
         {
-            self.tables.registered_texts().insert(name, text.to_owned());
+            lock(&self.tables.registered_texts).insert(name, text.to_owned());
         }
         Ok(())
     }
@@ -172,7 +173,7 @@ impl Engine {
         let mut state = self.session.state();
         let zone = state.config_options().execution.time_zone.clone();
         set_time_zone(&mut state, zone.as_deref())?;
-        self.tables.zone().clone_from(&zone);
+        lock(&self.tables.zone).clone_from(&zone);
         let text = Text::new(sql);
         if let Some(Refresh { bare_name }) = Refresh::parse(&text) {
             return Ok((self.refresh(sql, bare_name).await?, None));
@@ -194,7 +195,7 @@ impl Engine {
     async fn refresh(&self, sql: &str, name: Option<String>) -> Result<DataFrame> {
         self.note_write();
         let client = self.client()?;
-        match name.and_then(|name| self.tables.registered_texts().get(&name).cloned()) {
+        match name.and_then(|name| lock(&self.tables.registered_texts).get(&name).cloned()) {
             Some(table) => client.refresh(&table).await.map_err(to_datafusion)?,
             None => client.sql(sql).await.map_err(to_datafusion)?.try_for_each(|_| ok(())).await.map_err(to_datafusion)?,
         }
@@ -207,7 +208,7 @@ impl Engine {
         let named = state.resolve_table_references(&statement)?;
         let mut in_catalogs = CatalogTables::default();
         let defaults = state.config_options().catalog.clone();
-        let zone = self.tables.zone().clone();
+        let zone = lock(&self.tables.zone).clone();
         let in_schema =
             |name: &TableReference| name.schema().filter(|schema| *schema != defaults.default_schema).map(str::to_owned);
         let is_own = |name: &TableReference| self.session.table_exist(name.clone()).unwrap_or(false);
@@ -240,13 +241,13 @@ impl Engine {
                 }
             }
             in_catalogs.add_in_schemas(&defaults.default_catalog, &own, &named, zone.as_deref());
-            *self.tables.of_server() = own;
+            *lock(&self.tables.of_server) = own;
         }
         in_catalogs.add_named(&defaults.default_catalog, &named, zone.as_deref());
         in_catalogs.register(&mut state, &self.tables.connection)?;
         let plan = IS_NAMED.scope((), identifiers::plan_text(&state, statement, text)).await.map_err(|error| {
             let mut known = self.tables.registered.table_names();
-            known.extend(self.tables.of_server().keys().cloned());
+            known.extend(lock(&self.tables.of_server).keys().cloned());
             hint::for_table(error, |schema, table| hint::near_tables(schema, table, known.iter().map(|name| ("public", &**name))))
         })?;
         identifiers::hidden_alias_warnings(&state, text, &plan)?.iter().for_each(crate::runtime::queue_warning);
@@ -269,7 +270,7 @@ impl Engine {
         }
         if let Some(view) = view.filter(|view| view.schema().is_none_or(|schema| schema == defaults.default_schema)) {
             let inputs = named.iter().map(|name| name.table().to_lowercase()).collect();
-            self.tables.view_texts().insert(view.table().to_owned(), ViewText { statement: sql.to_owned(), inputs });
+            lock(&self.tables.view_texts).insert(view.table().to_owned(), ViewText { statement: sql.to_owned(), inputs });
         }
         Ok(planned)
     }
@@ -341,22 +342,6 @@ struct SessionTables {
 }
 
 impl SessionTables {
-    fn zone(&self) -> MutexGuard<'_, Option<String>> {
-        self.zone.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn of_server(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.of_server.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn registered_texts(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.registered_texts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn view_texts(&self) -> MutexGuard<'_, BTreeMap<String, ViewText>> {
-        self.view_texts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn may_be_of_server(&self, name: &str) -> bool {
         let (name, _) = time_travel::split_name(name);
         !is_url(name) && !self.table_exist(name)
@@ -365,11 +350,11 @@ impl SessionTables {
     /// Returns the URL or server-side name of the table `name`, or `None` for a SQL view or an unknown name.
     fn text(&self, name: &str) -> Result<Option<String>> {
         if self.table_exist(name) {
-            Ok(self.registered_texts().get(name).cloned())
+            Ok(lock(&self.registered_texts).get(name).cloned())
         } else if is_url(name) {
             Ok(Some(name.to_owned()))
         } else {
-            text_among(&self.of_server(), name)
+            text_among(&lock(&self.of_server), name)
         }
     }
 }
@@ -392,7 +377,7 @@ fn is_url(name: &str) -> bool {
 impl SchemaProvider for SessionTables {
     fn table_names(&self) -> Vec<String> {
         let mut names = self.registered.table_names();
-        names.extend(self.of_server().keys().filter(|name| !self.table_exist(name) && !name.contains('/')).cloned());
+        names.extend(lock(&self.of_server).keys().filter(|name| !self.table_exist(name) && !name.contains('/')).cloned());
         names
     }
 
@@ -400,7 +385,7 @@ impl SchemaProvider for SessionTables {
         let (name, as_of) = time_travel::split_name(name);
         match (self.registered.table(name).await?, self.text(name)?, as_of) {
             (_, Some(text), Some(as_of)) => {
-                let text = table_as_of(&text, &as_of, self.zone().as_deref());
+                let text = table_as_of(&text, &as_of, lock(&self.zone).as_deref());
                 Ok(Some(self.connection.open_table(&text).await?))
             }
             (Some(_), None, Some(_)) => plan_err!("{name:?} is a view or a table of this session, which has no versions"),
@@ -427,18 +412,18 @@ impl SchemaProvider for SessionTables {
     /// Returns the table's type without opening the table.
     async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
         let registered = self.registered.table_type(name).await?;
-        Ok(registered.or_else(|| self.of_server().contains_key(name).then_some(TableType::Base)))
+        Ok(registered.or_else(|| lock(&self.of_server).contains_key(name).then_some(TableType::Base)))
     }
 
     fn register_table(&self, name: String, table: Arc<dyn TableProvider>) -> Result<Option<Arc<dyn TableProvider>>> {
-        self.view_texts().values_mut().for_each(|view| view.note_change_of(&name));
+        lock(&self.view_texts).values_mut().for_each(|view| view.note_change_of(&name));
         self.registered.register_table(name, table)
     }
 
     fn deregister_table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
-        self.registered_texts().remove(name);
-        self.view_texts().remove(name);
-        self.view_texts().values_mut().for_each(|view| view.note_change_of(name));
+        lock(&self.registered_texts).remove(name);
+        lock(&self.view_texts).remove(name);
+        lock(&self.view_texts).values_mut().for_each(|view| view.note_change_of(name));
         self.registered.deregister_table(name)
     }
 

@@ -14,6 +14,7 @@ use datafusion::datasource::MemTable;
 use pyo3::prelude::*;
 
 use super::Engine;
+use crate::runtime::lock;
 
 /// The pickled state of a session. Stored pickles use the field names as keys, so a later release may only add optional fields.
 #[derive(FromPyObject, IntoPyObject)]
@@ -68,8 +69,8 @@ impl Engine {
         Ok(SavedSession {
             query_settings: self.tables.connection.settings.statements().clone(),
             sql_settings: self.settings.statements().clone(),
-            tables: self.tables.registered_texts().clone(),
-            views: self.tables.view_texts().iter().map(|(name, view)| (name.clone(), view.statement.clone())).collect(),
+            tables: lock(&self.tables.registered_texts).clone(),
+            views: lock(&self.tables.view_texts).iter().map(|(name, view)| (name.clone(), view.statement.clone())).collect(),
             rows,
         })
     }
@@ -83,7 +84,7 @@ impl Engine {
         for name in tables.keys().chain(views.keys()) {
             keep_name(name)?;
         }
-        *self.tables.registered_texts() = tables;
+        *lock(&self.tables.registered_texts) = tables;
         for (name, stream) in rows {
             let reader = StreamReader::try_new(&stream[..], None)?;
             let table = MemTable::try_new(reader.schema(), vec![reader.collect::<Result<_, _>>()?])?;
@@ -104,7 +105,7 @@ impl Engine {
                 }
             }
             if left.len() == views.len() {
-                self.tables.view_texts().extend(left.into_keys().map(|name| (name, ViewText::default())));
+                lock(&self.tables.view_texts).extend(left.into_keys().map(|name| (name, ViewText::default())));
                 return Ok(());
             }
             views = left;
