@@ -274,7 +274,7 @@ fn raw_results(bodies: Vec<Bytes>) -> Vec<Result<ActionResult>> {
     bodies.into_iter().map(|body| Ok(ActionResult { body })).collect()
 }
 
-fn to_result(answer: &impl Serialize) -> Result<ActionResult> {
+pub(super) fn to_result(answer: &impl Serialize) -> Result<ActionResult> {
     let body = serde_json::to_vec(answer).map_err(Error::internal_from)?;
     Ok(ActionResult { body: body.into() })
 }

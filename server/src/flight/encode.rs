@@ -59,11 +59,6 @@ impl StreamFormat {
         let is_plain = codec.is_none() && schema.fields().iter().all(|field| is_plain(field.data_type()));
         Ok(Self { schema: Arc::clone(schema), schema_frame, options, is_plain })
     }
-
-    /// Returns the schema frame with which a stream begins.
-    pub fn schema(&self) -> Frame {
-        self.schema_frame.clone()
-    }
 }
 
 pub struct Encoder {
@@ -82,8 +77,9 @@ impl Encoder {
         Self { format: Arc::clone(format), plain: BatchWriter::default(), stream: None }
     }
 
+    /// Returns the schema frame with which a stream begins.
     pub fn schema(&self) -> Frame {
-        self.format.schema()
+        self.format.schema_frame.clone()
     }
 
     /// Encodes a batch as frames of about the target size, in row order.

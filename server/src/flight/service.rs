@@ -169,10 +169,7 @@ impl FlightcacheService {
             Ok(FlightInfo {
                 schema: encapsulated_schema(&footer.schema.arrow)?,
                 flight_descriptor: Some(FlightDescriptor::new_path(vec![url])),
-                endpoint: vec![FlightEndpoint {
-                    ticket: Some(FlightTicket { ticket: Ticket::Scan(request).encode().into() }),
-                    ..FlightEndpoint::default()
-                }],
+                endpoint: vec![FlightEndpoint::new().with_ticket(FlightTicket::new(Ticket::Scan(request).encode()))],
                 total_records: footer.rows as i64,
                 total_bytes: bytes as i64,
                 ordered: true,

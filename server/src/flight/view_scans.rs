@@ -6,12 +6,12 @@ use arrow_flight::{FlightDescriptor, FlightEndpoint, FlightInfo, Result as Actio
 use bytes::Bytes;
 use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::action::{self, Evicted, TableRequest, UrlRequest, WarmProgress};
-use flightcache_proto::{Error, Result, ScanRequest, Ticket};
+use flightcache_proto::{Result, ScanRequest, Ticket};
 use flightcache_statements::Sql;
 use futures::stream::BoxStream;
 use serde::Serialize;
 
-use super::actions::audited;
+use super::actions::{audited, to_result};
 use super::encode::encapsulated_schema;
 use super::message::Message;
 use super::sql::messages;
@@ -35,16 +35,8 @@ pub(super) async fn info(
     meter: &Arc<ScanMeter>,
 ) -> Result<FlightInfo> {
     let schema = schema(sql, &scan, caller, meter).await?;
-    let ticket = Some(FlightTicket { ticket: Ticket::Scan(scan).encode().into() });
-    Ok(FlightInfo {
-        schema,
-        flight_descriptor: Some(descriptor),
-        endpoint: vec![FlightEndpoint { ticket, ..FlightEndpoint::default() }],
-        total_records: -1,
-        total_bytes: -1,
-        ordered: true,
-        ..FlightInfo::default()
-    })
+    let endpoint = FlightEndpoint::new().with_ticket(FlightTicket::new(Ticket::Scan(scan).encode()));
+    Ok(FlightInfo { schema, flight_descriptor: Some(descriptor), endpoint: vec![endpoint], ordered: true, ..FlightInfo::new() })
 }
 
 pub(super) async fn open(
@@ -99,6 +91,5 @@ fn skip(sql: &Sql, name: &str, body: &[u8], caller: &Caller, meter: &ScanMeter) 
 }
 
 fn results(only: &impl Serialize) -> Result<Vec<ActionResult>> {
-    let body = serde_json::to_vec(only).map_err(Error::internal_from)?;
-    Ok(vec![ActionResult { body: body.into() }])
+    Ok(vec![to_result(only)?])
 }

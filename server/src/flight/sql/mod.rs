@@ -151,10 +151,8 @@ pub(super) async fn info(
         schema: if is_awaited { Bytes::new() } else { encapsulated_schema(&schema)? },
         flight_descriptor: Some(descriptor),
         endpoint: endpoints,
-        total_records: -1,
-        total_bytes: -1,
         ordered: is_whole,
-        ..FlightInfo::default()
+        ..FlightInfo::new()
     })
 }
 
