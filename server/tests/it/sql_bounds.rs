@@ -133,42 +133,27 @@ const ENDLESS: &str =
     "SELECT count(*) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON a.c0 % 10 = b.c0 % 10 AND a.c1 <> b.c2";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn statements_are_listed_and_ended() {
-    let lake = Lake::start().await;
-    lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
-    let client = &lake.cache.client;
-    assert_eq!(client.statements().await.unwrap(), []);
-    let mut asker = lake.client();
-    let ended = tokio::spawn(async move { ask(&mut asker, ENDLESS).await });
-    until("it runs", || lake.cache.server.engine().metrics().active_statements.get() == 1).await;
-    let id = loop {
-        if let [statement] = &client.statements().await.unwrap()[..] {
-            assert_eq!((statement.sql.as_str(), statement.caller.as_str()), (ENDLESS, "everybody"));
-            break statement.id.clone();
-        }
-    };
-    assert_eq!(client.cancel_statement("none").await.unwrap_err().kind, ErrorKind::NotFound);
-    assert_eq!(client.cancel_statement(&id[..8]).await.unwrap().len(), 1);
-    assert_kind(&ended.await.unwrap().unwrap_err(), ErrorKind::Cancelled, ENDLESS);
-    until("memory is free", || lake.cache.server.sql().memory_used() == 0).await;
-    assert_eq!(client.statements().await.unwrap(), []);
-    lake.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn joins_without_a_match_are_ended_while_they_compare_rows() {
+async fn joins_are_listed_and_ended_while_they_compare_rows() {
     let lake = Lake::start().await;
     lake.cache.store.put("wide.parquet", file(0, 400_000, 20_000, 8)).await;
     let (client, sql) = (&lake.cache.client, lake.cache.server.sql());
-    for condition in ["(a.c1 | b.c2) = 7", "a.c0 % 10 = b.c0 % 10 AND (a.c1 | b.c2) = 7"] {
+    assert_eq!(client.statements().await.unwrap(), []);
+    // The first condition matches many rows, and the others match none.
+    for condition in
+        ["a.c0 % 10 = b.c0 % 10 AND a.c1 <> b.c2", "(a.c1 | b.c2) = 7", "a.c0 % 10 = b.c0 % 10 AND (a.c1 | b.c2) = 7"]
+    {
         let statement = format!("SELECT count(*) FROM 's3://lake/wide.parquet' a JOIN 's3://lake/wide.parquet' b ON {condition}");
         let (mut asker, asked) = (lake.client(), statement.clone());
         let ended = tokio::spawn(async move { ask(&mut asker, &asked).await });
         until("it holds a column", || sql.memory_used() >= 400_000 * 8).await;
-        let id = client.statements().await.unwrap()[0].id.clone();
-        assert_eq!(client.cancel_statement(&id).await.unwrap().len(), 1);
+        let listed = client.statements().await.unwrap();
+        let [listed] = &listed[..] else { panic!("{listed:?}") };
+        assert_eq!((listed.sql.as_str(), listed.caller.as_str()), (statement.as_str(), "everybody"));
+        assert_eq!(client.cancel_statement("none").await.unwrap_err().kind, ErrorKind::NotFound);
+        assert_eq!(client.cancel_statement(&listed.id[..8]).await.unwrap().len(), 1);
         assert_kind(&ended.await.unwrap().unwrap_err(), ErrorKind::Cancelled, &statement);
         until("memory is free", || sql.memory_used() == 0).await;
+        assert_eq!(client.statements().await.unwrap(), []);
     }
     lake.stop().await;
 }
