@@ -22,7 +22,9 @@ async fn two_hundred_clients_of_a_cold_object_cost_what_one_costs() {
     let all = try_join_all((0..200).map(|_| cache.values(URL, "c0"))).await.unwrap();
     assert!(all.iter().all(|column| is_range(column, 0..40_000)));
     assert_eq!(cache.store.take_reads().len(), alone);
-    cache.settled().await;
+    // Each of the two objects has four chunks of this column.
+    let stats = cache.settled().await;
+    assert_eq!((stats.chunks_missed - stats.chunks_joined, stats.resident_chunks), (8, 8));
     cache.stop().await;
 }
 

@@ -5,7 +5,6 @@ use bytesize::ByteSize;
 use flightcache::ScanRequest;
 use flightcache_server::Settings;
 use futures::TryStreamExt as _;
-use futures::future::try_join_all;
 
 use crate::support::{Cache, file, settings, values};
 
@@ -47,17 +46,6 @@ async fn answers_are_the_same_before_and_after_encoding_and_the_store_is_asked_o
     assert_eq!((stats.resident_chunks, stats.chunks_missed), (4, 4));
     cache.client.evict(URL).await.unwrap();
     assert_eq!(cache.server.engine().stats().resident_bytes, 0);
-    cache.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn many_readers_share_one_load() {
-    let cache = start(ByteSize::mib(64)).await;
-    let all = try_join_all((0..50).map(|_| cache.values(URL, "c1"))).await.unwrap();
-    assert!(all.iter().all(|column| column == &all[0] && column.len() as i64 == ROWS));
-    let stats = cache.settled().await;
-    assert_eq!((stats.chunks_missed - stats.chunks_joined, stats.resident_chunks), (4, 4));
-    assert_eq!(cache.store.take_reads().len(), 5);
     cache.stop().await;
 }
 
