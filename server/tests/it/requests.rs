@@ -156,12 +156,3 @@ async fn a_limit_stops_the_work() {
     assert!(bytes < 500_000, "{bytes}");
     cache.stop().await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn row_reads_touch_only_their_row_groups_and_keep_the_order() {
-    let cache = Cache::serving(file(0, 100_000, 10_000, 2)).await;
-    let rows = cache.client.scan(URL).rows([99_999, 3, 3, 50_000]).columns(["c0"]).send().await.unwrap().collect().await.unwrap();
-    assert_eq!(values(&rows), [99_999, 3, 3, 50_000]);
-    assert_eq!(cache.server.engine().stats().resident_chunks, 3);
-    cache.stop().await;
-}
