@@ -5,7 +5,7 @@ use flightcache::ErrorKind;
 use flightcache_object::Freshness;
 use object_store::GetRange;
 
-use crate::store::{Fate, TestStore};
+use crate::store::Fate;
 use crate::support::{Cache, file, settings, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
@@ -125,18 +125,5 @@ async fn a_waiter_that_leaves_disturbs_nobody() {
     cache.store.gate.add_permits(1_000);
     assert_eq!(values(&second.await.unwrap().unwrap()).len(), 10_000);
     assert_eq!(cache.store.take_reads().len(), 1, "the load went on for the second");
-    cache.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn objects_without_a_version_are_read_and_never_cached() {
-    let cache = Cache::with(settings(), TestStore::without_versions()).await;
-    cache.store.put("t.parquet", file(0, 10_000, 5_000, 1)).await;
-    for _ in 0..2 {
-        cache.store.take_reads();
-        assert_eq!(cache.values(URL, "c0").await.unwrap().len(), 10_000);
-        assert!(!cache.store.take_reads().is_empty());
-    }
-    assert_eq!(cache.settled().await.resident_chunks, 0);
     cache.stop().await;
 }

@@ -168,7 +168,9 @@ async fn what_is_never_resident_is_a_miss() {
     let (unversioned, directory) = recording(settings(), TestStore::without_versions(), file(0, 20_000, 10_000, 2)).await;
     for _ in 0..2 {
         assert_eq!(unversioned.values(T, "c0").await.unwrap().len(), 20_000);
+        assert!(!unversioned.store.take_reads().is_empty());
     }
+    assert_eq!(unversioned.settled().await.resident_chunks, 0);
     let trace = recorded(unversioned, directory.path()).await;
     let c0: &[&str] = &["c0"];
     assert_eq!(requests(&trace), [(); 2].map(|()| expected(&[0, 1].map(|group| (group, c0, 10_000, &[false][..])))));
