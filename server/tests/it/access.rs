@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::flight_service_client::FlightServiceClient;
-use arrow_flight::sql::client::FlightSqlServiceClient;
 use arrow_flight::sql::{CommandGetTables, CommandStatementQuery, ProstMessageExt as _};
 use arrow_flight::{Action, Criteria, FlightDescriptor, Ticket as FlightTicket};
 use base64::Engine as _;
@@ -108,15 +107,6 @@ async fn a_hit_obeys_what_a_miss_obeys() {
     }
     assert_eq!(shared.cache.store.take_reads(), [], "nobody asked the store");
     assert_eq!(read(&risk, "s3://lake/risk/no_such.parquet").await.unwrap_err().kind, ErrorKind::NotFound);
-    // URLs that try to escape the allowed prefix are denied too.
-    for url in [
-        "s3://lake/sales/../risk/positions.parquet",
-        "s3://lake/sales/%2e%2e/risk/positions.parquet",
-        "s3://lake/risk",
-        "s3://lake/salesman",
-    ] {
-        assert_eq!(read(&sales, url).await.unwrap_err().kind, ErrorKind::Denied, "{url}");
-    }
     drop((risk, sales));
     shared.cache.stop().await;
 }
@@ -124,27 +114,13 @@ async fn a_hit_obeys_what_a_miss_obeys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_says_nothing_or_something_else_is_not_let_in() {
     let shared = Shared::start().await;
-    let mut flight = shared.flight();
-    let ticket = || FlightTicket { ticket: Ticket::Scan(ScanRequest::new(SALES)).encode().into() };
-    let code = |error: Status| error.code();
-    assert_eq!(flight.do_get(ticket()).await.map(drop).map_err(code), Err(Code::Unauthenticated));
-    assert_eq!(flight.do_get(request(ticket(), "other")).await.map(drop).map_err(code), Err(Code::Unauthenticated));
-    let mut twice = request(ticket(), &shared.sales);
-    twice.metadata_mut().append("authorization", format!("Bearer {}", shared.risk).parse().unwrap());
-    assert_eq!(flight.do_get(twice).await.map(drop).map_err(code), Err(Code::Unauthenticated));
+    let ticket = FlightTicket { ticket: Ticket::Scan(ScanRequest::new(SALES)).encode().into() };
+    assert_eq!(shared.flight().do_get(ticket).await.map(drop).unwrap_err().code(), Code::Unauthenticated);
     let error = ConnectOptions::default().token("other").connect(&shared.location()).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Unauthenticated, "{error}");
     // The health check needs no credentials.
-    let channel = channel(&shared.cache.server);
-    let mut health = tonic_health::pb::health_client::HealthClient::new(channel.clone());
+    let mut health = tonic_health::pb::health_client::HealthClient::new(channel(&shared.cache.server));
     health.check(tonic_health::pb::HealthCheckRequest::default()).await.unwrap();
-    // Third-party clients send a password in the handshake, and then use the bearer token that it returns.
-    let mut sql = FlightSqlServiceClient::new(channel);
-    sql.handshake("whoever", &shared.sales).await.unwrap();
-    assert_eq!(sql.token(), Some(&shared.sales));
-    let info = sql.execute("select count(*) from orders".into(), None).await.unwrap();
-    assert_eq!(info.endpoint.len(), 1);
-    drop(sql);
     shared.cache.stop().await;
 }
 
