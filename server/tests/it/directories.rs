@@ -63,13 +63,19 @@ async fn evicting_a_directory_without_its_slash_reaches_the_disk() {
     }
     before.stop().await;
 
-    let after = Cache::with(settings, Arc::clone(&store)).await;
+    let after = Cache::with(settings.clone(), Arc::clone(&store)).await;
     // The source is configured as immutable, so the server sees the new rows only after an eviction.
-    store.put("t/a.parquet", file(7, 200_000, 50_000, 1)).await;
+    for key in ["t/a.parquet", "tt/a.parquet"] {
+        store.put(key, file(7, 200_000, 50_000, 1)).await;
+    }
     after.client.evict("s3://lake/t").await.unwrap();
     assert!(after.server.engine().stats().disk_records > 0, "the other directory stays");
     after.client.evict("s3://lake/tt").await.unwrap();
     assert_eq!(after.server.engine().stats().disk_records, 0);
     assert_eq!(after.values("s3://lake/t", "c0").await.unwrap().into_iter().min(), Some(7));
     after.stop().await;
+
+    let again = Cache::with(settings, store).await;
+    assert_eq!(again.values("s3://lake/tt", "c0").await.unwrap().into_iter().min(), Some(7), "evicted rows do not return");
+    again.stop().await;
 }

@@ -113,23 +113,6 @@ async fn what_was_overwritten_meanwhile_is_read_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_evicted_does_not_return() {
-    let (store, disk) = filled_disk(Freshness::Immutable).await;
-
-    let between = start(disk.path(), Freshness::Immutable, ByteSize::mib(64), &store).await;
-    read(&between, 0).await;
-    // The object is overwritten although its source is immutable. An eviction is how the operator makes that change visible.
-    store.put("t.parquet", file(7, ROWS, 50_000, 2)).await;
-    between.client.evict(URL).await.unwrap();
-    assert_eq!(between.server.engine().stats().disk_records, 0);
-    between.stop().await;
-
-    let after = start(disk.path(), Freshness::Immutable, ByteSize::mib(64), &store).await;
-    read(&after, 7).await;
-    after.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn what_was_deleted_meanwhile_is_not_found() {
     let (store, disk) = filled_disk(Freshness::Always).await;
 
