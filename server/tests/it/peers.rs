@@ -130,39 +130,25 @@ async fn shares_go_to_their_owners_and_routes_are_asked_for_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_joins_has_its_chunks_of_who_had_them() {
-    let change = |settings| settings;
-    let mut three = ThreeServers::start("join", change).await;
-    let reader = client(&three.servers[0]).await;
-    assert!(is_range(&scan(&reader).await, 0..ROWS));
-    three.store.take_reads();
-    three.join("join", change).await;
-    // The client routes by the old slot map first, and then by the new map.
-    for _ in 0..3 {
+    // No scan runs while the new nodes join. With several, a slot can thus change owner twice, and its intermediate owner may
+    // have none of its data cached.
+    for (name, joins) in [("join", 1), ("twice", 3)] {
+        let mut three = ThreeServers::start(name, |settings| settings).await;
+        let reader = client(&three.servers[0]).await;
         assert!(is_range(&scan(&reader).await, 0..ROWS));
+        three.store.take_reads();
+        for _ in 0..joins {
+            three.join(name, |settings| settings).await;
+        }
+        // The client routes by the old slot map first, and then by the new map.
+        for _ in 0..3 {
+            assert!(is_range(&scan(&reader).await, 0..ROWS));
+        }
+        let fourth = three.servers[3].engine().stats();
+        assert!(three.owned(3) == 0 || fourth.chunks_pulled > 0 && fourth.resident_footers == 1, "{name}: {fourth:?}");
+        assert_eq!(three.store.take_reads(), [], "{name}: neither chunks nor footers are read of the store");
+        three.stop().await;
     }
-    let fourth = three.servers[3].engine().stats();
-    assert!(three.owned(3) == 0 || fourth.chunks_pulled > 0 && fourth.resident_footers == 1, "{fourth:?}");
-    assert_eq!(three.store.take_reads(), [], "neither chunks nor footers are read of the store");
-    three.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn what_moves_twice_is_had_of_who_has_it() {
-    let change = |settings| settings;
-    let mut three = ThreeServers::start("twice", change).await;
-    let reader = client(&three.servers[0]).await;
-    assert!(is_range(&scan(&reader).await, 0..ROWS));
-    three.store.take_reads();
-    // No scan runs while the new nodes join. A slot can thus change owner twice, and its intermediate owner may have none of
-    // its data cached.
-    for _ in 0..3 {
-        three.join("twice", change).await;
-    }
-    for _ in 0..2 {
-        assert!(is_range(&scan(&reader).await, 0..ROWS));
-    }
-    assert_eq!(three.store.take_reads(), []);
-    three.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
