@@ -9,19 +9,6 @@ async fn scan(client: &Client) -> Vec<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_scans_need_one_slot_map() {
-    let (fake, client) = Fake::alone().await;
-    fake.answer_plan(Ok(plan([endpoint("a", LOW, 1), endpoint("b", HIGH, 1)])));
-    fake.answer_get("a", rows([1]));
-    fake.answer_get("b", rows([2]));
-    for _ in 0..5 {
-        assert_eq!(scan(&client.clone()).await, [1, 2]);
-    }
-    assert_eq!(fake.counts().maps, 1);
-    assert_eq!(client.route_lookups(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_answer_of_a_newer_epoch_has_the_map_fetched_once_more() {
     let (low, high) = (Fake::start().await, Fake::start().await);
     low.answer_map(&whole(1, &low));
@@ -90,6 +77,7 @@ async fn shares_go_to_their_owners_over_kept_connections() {
     for _ in 0..8 {
         scan(&client).await;
     }
+    assert_eq!((seed.counts().maps, client.route_lookups()), (1, 1), "all scans need one slot map");
     // The client opens at most four connections (the pool size) to each server, however many scans run.
     assert!([&low, &high].iter().all(|fake| (1..=4).contains(&fake.counts().connections)));
     // Scans are planned by the server that owns the object's Parquet footer.
@@ -122,27 +110,18 @@ async fn a_plan_that_moved_is_asked_of_the_new_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_owner_that_cannot_be_reached_is_looked_up_again() {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    let (_port, location) = deserted();
-    low.answer_map(&halves(1, Some(low.uri()), Some(location)));
-    low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
-    high.answer_get("a", rows([7]));
+async fn an_owner_that_cannot_be_reached_or_hangs_up_is_looked_up_again() {
+    let (_port, refusing) = deserted();
+    for location in [refusing, rude().await] {
+        let (low, high) = (Fake::start().await, Fake::start().await);
+        low.answer_map(&halves(1, Some(low.uri()), Some(location)));
+        low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
+        low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
+        high.answer_get("a", rows([7]));
 
-    assert_eq!(scan(&low.connect().await).await, [7]);
-    assert_eq!((low.counts().maps, high.counts().gets.len()), (2, 1));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_owner_that_hangs_up_is_looked_up_again() {
-    let (low, high) = (Fake::start().await, Fake::start().await);
-    low.answer_map(&halves(1, Some(low.uri()), Some(rude().await)));
-    low.answer_map(&halves(2, Some(low.uri()), Some(high.uri())));
-    low.answer_plan(Ok(plan([endpoint("a", HIGH, 1)])));
-    high.answer_get("a", rows([7]));
-
-    assert_eq!(scan(&low.connect().await).await, [7]);
+        assert_eq!(scan(&low.connect().await).await, [7]);
+        assert_eq!((low.counts().maps, high.counts().gets.len()), (2, 1));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
