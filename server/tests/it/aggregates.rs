@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, BooleanArray, Date32Array, Decimal128Array, DictionaryArray, Float64Array, Int64Array, RecordBatch, StringArray,
-    StringViewArray, TimestampMicrosecondArray, UInt8Array,
+    ArrayRef, BooleanArray, Date32Array, DictionaryArray, Float64Array, Int64Array, RecordBatch, StringArray, StringViewArray,
+    TimestampMicrosecondArray, UInt8Array,
 };
 use arrow::datatypes::Int32Type;
 use datafusion::execution::session_state::SessionStateBuilder;
@@ -18,7 +18,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
 use crate::printed::{figure, first_difference, shown, sorted};
-use crate::support::{Cache, to_parquet};
+use crate::support::{Cache, decimals, to_parquet};
 
 const ROWS: i64 = 1_500;
 
@@ -43,16 +43,7 @@ fn rows(first: i64) -> RecordBatch {
         ("text", Arc::new(range().map(|row| Some(format!("row {row}"))).collect::<StringArray>())),
         ("dict", Arc::new(range().map(word).collect::<DictionaryArray<Int32Type>>())),
         ("flag", Arc::new(range().map(|row| maybe(row, row).map(|row| row % 3 == 0)).collect::<BooleanArray>())),
-        (
-            "price",
-            Arc::new(
-                range()
-                    .map(|row| maybe(row, row).map(i128::from))
-                    .collect::<Decimal128Array>()
-                    .with_precision_and_scale(12, 2)
-                    .unwrap(),
-            ),
-        ),
+        ("price", decimals(range().map(|row| maybe(row, row)), 12, 2)),
         ("day", Arc::new(range().map(|row| Some(19_700 + row as i32 % 40)).collect::<Date32Array>())),
         (
             "at",

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{
-    ArrayRef, BinaryArray, BooleanArray, Decimal128Array, FixedSizeBinaryArray, Float64Array, Int64Array, LargeStringArray,
-    ListArray, RecordBatch, StringArray, StringViewArray, StructArray, TimestampMicrosecondArray,
+    ArrayRef, BinaryArray, BooleanArray, FixedSizeBinaryArray, Float64Array, Int64Array, LargeStringArray, ListArray,
+    RecordBatch, StringArray, StringViewArray, StructArray, TimestampMicrosecondArray,
 };
 use arrow::buffer::Buffer;
 use arrow::compute::concat_batches;
@@ -28,7 +28,7 @@ use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 
 use crate::store::TestStore;
-use crate::support::{Cache, file, numbers, raw_get, settings, to_parquet, to_parquet_with, until, values};
+use crate::support::{Cache, decimals, file, numbers, raw_get, settings, to_parquet, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -52,16 +52,7 @@ fn many_types(rows: i64) -> RecordBatch {
         ("bytes", Arc::new(strings().map(|text| text.map(String::into_bytes)).collect::<BinaryArray>())),
         ("flag", Arc::new(ids().map(|row| (row % 3 != 0).then_some(row % 2 == 0)).collect::<BooleanArray>())),
         ("float", Arc::new(ids().map(|row| if row % 11 == 0 { f64::NAN } else { row as f64 / 3.0 }).collect::<Float64Array>())),
-        (
-            "money",
-            Arc::new(
-                ids()
-                    .map(|row| i128::from(row) * 1_000_001)
-                    .collect::<Decimal128Array>()
-                    .with_precision_and_scale(25, 4)
-                    .unwrap(),
-            ),
-        ),
+        ("money", decimals(ids().map(|row| Some(row * 1_000_001)), 25, 4)),
         ("time", Arc::new(TimestampMicrosecondArray::from_iter_values(ids()).with_timezone("Europe/Paris"))),
         ("fixed", Arc::new(FixedSizeBinaryArray::try_from_sparse_iter_with_size(widths, 16).unwrap())),
         ("list", Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>(lists))),

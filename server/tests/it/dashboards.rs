@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, BooleanArray, Decimal128Array, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray, StructArray,
+    ArrayRef, BooleanArray, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray, StructArray,
     TimestampMicrosecondArray,
 };
 use arrow::util::pretty::pretty_format_batches;
@@ -22,7 +22,7 @@ use crate::cluster::{client, node, node_of_version, start};
 use crate::peers::ThreeServers;
 use crate::printed::first_difference;
 use crate::store::TestStore;
-use crate::support::{row_groups, settings, to_parquet, to_parquet_with, until};
+use crate::support::{decimals, row_groups, settings, to_parquet, to_parquet_with, until};
 
 const FILE_ROWS: i64 = 4_000;
 /// Unix time of the first event in seconds: an hour before summer time begins in Berlin.
@@ -36,7 +36,6 @@ fn events(ids: Range<i64>) -> RecordBatch {
         Arc::new(rows().map(word).collect::<StringArray>())
     };
     let at = TimestampMicrosecondArray::from_iter_values(rows().map(|id| (FIRST_SECOND + 2 * id) * 1_000_000));
-    let price = rows().map(|id| (id % 9 != 0).then_some(i128::from(id % 700))).collect::<Decimal128Array>();
     let build: ArrayRef = Arc::new(rows().map(|id| id % 4).collect::<Int64Array>());
     let device = StructArray::try_from(vec![("os", text(&["linux", "mac"], 7)), ("build", build)]).unwrap();
     let columns: [(&str, ArrayRef); 11] = [
@@ -47,7 +46,7 @@ fn events(ids: Range<i64>) -> RecordBatch {
         ("status", Arc::new(rows().map(|id| id / 5 % 3).collect::<Int64Array>())),
         ("visitor", Arc::new(rows().map(|id| id * 31 % 50).collect::<Int64Array>())),
         ("latency", Arc::new(rows().map(|id| (id % 11 != 0).then_some((id * 37 % 400) as f64 / 4.0)).collect::<Float64Array>())),
-        ("price", Arc::new(price.with_precision_and_scale(12, 2).unwrap())),
+        ("price", decimals(rows().map(|id| (id % 9 != 0).then_some(id % 700)), 12, 2)),
         ("ok", Arc::new(rows().map(|id| (id % 19 != 0).then_some(id % 6 != 0)).collect::<BooleanArray>())),
         ("items", Arc::new(rows().map(|id| if id * 7 % 12 == 11 { 0 } else { 1 + id % 3 }).collect::<Int64Array>())),
         ("device", Arc::new(device)),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array as _, ArrayRef, BooleanArray, Date32Array, Decimal128Array, DictionaryArray, Float64Array, Int64Array, ListArray,
-    RecordBatch, StringArray, StructArray, TimestampMicrosecondArray,
+    Array as _, ArrayRef, BooleanArray, Date32Array, DictionaryArray, Float64Array, Int64Array, ListArray, RecordBatch,
+    StringArray, StructArray, TimestampMicrosecondArray,
 };
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{Field, Int32Type, Int64Type};
@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
-use crate::support::{Cache, row_groups, settings, to_parquet_with, values};
+use crate::support::{Cache, decimals, row_groups, settings, to_parquet_with, values};
 
 const ROWS: i64 = 3_000;
 const URL: &str = "s3://lake/t.parquet";
@@ -43,16 +43,7 @@ fn table() -> RecordBatch {
         ("word", Arc::new((0..ROWS).map(|row| (!null(row)).then(|| words[(row % 5) as usize])).collect::<StringArray>())),
         ("text", Arc::new((0..ROWS).map(|row| Some(format!("row {row}"))).collect::<StringArray>())),
         ("flag", Arc::new((0..ROWS).map(|row| maybe(row, row).map(|row| row % 3 == 0)).collect::<BooleanArray>())),
-        (
-            "price",
-            Arc::new(
-                (0..ROWS)
-                    .map(|row| maybe(row, row).map(i128::from))
-                    .collect::<Decimal128Array>()
-                    .with_precision_and_scale(12, 2)
-                    .unwrap(),
-            ),
-        ),
+        ("price", decimals((0..ROWS).map(|row| maybe(row, row)), 12, 2)),
         ("day", Arc::new((0..ROWS).map(|row| Some(19_700 + row as i32 % 400)).collect::<Date32Array>())),
         (
             "at",

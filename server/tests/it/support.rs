@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use arrow::array::{ArrayRef, Decimal128Array, Int64Array, RecordBatch};
 use arrow_flight::decode::FlightRecordBatchStream;
 use arrow_flight::error::FlightError;
 use arrow_flight::flight_service_client::FlightServiceClient;
@@ -183,6 +183,12 @@ pub(crate) fn numbers(rows: i64, value: impl Fn(i64) -> i64) -> Vec<i64> {
         row += 1;
     }
     numbers
+}
+
+/// Returns a column of decimals, given as their unscaled values.
+pub(crate) fn decimals(values: impl Iterator<Item = Option<i64>>, precision: u8, scale: i8) -> ArrayRef {
+    let values: Decimal128Array = values.map(|value| value.map(i128::from)).collect();
+    Arc::new(values.with_precision_and_scale(precision, scale).unwrap())
 }
 
 /// Returns whether `values` are exactly the numbers of `range`, in order.
