@@ -14,7 +14,6 @@ use bytesize::ByteSize;
 use datafusion::datasource::MemTable;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use flightcache::Client;
-use flightcache_proto::action::TableRequest;
 use flightcache_server::{Server, Settings};
 use parquet::file::metadata::SortingColumn;
 
@@ -22,7 +21,7 @@ use crate::cluster::{client, node, node_of_version, start};
 use crate::peers::ThreeServers;
 use crate::printed::first_difference;
 use crate::store::TestStore;
-use crate::support::{decimals, row_groups, settings, to_parquet, to_parquet_with, until};
+use crate::support::{decimals, describe, row_groups, settings, to_parquet, to_parquet_with, until};
 
 const FILE_ROWS: i64 = 4_000;
 /// Unix time of the first event in seconds: an hour before summer time begins in Berlin.
@@ -325,16 +324,7 @@ async fn beside_a_node_of_another_version_only_the_formats_of_the_last_release_a
     let store = TestStore::holding(crate::support::file(0, 10, 10, 1)).await;
     let server = start(&node("mixed", &[]), &store).await;
     let versions = async || {
-        let caller = flightcache_base::caller::Caller::everybody();
-        let (table, _) = server
-            .engine()
-            .describe(
-                TableRequest { url: "s3://lake/t.parquet".into(), now: false, passed_on: false, part: None },
-                &caller,
-                &Arc::default(),
-            )
-            .await
-            .unwrap();
+        let table = describe(&server, "s3://lake/t.parquet", false).await;
         (table.predicate_version, table.aggregation_version, table.options_version)
     };
     let newest =

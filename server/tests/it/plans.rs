@@ -10,13 +10,12 @@ use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_engine::plan::{Purpose, ScanPlan};
 use flightcache_object::Freshness;
 use flightcache_proto::Ticket;
-use flightcache_proto::action::TableRequest;
 use flightcache_server::Settings;
 use futures::FutureExt as _;
 use parquet::file::properties::WriterProperties;
 
 use crate::store::{Fate, TestStore};
-use crate::support::{Cache, file, settings, to_parquet_with, until, values};
+use crate::support::{Cache, describe, file, settings, to_parquet_with, until, values};
 
 const URL: &str = "s3://lake/t.parquet";
 
@@ -252,18 +251,8 @@ async fn overwritten_versions_leave_memory_though_their_footers_were_invalidated
     let cache = start().await;
     cache.values(URL, "c0").await.unwrap();
     cache.store.put("t.parquet", file(5, 10, 10, 2)).await;
-    let engine = cache.server.engine();
-    drop(
-        engine
-            .describe(
-                TableRequest { url: URL.into(), now: true, passed_on: false, part: None },
-                &Caller::everybody(),
-                &Arc::default(),
-            )
-            .await
-            .unwrap(),
-    );
-    until("the old version is gone", || engine.stats().resident_chunks == 0).await;
+    describe(&cache.server, URL, true).await;
+    until("the old version is gone", || cache.server.engine().stats().resident_chunks == 0).await;
     cache.stop().await;
 }
 

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use bytesize::ByteSize;
 use flightcache::Client;
 use flightcache::action::Stats;
+use flightcache_base::caller::Caller;
 use flightcache_object::Freshness;
+use flightcache_proto::action::{TableInfo, TableRequest};
 use flightcache_server::{Server, Settings};
 use futures::TryStreamExt as _;
 use parquet::arrow::ArrowWriter;
@@ -128,6 +130,12 @@ impl Cache {
         let batches = self.client.scan(url).columns([column]).send().await?.collect().await?;
         Ok(values(&batches))
     }
+}
+
+/// Describes the table at `url` through the server's engine. If `now` is set, the cached metadata is invalidated first.
+pub(crate) async fn describe(server: &Server, url: &str, now: bool) -> TableInfo {
+    let request = TableRequest { url: url.into(), now, passed_on: false, part: None };
+    server.engine().describe(request, &Caller::everybody(), &Arc::default()).await.unwrap().0
 }
 
 /// Returns a plain Flight client, which adds no headers to its requests.
