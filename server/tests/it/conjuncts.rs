@@ -12,6 +12,7 @@ use bytes::Bytes;
 use datafusion::prelude::SessionContext;
 use flightcache::ScanRequest;
 use futures::TryStreamExt as _;
+use futures::future::join_all;
 
 use crate::support::{Cache, to_parquet, values};
 
@@ -117,14 +118,12 @@ async fn conjuncts_match_the_same_rows_as_pages_as_pieces_and_in_converted_colum
         ("gap % 10 <> 0 AND 100 / gap > 20", Some("gap IN (1, 2, 3, 4)")),
         ("length(word) = 2 AND CAST(word AS INT) = 12", Some("word = '12'")),
     ];
+    let cases =
+        join_all(cases.map(|(filter, unguarded)| async move { (filter, expected(unguarded.unwrap_or(filter)).await) })).await;
     for url in ["s3://lake/plain/", "s3://lake/wide/"] {
-        for (filter, unguarded) in cases {
+        for (filter, rows) in &cases {
             cache.client.evict(url).await.unwrap();
-            assert_eq!(
-                matching(&cache, url, filter).await,
-                expected(unguarded.unwrap_or(filter)).await,
-                "{url}, pages: {filter}"
-            );
+            assert_eq!(&matching(&cache, url, filter).await, rows, "{url}, pages: {filter}");
         }
         cache.client.evict(url).await.unwrap();
         let encoded = cache.settled().await.chunks_encoded;
@@ -138,12 +137,8 @@ async fn conjuncts_match_the_same_rows_as_pages_as_pieces_and_in_converted_colum
         })
         .await;
         cache.settled().await;
-        for (filter, unguarded) in cases {
-            assert_eq!(
-                matching(&cache, url, filter).await,
-                expected(unguarded.unwrap_or(filter)).await,
-                "{url}, pieces: {filter}"
-            );
+        for (filter, rows) in &cases {
+            assert_eq!(&matching(&cache, url, filter).await, rows, "{url}, pieces: {filter}");
         }
     }
     cache.stop().await;
