@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{ArrayRef, AsArray as _, Float64Array, Int64Array, RecordBatch, TimestampSecondArray};
-use arrow::datatypes::Int64Type;
 use flightcache_object::Freshness;
 use flightcache_proto::ErrorKind;
 use flightcache_server::Settings;
@@ -224,8 +223,7 @@ async fn a_hit_needs_no_turn() {
     let mut running = client(&cache.server);
     let info = running.execute(ALL_HELD.to_owned(), None).await.unwrap();
     let stream = running.do_get(info.endpoint[0].ticket.clone().unwrap()).await.unwrap();
-    let count = ask(&mut client(&cache.server), "SELECT count(*) FROM 's3://lake/held.parquet'").await.unwrap();
-    assert_eq!(count[0].column(0).as_primitive::<Int64Type>().value(0), 40_000);
+    assert_eq!(numbers(&cache, "SELECT count(*) FROM 's3://lake/held.parquet'").await, [40_000]);
     assert_eq!(counts(&cache), [1, 1, 0]);
     drop(stream);
     until("the statement has ended", || cache.server.engine().metrics().active_statements.get() == 0).await;

@@ -208,18 +208,14 @@ async fn filters_move_into_the_scan_and_row_groups_are_left_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn joins_and_top_k_send_what_they_learn() {
     let sessions = Sessions::open().await;
-    let (plan, _) =
-        sessions.ask("SELECT name, count(*) FROM t JOIN zones ON t.zone = zones.zone WHERE name < 'zone 11' GROUP BY name").await;
+    let join = "SELECT name, count(*) FROM t JOIN zones ON t.zone = zones.zone WHERE name < 'zone 11' GROUP BY name";
+    let (plan, _) = sessions.ask(join).await;
     let matching = (0..10_500_i64).filter(|row| [100, 101, 110].contains(&(row * 7919 % 263))).count();
     // The scans return only the trips that match the join, and the few rows of the join's other input.
     let crossed = figure(&plan, "output_rows");
     assert!(crossed <= matching + 20, "{crossed} rows for {matching}: {}", shown(&plan));
     // The join has the same mode as over native Parquet.
-    let native = sessions
-        .plain
-        .sql("SELECT name, count(*) FROM t JOIN zones ON t.zone = zones.zone WHERE name < 'zone 11' GROUP BY name")
-        .await;
-    let native = native.unwrap().create_physical_plan().await.unwrap();
+    let native = sessions.plain.sql(join).await.unwrap().create_physical_plan().await.unwrap();
     let mode = |plan: &str| {
         plan.lines().find(|line| line.contains("HashJoinExec")).map(|line| line.split(',').next().unwrap().trim().to_owned())
     };
