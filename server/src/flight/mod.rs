@@ -41,5 +41,5 @@ pub use encode::{Encoder, MAX_FRAME_BYTES, StreamFormat};
 pub use message::{Frame, MemoryGuard, Message};
 pub(crate) use port::{FlightPort, PortBounds, serve};
 pub(crate) use request_memory::{RequestBudget, RequestBytes};
-pub use service::FlightcacheService;
+pub(crate) use service::FlightcacheService;
 pub(crate) use unix::UnixSocket;

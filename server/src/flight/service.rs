@@ -41,7 +41,7 @@ const REUSE_CONNECTION: &str = "arrow-flight-reuse-connection://?";
 
 /// Implements Arrow Flight and Flight SQL on top of an [`Engine`].
 #[derive(Clone)]
-pub struct FlightcacheService {
+pub(crate) struct FlightcacheService {
     engine: Arc<Engine>,
     sql: Arc<Sql>,
 }
@@ -50,7 +50,7 @@ type TonicResult<T> = Result<Response<T>, Status>;
 type TonicStream<T> = BoxStream<'static, Result<T, Status>>;
 
 impl FlightcacheService {
-    pub fn new(sql: Arc<Sql>) -> Self {
+    pub(crate) fn new(sql: Arc<Sql>) -> Self {
         Self { engine: Arc::clone(sql.engine()), sql }
     }
 
@@ -331,15 +331,9 @@ impl FlightService for FlightcacheService {
         Ok(response)
     }
 
-    /// Handles `DoPut` if the service is mounted on a custom gRPC server. Flightcache's own port handles `DoPut` itself.
-    async fn do_put(&self, request: Request<Streaming<FlightData>>) -> TonicResult<TonicStream<PutResult>> {
-        let meter = meter(&request);
-        let result = match caller(&request) {
-            Ok(caller) => sql::put_without_writing(&self.sql, request.into_inner(), &caller, &meter).await,
-            Err(error) => Err(error),
-        };
-        let app_metadata = self.count("do_put", result)?.into();
-        Ok(Response::new(futures::stream::iter([Ok(PutResult { app_metadata })]).boxed()))
+    /// Always fails. Flightcache's port never calls this, because tonic would report a cancelled put as a complete one.
+    async fn do_put(&self, _: Request<Streaming<FlightData>>) -> TonicResult<TonicStream<PutResult>> {
+        unsupported("DoPut is served only on Flightcache's own Flight port")
     }
 
     /// Always fails. Flightcache's port never calls this, because it handles `DoExchange` itself.

@@ -27,7 +27,6 @@ mod large_rows;
 mod memory;
 mod node_requests;
 mod older_nodes;
-mod own_port;
 mod owners;
 mod page;
 mod paused_readers;

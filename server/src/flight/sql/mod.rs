@@ -30,7 +30,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use flightcache_statements::settings::open_session;
 use flightcache_statements::{Handle, PreparedStatement, Preparing, Sql};
 use prost::Message as _;
-pub(super) use put::{put, put_without_writing};
+pub(super) use put::put;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use self::announced::AnnouncedColumns;

@@ -6,18 +6,15 @@ use arrow::ipc::root_as_message;
 use arrow_flight::FlightData;
 use arrow_flight::sql::{Command, DoPutPreparedStatementResult, DoPutUpdateResult};
 use flightcache_base::telemetry::answer_report::{AnswerReport, Question};
-use flightcache_base::telemetry::meter::ScanMeter;
 use flightcache_proto::{Error, ErrorKind, Result};
-use flightcache_statements::{Handle, Parameters, PreparedStatement, Preparing, Sql};
+use flightcache_statements::{Handle, Parameters, PreparedStatement, Preparing};
+use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _};
 use prost::Message as _;
-use tonic::Streaming;
 
 use super::super::put::PutCall;
 use super::ingest::ingest;
-use super::{command, is_flight_sql, unsupported};
-use crate::access::Caller;
+use super::{command, unsupported};
 
 /// Returns the result's app metadata: the new handle of a prepared statement, or the number of rows written.
 pub(in super::super) async fn put(call: PutCall, bytes: &[u8]) -> Result<Vec<u8>> {
@@ -35,33 +32,6 @@ pub(in super::super) async fn put(call: PutCall, bytes: &[u8]) -> Result<Vec<u8>
     Ok(DoPutUpdateResult { record_count: rows as i64 }.encode_to_vec())
 }
 
-/// Works like [`put`], for a program that mounts the service on its own gRPC server. It rejects writes, because tonic reports a
-/// cancelled request as a normal end of stream, which would commit a partial write.
-pub(in super::super) async fn put_without_writing(
-    sql: &Arc<Sql>,
-    messages: Streaming<FlightData>,
-    caller: &Caller,
-    meter: &Arc<ScanMeter>,
-) -> Result<Vec<u8>> {
-    let refused = || Error::new(ErrorKind::Unsupported, "DoPut writes only behind Flightcache's own port");
-    let mut messages = messages.map_err(|status| Error::invalid(format!("DoPut cannot be read: {}", status.message())));
-    let mut first = messages.try_next().await?.ok_or_else(|| Error::invalid("DoPut cannot be read: it is empty"))?;
-    let descriptor = first.flight_descriptor.take().filter(|descriptor| is_flight_sql(&descriptor.cmd)).ok_or_else(refused)?;
-    let handle = match command(&descriptor.cmd)? {
-        Command::CommandPreparedStatementQuery(prepared) => {
-            return bind(&prepared.prepared_statement_handle, futures::stream::iter([Ok(first)]).chain(messages).boxed()).await;
-        }
-        Command::CommandStatementUpdate(statement) => Handle::of(&statement.query),
-        Command::CommandPreparedStatementUpdate(prepared) => Handle::parse(&prepared.prepared_statement_handle)?,
-        Command::CommandStatementIngest(_) => return Err(refused()),
-        other => return Err(unsupported(&other)),
-    };
-    match run_unless_write(sql, handle, caller, meter).await? {
-        Some(_) => Err(refused()),
-        None => Ok(DoPutUpdateResult { record_count: 0 }.encode_to_vec()),
-    }
-}
-
 async fn bind(handle: &[u8], messages: BoxStream<'static, Result<FlightData>>) -> Result<Vec<u8>> {
     let handle = Handle::parse(handle)?;
     let bound = match parameters(messages).await? {
@@ -73,30 +43,19 @@ async fn bind(handle: &[u8], messages: BoxStream<'static, Result<FlightData>>) -
 
 /// Runs a statement without a result set, and returns the number of rows that it wrote.
 async fn update(call: PutCall, handle: Handle) -> Result<u64> {
-    let Some(prepared) = run_unless_write(&call.sql, handle, &call.caller, &call.meter).await? else { return Ok(0) };
-    write(call, prepared).await
-}
-
-/// Runs a statement that has no result set. If the statement writes data, it is only prepared, and is returned for the caller
-/// to run.
-async fn run_unless_write(
-    sql: &Arc<Sql>,
-    handle: Handle,
-    caller: &Caller,
-    meter: &Arc<ScanMeter>,
-) -> Result<Option<PreparedStatement>> {
+    let PutCall { sql, caller, meter, .. } = &call;
     caller.asks(&handle.sql, "");
     let prepared = sql.prepare(handle, Preparing::Description, caller, meter).await?;
     if !prepared.schema.fields().is_empty() {
         return Err(Error::invalid("an update is asked for, but the statement is a query"));
     }
     if prepared.is_write {
-        return Ok(Some(prepared));
+        return write(call, prepared).await;
     }
     let mut answer = sql.run(prepared.handle, caller, meter).await?;
     while answer.batches.try_next().await?.is_some() {}
     meter.finish_unreported(sql.engine().history(), caller, None);
-    Ok(None)
+    Ok(0)
 }
 
 /// Runs a writing statement once for all the parameter rows of the call. Returns the number of rows written.
