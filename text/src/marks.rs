@@ -35,6 +35,7 @@ impl Marks {
 }
 
 /// Returns a bit for each of the last 64 bytes of `text` that is one of the `sought`. The last byte has the highest bit.
+#[expect(clippy::needless_bitwise_bool, reason = "the comparisons are vectorised only without branches")]
 #[inline(never)]
 fn search(text: &[u8], sought: [u8; 2]) -> u64 {
     let Some(block) = text.last_chunk::<BLOCK_BYTES>() else {

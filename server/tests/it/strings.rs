@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray as _, Int64Array, LargeStringArray, RecordBatch, StringArray, StringViewArray};
+use arrow::array::{ArrayRef, AsArray, Int64Array, LargeStringArray, RecordBatch, StringArray, StringViewArray};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::DataType;
 use bytes::Bytes;
@@ -89,7 +89,7 @@ async fn parts_of_rows_are_those_that_were_asked_for() {
     let cache = Cache::serving(parquet(&table)).await;
     let text = |batches: &[RecordBatch]| -> Vec<Option<String>> {
         let columns: Vec<_> = batches.iter().map(|batch| cast(batch.column(0), &DataType::Utf8).unwrap()).collect();
-        columns.iter().flat_map(|column| column.as_string::<i32>()).map(|text| text.map(str::to_owned)).collect()
+        columns.iter().flat_map(AsArray::as_string::<i32>).map(|text| text.map(str::to_owned)).collect()
     };
     for name in ["view", "text", "large"] {
         let scan = || cache.client.scan(URL).columns([name]);
