@@ -13,6 +13,7 @@ use flightcache_proto::{Error, ErrorKind, Result};
 use prometheus::IntGauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::about;
 
@@ -99,17 +100,39 @@ impl Budget {
         GatheringShare(Arc::clone(&self.gatherers))
     }
 
-    /// Runs work off the async threads. Its error, or its panic, becomes an error that names the URL.
-    pub(super) async fn compute<T: Send + 'static>(
+    /// Starts work off the async threads, as soon as a core is free. Its error, or its panic, becomes an error that names the URL.
+    /// Dropping the returned future cancels work that has not started.
+    pub(super) fn compute<T: Send + 'static, W: FnOnce() -> Result<T> + Send + 'static>(
         &self,
         url: &str,
-        work: impl FnOnce() -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let core = Arc::clone(&self.cores).acquire_owned().await;
-        let task = tokio::task::spawn_blocking(move || {
-            let _core = core;
-            work()
-        });
-        task.await.map_err(|panic| task_panicked(url, "encoding", panic))?.map_err(|error| about(url, &error))
+        work: W,
+    ) -> impl Future<Output = Result<T>> + use<T, W> {
+        let cores = Arc::clone(&self.cores);
+        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+            let core = cores.acquire_owned().await;
+            let holding_core = move || {
+                let _core = core;
+                work()
+            };
+            tokio::task::spawn_blocking(holding_core).await
+        }));
+        let url = url.to_owned();
+        async move {
+            task.await.flatten().map_err(|panic| task_panicked(&url, "encoding", panic))?.map_err(|error| about(&url, &error))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn work_starts_before_its_result_is_awaited() {
+        let (started, has_started) = tokio::sync::oneshot::channel();
+        let budget = Budget::new(IntGauge::new("puts", "Active puts").unwrap());
+        let result = budget.compute("s3://lake/t.parquet", move || Ok(started.send(()).is_ok()));
+        has_started.await.unwrap();
+        assert!(result.await.unwrap());
     }
 }

@@ -27,13 +27,13 @@ use crate::size::{span, viewed};
 type Result<T, E = ArrowError> = std::result::Result<T, E>;
 
 impl Column {
-    /// Returns the column's values from several batches, as one array that shares no memory with the batches.
+    /// Returns the column's values from several batches, as one array that keeps no other rows or columns of the batches alive.
     pub(super) fn gather(&self, batches: &[RecordBatch]) -> Result<ArrayRef, Error> {
         let converted = batches.iter().map(|batch| convert_at(batch.columns(), self.input, batch.num_rows(), &self.physical));
         let converted = converted.collect::<Result<Vec<_>>>();
-        let joined = converted.and_then(|arrays| match &arrays[..] {
-            [one] => flightcache_piece::copy(&one.to_data()).map(make_array),
-            several => concat(&several.iter().map(AsRef::as_ref).collect::<Vec<_>>()),
+        let joined = converted.and_then(|arrays| match <[ArrayRef; 1]>::try_from(arrays) {
+            Ok([one]) => Ok(flightcache_piece::compact(one)),
+            Err(several) => concat(&several.iter().map(AsRef::as_ref).collect::<Vec<_>>()),
         });
         let mut joined = joined.map_err(|e| Error::invalid(format!("column {:?}: {e}", self.field.name())))?;
         if !self.physical.is_nullable() && joined.null_count() > 0 {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use flightcache_proto::{Error, ErrorKind, Result};
 use parquet::arrow::add_encoded_arrow_schema_to_metadata;
 use parquet::arrow::arrow_writer::{ArrowColumnChunk, ArrowColumnWriter, ArrowRowGroupWriterFactory, compute_leaves};
-use parquet::basic::{Compression, ZstdLevel};
+use parquet::basic::{Compression, Encoding, PageType, ZstdLevel};
 use parquet::data_type::FixedLenByteArray;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::KeyValue;
@@ -35,7 +35,7 @@ const MAX_ROW_GROUPS: usize = i16::MAX as usize;
 const DICTIONARY_SHARE: usize = 4;
 const MIN_DICTIONARY_BYTES: usize = 64 << 10;
 const MAX_DICTIONARY_BYTES: usize = 1 << 20;
-/// If dictionary encoding did not make a column smaller, it is disabled for that column for this many row groups.
+/// If a column has fallen back to plain encoding, no dictionary is tried for this many row groups.
 const PLAIN_GROUPS: u8 = 7;
 
 /// A Parquet file writer that returns the encoded bytes incrementally, instead of buffering the whole file.
@@ -86,7 +86,6 @@ impl Column {
         let encode = || -> Result<Vec<ArrowColumnChunk>, ParquetError> {
             let bytes: usize = slices.iter().map(|slice| slice.get_buffer_memory_size()).sum();
             let dictionary_bytes = (bytes / DICTIONARY_SHARE).clamp(MIN_DICTIONARY_BYTES, MAX_DICTIONARY_BYTES);
-            let rows: usize = slices.iter().map(|slice| slice.len()).sum();
             let plain_groups = self.plain_groups.load(Ordering::Relaxed);
             let properties = properties().set_dictionary_enabled(plain_groups == 0);
             let properties = Arc::new(properties.set_dictionary_page_size_limit(dictionary_bytes).build());
@@ -101,18 +100,17 @@ impl Column {
                 }
             }
             let chunks = writers.into_iter().map(close).collect::<Result<Vec<_>, _>>()?;
-            // Dictionary encoding is judged by comparing the encoded size with the Arrow size. That is unfair to types narrower
-            // than four bytes, which Parquet widens to four bytes even without a dictionary. So skip the comparison for those
-            // types.
-            let is_comparable = !self.physical.data_type().is_nested() && bytes >= 4 * rows;
-            let saved_nothing =
-                is_comparable && chunks.iter().all(|chunk| chunk.close().metadata.uncompressed_size() as usize >= bytes);
-            self.plain_groups
-                .store(plain_groups.checked_sub(1).unwrap_or(if saved_nothing { PLAIN_GROUPS } else { 0 }), Ordering::Relaxed);
+            let skipped = if chunks.iter().all(has_plain_pages) { PLAIN_GROUPS } else { 0 };
+            self.plain_groups.store(plain_groups.checked_sub(1).unwrap_or(skipped), Ordering::Relaxed);
             Ok(chunks)
         };
         encode().map_err(|e| Error::new(ErrorKind::Unsupported, format!("column {:?} cannot be written: {e}", self.field.name())))
     }
+}
+
+fn has_plain_pages(chunk: &ArrowColumnChunk) -> bool {
+    let mut pages = chunk.close().metadata.page_encoding_stats().into_iter().flatten();
+    pages.any(|pages| pages.page_type == PageType::DATA_PAGE && pages.encoding == Encoding::PLAIN)
 }
 
 /// Closes a column writer, and copies the bounds of fixed-length values. The library's bounds are slices of a buffer with all
@@ -172,5 +170,25 @@ impl Write for Blocks {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::Decimal128Array;
+    use arrow::datatypes::Field;
+
+    use super::*;
+
+    #[test]
+    fn a_dictionary_is_tried_again_only_if_it_has_held_all_values() {
+        for (distinct, is_tried) in [(10, true), (100_000, false)] {
+            let values = Decimal128Array::from_iter_values((0..100_000).map(|row| row % distinct));
+            let values: ArrayRef = Arc::new(values.with_precision_and_scale(15, 2).unwrap());
+            let column = Column::new(Some(0), &Field::new("price", values.data_type().clone(), false)).unwrap();
+            let has_dictionary =
+                || column.encode(vec![values.clone()]).unwrap()[0].close().metadata.dictionary_page_offset().is_some();
+            assert_eq!([has_dictionary(), has_dictionary()], [true, is_tried]);
+        }
     }
 }

@@ -1,8 +1,9 @@
-//! Pipelines the three stages of a write: buffering rows, encoding them, and sending the bytes. The stages work on three
+//! Pipelines the three stages of a write: buffering rows, encoding them, and sending the bytes. The stages work on
 //! consecutive row groups at once.
 //!
-//! The stages run in the put's task, and the first error drops them all. A stage starts on a row group only when the next stage has taken
-//! its last one, so a slow destination slows the input.
+//! The stages run in the put's task, and the first error drops them all. The queues between them are short, so a slow destination
+//! slows the input. A row group is encoded from the moment that it is complete, because one long column of the group before it would
+//! otherwise leave the other cores idle.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use arrow::array::ArrayRef;
 use bytes::Bytes;
 use flightcache_proto::{Error, Result};
 use futures::FutureExt as _;
-use futures::future::{try_join_all, try_join3};
+use futures::future::{BoxFuture, try_join_all, try_join3};
 use parquet::arrow::arrow_writer::ArrowColumnChunk;
 use tokio::sync::mpsc;
 
@@ -23,6 +24,9 @@ use crate::{Batches, PutCall, about, unwritten};
 
 /// Approximate number of bytes of a row group per encoding task.
 const TASK_BYTES: usize = 1 << 20;
+
+/// Number of cores that justify one more row group in the queue of the encoder.
+const CORES_PER_GROUP: usize = 4;
 
 /// A destination for the bytes of one Parquet file.
 pub(super) trait Sink: Send {
@@ -39,27 +43,27 @@ impl Budget {
         sink: &mut impl Sink,
     ) -> Result<(u64, u64)> {
         let url = call.request.url.as_str();
-        let (to_encoder, mut gathered) = mpsc::channel(1);
+        let (to_encoder, mut gathered) = mpsc::channel(flightcache_base::cores::count().div_ceil(CORES_PER_GROUP));
         let (to_sink, mut encoded) = mpsc::channel(1);
         let gather = async move {
             let mut groups = RowGroups::new(url, self, Arc::clone(layout), batches);
             let mut rows = 0;
             while let Ok(place) = to_encoder.reserve().await
-                && let Some(group) = groups.next().await?
+                && let Some(RowGroup { columns, rows: count, bytes, reservation }) = groups.next().await?
             {
-                rows += group.rows as u64;
-                place.send(group);
+                rows += count as u64;
+                place.send((self.encode_columns(url, layout, columns, bytes), reservation));
             }
             Ok::<_, Error>(rows)
         };
         let encode = async move {
             let mut file = FileEncoder::new(layout).map_err(|error| about(url, &error))?;
             while let Ok(place) = to_sink.reserve().await {
-                let Some(RowGroup { columns, bytes, reservation, .. }) = gathered.recv().await else {
+                let Some((encoding, reservation)) = gathered.recv().await else {
                     place.send((self.compute(url, move || file.finish()).await?, None));
                     break;
                 };
-                let chunks = self.encode_columns(url, layout, columns, bytes).await?;
+                let chunks = encoding.await?;
                 let append = move || Ok((file.append(chunks.into_iter().flatten())?, file));
                 let (blocks, appended) = self.compute(url, append).await?;
                 file = appended;
@@ -85,13 +89,14 @@ impl Budget {
         Ok((rows, bytes))
     }
 
-    async fn encode_columns(
+    /// Starts to encode the columns of a row group.
+    fn encode_columns(
         &self,
         url: &str,
         layout: &Arc<WriteLayout>,
         mut columns: Vec<Vec<ArrayRef>>,
         bytes: usize,
-    ) -> Result<Vec<Vec<ArrowColumnChunk>>> {
+    ) -> BoxFuture<'static, Result<Vec<Vec<ArrowColumnChunk>>>> {
         let each = columns.len().div_ceil(bytes / TASK_BYTES + 1);
         let mut tasks = Vec::new();
         for (number, share) in columns.chunks_mut(each).enumerate() {
@@ -105,6 +110,6 @@ impl Budget {
                 Ok(chunks)
             }));
         }
-        try_join_all(tasks).await
+        try_join_all(tasks).boxed()
     }
 }
