@@ -39,7 +39,8 @@ def sides(program: pathlib.Path, server: nodes.Node, folder: str, name: str) -> 
     address, path = server.addresses["flight"], f"{folder}/{name}.parquet"
     url, target = f"file://{path}", f"file://{folder}/out/put.parquet"
     duck, cache, table = duckdb.connect(), flightcache.connect(address), pq.read_table(path)
-    duck.register("in_memory", table).execute(f"COPY in_memory TO '{folder}/in.csv'")
+    duck.register("in_memory", table).execute(f"COPY in_memory TO '{folder}/in.csv'; COPY in_memory TO '{folder}/in.json'")
+    driver = adbc.connect(address, autocommit=True)
 
     def command(*words: str) -> Work:
         return lambda: subprocess.run([program, "--server", address, *words], check=True, capture_output=True)
@@ -52,14 +53,18 @@ def sides(program: pathlib.Path, server: nodes.Node, folder: str, name: str) -> 
         subprocess.run(["psql", "-X", server.addresses["postgres"], "-c", statement, "-o", f"{folder}/copy.csv"], check=True)
 
     def through_adbc() -> None:
-        with adbc.connect(address, autocommit=True) as connection, connection.cursor() as cursor:
+        with driver.cursor() as cursor:
             cursor.execute(f"FROM '{url}'")
             cursor.fetch_arrow_table()
 
     return {
         "`put` of CSV": (command("put", f"{folder}/in.csv", target), copy(f"'{folder}/in.csv'", "duck.parquet")),
+        "`put` of JSON": (command("put", f"{folder}/in.json", target), copy(f"'{folder}/in.json'", "duck.parquet")),
+        "`put` of Parquet": (command("put", path, target), copy(f"'{path}'", "duck.parquet")),
+        "`COPY … TO` a file, in SQL": (lambda: cache.query(f"COPY (FROM '{url}') TO '{target}'").to_arrow(), copy(f"'{path}'", "duck.parquet")),
         "`put` of an Arrow table from Python": (lambda: cache.put(target, table), copy("in_memory", "duck.parquet")),
         "`get -o out.csv`": (command("get", url, "-o", f"{folder}/get.csv"), copy(f"'{path}'", "duck.csv")),
+        "`get -o out.json`": (command("get", url, "-o", f"{folder}/get.json"), copy(f"'{path}'", "duck.json")),
         "`get -o out.parquet`": (command("get", url, "-o", f"{folder}/get.parquet"), copy(f"'{path}'", "duck.parquet")),
         "`COPY … TO STDOUT` as CSV, with psql": (copy_out, copy(f"'{path}'", "duck.csv")),
         "ADBC, against pyarrow": (through_adbc, lambda: pq.read_table(path)),
