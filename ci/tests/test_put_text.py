@@ -174,6 +174,7 @@ def test_the_first_column(cli, text, flags, values, warning):
     ]],
     ('{"a": 1}\n{"a": "1"}', "", 2, "--type"),
     ('{"a": 1, "a": 2}', "", 1, "twice"),
+    pytest.param("{" + "".join(f'"k{at}": 1, ' for at in range(40)) + '"k\\u0030": 2}', "", 1, '"k0" is there twice', id="many keys"),
     ('{"a": 1}\n{"a": 2', "", 2, "ends within"),
     ('{"a": 1} {"a": 2}', "", 1, "invalid JSON"),
     ('{"a": Nan}', "", 1, "Nan"),
@@ -205,6 +206,16 @@ def test_a_json_array_is_read_in_parts(cli, encoding, indent):
 def test_an_integer_that_a_float_would_round_makes_a_decimal(cli, text):
     # The nearest float is 2^60, which is smaller by 24, and whose shortest text has the same digits.
     assert cli.put(text)[0]["b"].to_pylist() == [Decimal(1152921504606847000), Decimal("0.5")]
+
+
+def test_json_of_many_batches_has_all_rows_in_order_and_the_types_of_the_last(cli):
+    rows = [{"n": at, "text": "é\n" + "x" * 900} for at in range(7000)]
+    # With these keys, each batch of text makes several record batches.
+    rows.append({"text": "", "n": 0.5} | {f"k{at}": at for at in range(200)})
+    table, _ = cli.put("".join(json.dumps(row) + "\n" for row in rows))
+    assert table.select(["n", "text"]).to_pylist() == [{"n": row["n"], "text": row["text"]} for row in rows]
+    assert table["k199"].to_pylist() == [None] * 7000 + [199]
+    assert "line 7001: " in cli.refusal("".join(json.dumps(row) + "\n" for row in [*rows[:-1], {"n": "x"}]) + "{")
 
 
 def test_a_word_that_is_null_in_some_columns_only(cli):

@@ -2,23 +2,34 @@
 
 use parking_lot::Mutex;
 
-/// Calls `work` for each item on all cores. This thread first runs `meanwhile`, whose result is returned.
-pub(super) fn on_all_cores<T, R>(
-    items: impl Iterator<Item = T> + Send,
-    work: impl Fn(T) + Sync,
-    meanwhile: impl FnOnce() -> R,
-) -> R {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(items.size_hint().0 + 1);
-    let items = Mutex::new(items);
-    let work_off = || std::iter::from_fn(|| items.lock().next()).for_each(&work);
-    std::thread::scope(|scope| {
+/// Maximum number of threads, which bounds the batches in memory on a host with many cores.
+const MAX_THREADS: usize = 16;
+
+pub(super) fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS)
+}
+
+/// Calls `work` for each item on all cores, and returns the results in order. This thread first runs `meanwhile`, whose result is
+/// returned too.
+pub(super) fn on_all_cores<T, R: Send, M>(
+    items: impl ExactSizeIterator<Item = T> + Send,
+    work: impl Fn(T) -> R + Sync,
+    meanwhile: impl FnOnce() -> M,
+) -> (Vec<R>, M) {
+    let threads = threads().min(items.len() + 1);
+    let mut results: Vec<Option<R>> = (0..items.len()).map(|_| None).collect();
+    let tasks = Mutex::new(items.zip(&mut results));
+    let work_off = || std::iter::from_fn(|| tasks.lock().next()).for_each(|(item, result)| *result = Some(work(item)));
+    let other = std::thread::scope(|scope| {
         for _ in 1..threads {
             scope.spawn(work_off);
         }
-        let result = meanwhile();
+        let other = meanwhile();
         work_off();
-        result
-    })
+        other
+    });
+    drop(tasks);
+    (results.into_iter().flatten().collect(), other)
 }
 
 #[cfg(test)]
@@ -29,14 +40,11 @@ mod tests {
 
     #[test]
     fn each_core_works_on_an_item_at_the_same_time() {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let all_at_work = Barrier::new(cores);
-        let leaders = Mutex::new(0);
-        let work = |_| {
-            let is_leader = all_at_work.wait().is_leader();
-            *leaders.lock() += usize::from(is_leader);
+        let all_at_work = Barrier::new(threads());
+        let work = |item| {
+            all_at_work.wait();
+            item
         };
-        on_all_cores(0..cores, work, || ());
-        assert_eq!(leaders.into_inner(), 1);
+        assert_eq!(on_all_cores(0..threads(), work, || 7), ((0..threads()).collect(), 7));
     }
 }

@@ -73,7 +73,7 @@ impl Ways {
 }
 
 /// The magnitude and precision of the numbers seen in a column, which determine the type that can hold them all.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct NumberRange {
     whole_digits: usize,

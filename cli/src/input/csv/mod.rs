@@ -46,7 +46,7 @@ pub(super) fn read(file: &File, mut args: InputArgs, progress: &Progress) -> Res
                 evidence.repeated_name.note(!text.is_empty() && text == names[index], place.line, text);
             }
         };
-        next = on_all_cores(evidence.iter_mut().enumerate(), observe, || rows.cells())?;
+        next = on_all_cores(evidence.iter_mut().enumerate(), observe, || rows.cells()).1?;
     }
     let columns = columns::decide(&rows, &evidence, delimiter, &args, progress)?;
     rows.warn(progress);
@@ -70,11 +70,9 @@ fn trimmed(text: &str) -> &str {
 }
 
 fn batch(cells: &Cells, columns: &[Column], schema: &SchemaRef, meanwhile: impl FnOnce()) -> Result<RecordBatch> {
-    let mut arrays: Vec<_> = columns.iter().map(|_| None).collect();
-    let fill = |(array, Column { index, field, spelling }): (&mut Option<_>, &Column)| {
-        let converted = convert(&cells.column(*index).collect(), &cells.places, field, *spelling);
-        *array = Some(converted.and_then(|values| check_nulls(values, &cells.places, field)));
+    let array = |Column { index, field, spelling }: &Column| {
+        check_nulls(convert(&cells.column(*index).collect(), &cells.places, field, *spelling)?, &cells.places, field)
     };
-    on_all_cores(arrays.iter_mut().zip(columns), fill, meanwhile);
-    RecordBatch::try_new(Arc::clone(schema), arrays.into_iter().flatten().collect::<Result<_>>()?).map_err(unreadable)
+    let (arrays, ()) = on_all_cores(columns.iter(), array, meanwhile);
+    RecordBatch::try_new(Arc::clone(schema), arrays.into_iter().collect::<Result<_>>()?).map_err(unreadable)
 }

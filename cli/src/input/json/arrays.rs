@@ -22,7 +22,7 @@ const MAX_VALUES: usize = 16 << 20;
 /// Converts JSON objects, which may be null, to one Arrow array for each of `fields`. `lines` holds the input position of each
 /// object, for error messages.
 pub(super) fn members(
-    objects: Vec<Value>,
+    objects: Vec<Value<'_>>,
     lines: &[Place],
     fields: &Fields,
     spelling: impl Fn(usize) -> Spelling,
@@ -31,11 +31,12 @@ pub(super) fn members(
         return Err(at_line(*line, "an array has too many objects with different keys. --type COLUMN=text takes any value"));
     }
     let positions: HashMap<&str, usize> = fields.iter().map(|field| field.name().as_str()).zip(0..).collect();
-    let mut columns: Vec<Vec<Value>> = fields.iter().map(|_| lines.iter().map(|_| Value::Null).collect()).collect();
+    let mut columns: Vec<Vec<Value<'_>>> = fields.iter().map(|_| lines.iter().map(|_| Value::Null).collect()).collect();
     for (row, object) in objects.into_iter().enumerate() {
         let Value::Object(entries) = object else { continue };
-        for (key, value) in entries {
-            let position = positions.get(key.as_str()).copied().or_else(|| column_position(fields, &key));
+        for (at, (key, value)) in entries.into_iter().enumerate() {
+            let in_order = fields.get(at).filter(|field| *field.name() == key).map(|_| at);
+            let position = in_order.or_else(|| positions.get(&*key).copied()).or_else(|| column_position(fields, &key));
             let position = position.ok_or_else(|| at_line(lines[row], format!("the table has no field {key:?}")))?;
             if !matches!(std::mem::replace(&mut columns[position][row], value), Value::Null) {
                 return Err(at_line(lines[row], format!("the key {key:?} is there twice, in different letter cases")));
@@ -45,7 +46,7 @@ pub(super) fn members(
     columns.into_iter().enumerate().map(|(at, values)| array(values, lines, &fields[at], spelling(at))).collect()
 }
 
-fn array(values: Vec<Value>, lines: &[Place], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
+fn array(values: Vec<Value<'_>>, lines: &[Place], field: &Field, spelling: Spelling) -> Result<ArrayRef> {
     if let Some(row) = values.iter().position(|value| !has_form(value, field.data_type())) {
         return Err(misfit(lines[row], &described(&values[row]), field));
     }
@@ -68,15 +69,16 @@ fn array(values: Vec<Value>, lines: &[Place], field: &Field, spelling: Spelling)
         _ => {
             let text = |value| match value {
                 Value::Null => None,
-                Value::Text(text) | Value::Number(text) => Some(text),
-                other => Some(other.to_string()),
+                Value::Text(text) => Some(text),
+                Value::Number(digits) => Some(digits.into()),
+                other => Some(other.to_string().into()),
             };
             convert(&values.into_iter().map(text).collect::<StringArray>(), lines, field, spelling)
         }
     }
 }
 
-fn has_form(value: &Value, data_type: &DataType) -> bool {
+fn has_form(value: &Value<'_>, data_type: &DataType) -> bool {
     match (value, data_type) {
         (Value::List(items), DataType::FixedSizeList(_, length)) => items.len() == *length as usize,
         (Value::Null, _)
@@ -87,9 +89,9 @@ fn has_form(value: &Value, data_type: &DataType) -> bool {
 }
 
 /// Flattens JSON arrays or objects into the offsets and the child array of an Arrow list or map.
-fn items(values: Vec<Value>, lines: &[Place], item: &Field, spelling: Spelling) -> Result<(OffsetBuffer<i32>, ArrayRef)> {
+fn items(values: Vec<Value<'_>>, lines: &[Place], item: &Field, spelling: Spelling) -> Result<(OffsetBuffer<i32>, ArrayRef)> {
     let entry = |(key, value)| {
-        let names = flightcache_piece::children(item.data_type()).iter().map(|field| field.name().clone());
+        let names = flightcache_piece::children(item.data_type()).iter().map(|field| field.name().clone().into());
         Value::Object(names.zip([Value::Text(key), value]).collect())
     };
     let mut all = Vec::new();

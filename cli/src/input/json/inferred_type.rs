@@ -12,6 +12,7 @@ use flightcache_text::number::{DecimalMark, Number, is_non_finite};
 /// Maximum nesting depth of a JSON value. Arrow's readers reject schemas that are much deeper.
 const MAX_DEPTH: usize = 32;
 
+#[derive(Clone, PartialEq)]
 pub(super) enum InferredType {
     /// Only nulls have been seen so far.
     Unknown,
@@ -24,22 +25,23 @@ pub(super) enum InferredType {
 }
 
 /// The keys seen in JSON objects, each with its inferred type, in order of first appearance.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct Members {
     types: Vec<(String, InferredType)>,
     positions: HashMap<String, usize>,
 }
 
 impl Members {
-    /// Returns the inferred type of `key`, inserting `initial()` if the key is new. `keys` counts the distinct keys at all
-    /// nesting levels, to enforce the column limit.
+    /// Returns the inferred type of `key`, inserting `initial()` if the key is new. `at` is the key's position in its object. `keys`
+    /// counts the distinct keys at all nesting levels, to enforce the column limit.
     pub(super) fn inferred_type(
         &mut self,
         key: &str,
+        at: usize,
         keys: &mut usize,
         initial: impl FnOnce() -> InferredType,
     ) -> Result<&mut InferredType, String> {
-        let position = self.positions.get(key).copied().unwrap_or(self.types.len());
+        let position = self.position(key, at).unwrap_or(self.types.len());
         if position == self.types.len() {
             *keys += 1;
             if *keys > MAX_COLUMNS {
@@ -51,8 +53,9 @@ impl Members {
         Ok(&mut self.types[position].1)
     }
 
-    pub(super) fn has(&self, key: &str) -> bool {
-        self.positions.contains_key(key)
+    /// Returns the position of a known key. Most objects have their keys in the same order, so position `at` is tried first.
+    pub(super) fn position(&self, key: &str, at: usize) -> Option<usize> {
+        if self.types.get(at).is_some_and(|(known, _)| known == key) { Some(at) } else { self.positions.get(key).copied() }
     }
 
     pub(super) fn fields(&self) -> Vec<Field> {
@@ -61,7 +64,7 @@ impl Members {
 }
 
 impl InferredType {
-    pub(super) fn observe(&mut self, value: &Value, keys: &mut usize, depth: usize) -> Result<(), String> {
+    pub(super) fn observe(&mut self, value: &Value<'_>, keys: &mut usize, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH {
             return Err(format!("it is nested more than {MAX_DEPTH} levels deep"));
         }
@@ -90,9 +93,9 @@ impl InferredType {
             (Self::List(inferred_type), Value::List(items)) => {
                 items.iter().try_for_each(|item| inferred_type.observe(item, keys, depth + 1))
             }
-            (Self::Object(members), Value::Object(entries)) => entries
-                .iter()
-                .try_for_each(|(key, value)| members.inferred_type(key, keys, || Self::Unknown)?.observe(value, keys, depth + 1)),
+            (Self::Object(members), Value::Object(entries)) => entries.iter().enumerate().try_for_each(|(at, (key, value))| {
+                members.inferred_type(key, at, keys, || Self::Unknown)?.observe(value, keys, depth + 1)
+            }),
             (inferred_type, value) => {
                 Err(format!("{} follows values of type {}", described(value), inferred_type.field("").data_type()))
             }
@@ -114,7 +117,7 @@ impl InferredType {
 }
 
 /// Returns a short description of a JSON value for an error message.
-pub(super) fn described(value: &Value) -> String {
+pub(super) fn described(value: &Value<'_>) -> String {
     match value {
         Value::Text(text) => format!("the string {}", quoted(text)),
         Value::List(_) => "an array".to_owned(),

@@ -1,32 +1,42 @@
-//! Reads the objects of newline-delimited JSON or of a JSON array. One thread splits the input, and all cores parse it.
+//! Splits newline-delimited JSON or a JSON array into batches of rows, which any core can then parse.
 
-use std::collections::VecDeque;
+use std::ops::Range;
 
-use flightcache::Result;
+use flightcache::{Error, Result};
 use flightcache_text::Lines;
 
 use super::inferred_type::described;
-use super::value::Value;
-use crate::input::cores::on_all_cores;
+use super::value::{Entries, Invalid, Value};
+use crate::input::cores::threads;
 use crate::input::lines::{MAX_LINE_BYTES, failed};
 use crate::input::{BATCH_BYTES, Place, at_line, quoted};
 
-/// Number of objects that a core parses at a time.
-const TASK_ROWS: usize = 256;
+/// Approximate bytes that a parsed row takes in addition to its text.
+const ROW_BYTES: usize = 64;
 const FORMS: &str = "JSON has to be an array of objects, or one object a line: \
                      `jq -c .` makes such lines, and `jq .KEY` takes an array out of an object";
 
-pub(super) struct Row {
-    pub(super) entries: Vec<(String, Value)>,
-    pub(super) place: Place,
-    pub(super) text_bytes: usize,
+/// The texts of consecutive rows.
+pub(super) struct Texts {
+    text: String,
+    rows: Vec<(Range<usize>, Place)>,
+    /// The reason why the input after these rows cannot be split.
+    failure: Option<Error>,
+}
+
+impl Texts {
+    /// Parses the rows from the index `first` on.
+    pub(super) fn parse(&self, first: usize) -> impl Iterator<Item = Result<(Entries<'_>, Place)>> {
+        let rows = self.rows[first..].iter().map(|(range, place)| parse(&self.text[range.clone()], *place));
+        rows.chain(self.failure.clone().map(Err))
+    }
 }
 
 pub(super) struct Rows {
     lines: Lines<'static>,
     /// The state for splitting a top-level JSON array, or `None` if the input is newline-delimited.
     array: Option<Array>,
-    parsed: VecDeque<Result<Row>>,
+    has_ended: bool,
 }
 
 /// Splits a top-level JSON array into its items, without validating them. The input may contain several arrays in a row.
@@ -57,59 +67,52 @@ fn is_blank(c: char) -> bool {
 
 impl Rows {
     pub(super) fn new(lines: Lines<'static>, is_array: bool) -> Self {
-        Self { lines, array: is_array.then(Array::default), parsed: VecDeque::new() }
+        Self { lines, array: is_array.then(Array::default), has_ended: false }
     }
 
-    /// Returns the next JSON object, skipping blank lines. Returns `None` at the end of the input.
-    pub(super) fn next(&mut self) -> Result<Option<Row>> {
-        if self.parsed.is_empty() {
-            let mut texts = Vec::new();
-            let mut bytes = 0;
-            let failure = loop {
-                match self.next_text() {
-                    Ok(Some((text, place))) => {
-                        bytes += text.len() + size_of::<Row>();
-                        texts.push((text, place));
-                    }
-                    ended => break ended.err(),
-                }
-                if bytes >= BATCH_BYTES {
-                    break None;
-                }
-            };
-            let mut tasks: Vec<_> = texts.chunks(TASK_ROWS).map(|texts| (texts, Vec::new())).collect();
-            on_all_cores(
-                tasks.iter_mut(),
-                |(texts, rows)| rows.extend(texts.iter().map(|(text, place)| parse(text, *place))),
-                || (),
-            );
-            self.parsed.extend(tasks.into_iter().flat_map(|(_, rows)| rows).chain(failure.map(Err)));
-        }
-        self.parsed.pop_front().transpose()
+    /// Returns the next batch of rows for each core, and none at the end of the input.
+    pub(super) fn batches(&mut self) -> Vec<Texts> {
+        std::iter::from_fn(|| (!self.has_ended).then(|| self.batch())).take(threads()).collect()
     }
 
-    fn next_text(&mut self) -> Result<Option<(String, Place)>> {
-        if let Some(array) = &mut self.array {
-            return array.next(&mut self.lines);
-        }
-        loop {
-            let place = (self.lines.number + 1).into();
-            let Some(line) = self.lines.read().map_err(failed)? else { return Ok(None) };
-            if !line.chars().all(is_blank) {
-                return Ok(Some((line.trim_start_matches('\u{feff}').trim_end().to_owned(), place)));
+    fn batch(&mut self) -> Texts {
+        let mut texts = Texts { text: String::with_capacity(BATCH_BYTES), rows: Vec::new(), failure: None };
+        while !self.has_ended && texts.text.len() + texts.rows.len() * ROW_BYTES < BATCH_BYTES {
+            let start = texts.text.len();
+            match self.append_row(&mut texts.text) {
+                Ok(Some(place)) => texts.rows.push((start..texts.text.len(), place)),
+                ended => {
+                    self.has_ended = true;
+                    texts.failure = ended.err();
+                }
             }
         }
+        texts
+    }
+
+    /// Appends the text of the next row, skipping blank lines. Returns `None` at the end of the input.
+    fn append_row(&mut self, text: &mut String) -> Result<Option<Place>> {
+        if let Some(array) = &mut self.array {
+            return array.append_item(&mut self.lines, text);
+        }
+        while let Some(line) = self.lines.read().map_err(failed)? {
+            if !line.chars().all(is_blank) {
+                text.push_str(line.trim_start_matches('\u{feff}').trim_end());
+                return Ok(Some(self.lines.number.into()));
+            }
+        }
+        Ok(None)
     }
 }
 
 impl Array {
-    fn next(&mut self, lines: &mut Lines<'_>) -> Result<Option<(String, Place)>> {
+    fn append_item(&mut self, lines: &mut Lines<'_>, text: &mut String) -> Result<Option<Place>> {
         let Some(place) = self.skip_to_item(lines)? else { return Ok(None) };
-        let mut text = String::new();
+        let start = text.len();
         let mut depth = 0_usize;
         let mut is_in_string = false;
         let mut is_escaped = false;
-        while text.len() <= MAX_LINE_BYTES && self.fill(lines)? {
+        while text.len() - start <= MAX_LINE_BYTES && self.fill(lines)? {
             let rest = &self.part[self.offset..];
             let end = rest.bytes().position(|byte| {
                 is_in_string ^= byte == b'"' && !is_escaped;
@@ -130,10 +133,10 @@ impl Array {
             }
         }
         // A missing quote or comma can also make an item seem too long. In that case, report the parser's syntax error instead.
-        if text.len() > MAX_LINE_BYTES && Value::parse(&text).err().is_none_or(|error| error.is_eof()) {
+        if text.len() - start > MAX_LINE_BYTES && !matches!(Value::parse(&text[start..]), Err(Invalid::At(..))) {
             return Err(at_line(place, format!("it is longer than {} MiB", MAX_LINE_BYTES >> 20)));
         }
-        Ok(Some((text, place)))
+        Ok(Some(place))
     }
 
     /// Advances to the start of the array's next item, and returns its position. Returns `None` at the end of the input.
@@ -166,20 +169,17 @@ impl Array {
     }
 }
 
-fn parse(text: &str, mut place: Place) -> Result<Row> {
+fn parse(text: &str, mut place: Place) -> Result<(Entries<'_>, Place)> {
     let cause = match Value::parse(text) {
-        Ok(Value::Object(entries)) => return Ok(Row { entries, place, text_bytes: text.len() }),
+        Ok(Value::Object(entries)) => return Ok((entries, place)),
         Ok(other) => format!("it is {}. {FORMS}", described(&other)),
-        Err(error) if error.is_eof() => format!("it ends within a value. {FORMS}"),
-        Err(error) => {
-            let lines_before = error.line().saturating_sub(1);
-            let line = text.split('\n').nth(lines_before).unwrap_or_default();
-            let rest = &line[line.floor_char_boundary(error.column().saturating_sub(1))..];
-            // Omit the column for an array item, because the parser counts from the start of the item and not of the line.
-            let byte = if place.item.is_some() { String::new() } else { format!(" at byte {}", error.column()) };
-            let position = format!(" at line {} column {}", error.line(), error.column());
-            place.line += lines_before as u64;
-            format!("invalid JSON: {}{byte}: {}", error.to_string().trim_end_matches(&position), quoted(rest))
+        Err(Invalid::Unfinished) => format!("it ends within a value. {FORMS}"),
+        Err(Invalid::At(offset, cause)) => {
+            let (before, rest) = text.split_at(text.floor_char_boundary(offset));
+            // Omit the byte for an array item, because it counts from the start of the item and not of the line.
+            let byte = if place.item.is_some() { String::new() } else { format!(" at byte {}", offset + 1) };
+            place.line += before.matches('\n').count() as u64;
+            format!("invalid JSON: {cause}{byte}: {}", quoted(rest.lines().next().unwrap_or_default()))
         }
     };
     Err(at_line(place, cause))

@@ -1,31 +1,101 @@
 //! Parses one JSON row into a tree. Unlike `serde_json::Value`, it preserves the order of keys and the digits of numbers, and
 //! rejects duplicate keys.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fmt;
 
-use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use jiter::{Jiter, JiterError, JiterErrorType, JsonErrorType, Peek};
 
-/// A parsed JSON value. `Display` formats it as JSON again.
-pub(super) enum Value {
+/// Maximum nesting depth, which bounds the recursion over a value.
+const MAX_DEPTH: usize = 128;
+/// Maximum number of keys for which comparing all pairs is quicker than hashing.
+const MAX_COMPARED_KEYS: usize = 32;
+/// Number of keys for which a row has room at first.
+const USUAL_COLUMNS: usize = 16;
+
+pub(super) type Entries<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
+
+/// A parsed JSON value, which borrows all texts that have no escapes. `Display` formats it as JSON again.
+pub(super) enum Value<'a> {
     Null,
     Boolean(bool),
-    Number(String),
-    Text(String),
-    List(Vec<Value>),
-    Object(Vec<(String, Value)>),
+    Number(&'a str),
+    Text(Cow<'a, str>),
+    List(Vec<Self>),
+    Object(Entries<'a>),
 }
 
-impl Value {
-    /// Parses JSON, and also accepts `NaN`, `Infinity` and `-Infinity`, which Python writes. `serde_json` limits the nesting
-    /// depth.
-    pub(super) fn parse(line: &str) -> serde_json::Result<Self> {
-        let parse = |json: &[u8]| {
-            let mut deserializer = serde_json::Deserializer::from_slice(json);
-            let value = (&mut Builder { rest: line }).deserialize(&mut deserializer)?;
-            deserializer.end().map(|()| value)
-        };
-        parse(line.as_bytes()).or_else(|_| parse(&with_zeros_for_words(line)))
+/// Why a text is not valid JSON.
+pub(super) enum Invalid {
+    /// The text ends within a value.
+    Unfinished,
+    /// A cause, and the offset of the byte to which it applies.
+    At(usize, String),
+}
+
+impl From<JiterError> for Invalid {
+    fn from(JiterError { error_type, index }: JiterError) -> Self {
+        use JsonErrorType::{EofWhileParsingList, EofWhileParsingObject, EofWhileParsingString, EofWhileParsingValue};
+        match error_type {
+            JiterErrorType::JsonError(
+                EofWhileParsingList | EofWhileParsingObject | EofWhileParsingString | EofWhileParsingValue,
+            ) => Self::Unfinished,
+            other => Self::At(index, other.to_string()),
+        }
+    }
+}
+
+impl<'a> Value<'a> {
+    /// Parses JSON, and also accepts `NaN`, `Infinity` and `-Infinity`, which Python writes.
+    pub(super) fn parse(text: &'a str) -> Result<Self, Invalid> {
+        let mut parser = Jiter::new(text.as_bytes()).with_allow_inf_nan();
+        let first = parser.peek()?;
+        let value = Self::read(text, &mut parser, first, 0)?;
+        parser.finish()?;
+        Ok(value)
+    }
+
+    /// Reads the value whose first byte is `peek`.
+    #[expect(clippy::inline_always, reason = "a scalar is then built in its list, without a copy of the result")]
+    #[inline(always)]
+    fn read(text: &'a str, parser: &mut Jiter<'a>, peek: Peek, depth: usize) -> Result<Self, Invalid> {
+        let start = parser.current_index();
+        let at_start = |error| JiterError { index: start, ..error };
+        Ok(match peek {
+            Peek::String => Self::Text(borrowed(text, parser.known_str()?)),
+            Peek::Array | Peek::Object => Self::read_nested(text, parser, peek, depth + 1)?,
+            Peek::Null => parser.known_null().map(|()| Self::Null).map_err(at_start)?,
+            Peek::True | Peek::False => Self::Boolean(parser.known_bool(peek).map_err(at_start)?),
+            _ => Self::Number(&text[start..][..parser.known_number_bytes(peek).map_err(at_start)?.len()]),
+        })
+    }
+
+    fn read_nested(text: &'a str, parser: &mut Jiter<'a>, peek: Peek, depth: usize) -> Result<Self, Invalid> {
+        let start = parser.current_index();
+        if depth > MAX_DEPTH {
+            return Err(Invalid::At(start, format!("it is nested more than {MAX_DEPTH} levels deep")));
+        }
+        if peek == Peek::Array {
+            let mut items = Vec::new();
+            let mut next = parser.known_array()?;
+            while let Some(peek) = next {
+                items.push(Self::read(text, parser, peek, depth)?);
+                next = parser.array_step()?;
+            }
+            return Ok(Self::List(items));
+        }
+        let mut entries = Vec::with_capacity(if depth == 1 { USUAL_COLUMNS } else { 0 });
+        let mut next = parser.known_object()?.map(|key| borrowed(text, key));
+        while let Some(key) = next {
+            let peek = parser.peek()?;
+            entries.push((key, Self::read(text, parser, peek, depth)?));
+            next = parser.next_key()?.map(|key| borrowed(text, key));
+        }
+        match repeated_key(&entries) {
+            Some(key) => Err(Invalid::At(start, format!("the key {key:?} is there twice"))),
+            None => Ok(Self::Object(entries)),
+        }
     }
 
     /// Returns 1 plus the number of array items at all nesting levels. This is an upper bound on the entries that the value adds
@@ -39,7 +109,7 @@ impl Value {
     }
 }
 
-impl fmt::Display for Value {
+impl fmt::Display for Value<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let string = |text: &str| serde_json::Value::from(text);
         match self {
@@ -56,105 +126,19 @@ impl fmt::Display for Value {
     }
 }
 
-/// A serde visitor that builds a `Value`. It copies each number from the source text, because `serde_json` rounds numbers.
-struct Builder<'a> {
-    /// The source text that follows the most recently visited number.
-    rest: &'a str,
+/// Returns a parsed string as a part of `text`, or as a copy if the parser had to replace escapes.
+#[inline]
+fn borrowed<'a>(text: &'a str, string: &str) -> Cow<'a, str> {
+    text.as_bytes()
+        .subslice_range(string.as_bytes())
+        .map_or_else(|| Cow::Owned(string.to_owned()), |range| Cow::Borrowed(&text[range]))
 }
 
-impl Builder<'_> {
-    /// Takes the next number from the source text. The parser has already validated the text up to the end of that number.
-    fn number(&mut self) -> Value {
-        let (digits, rest) = next_number(self.rest).unwrap_or_default();
-        self.rest = rest;
-        Value::Number(digits.to_owned())
+fn repeated_key<'a>(entries: &'a Entries<'_>) -> Option<&'a str> {
+    let keys = || entries.iter().map(|(key, _)| key.as_ref());
+    if entries.len() <= MAX_COMPARED_KEYS {
+        return keys().enumerate().find(|(at, key)| keys().take(*at).any(|earlier| earlier == *key)).map(|(_, key)| key);
     }
-}
-
-/// Returns the first number in `json` that is not inside a string, and the text after it.
-fn next_number(json: &str) -> Option<(&str, &str)> {
-    let mut is_in_string = false;
-    let mut is_escaped = false;
-    let start = json.bytes().position(|byte| {
-        is_in_string ^= byte == b'"' && !is_escaped;
-        is_escaped = byte == b'\\' && !is_escaped;
-        !is_in_string && matches!(byte, b'-' | b'0'..=b'9' | b'N' | b'I')
-    })?;
-    let rest = &json[start..];
-    Some(rest.split_at(rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count()))
-}
-
-/// Replaces each `NaN`, `Infinity` and `-Infinity` in `line` by a zero padded to the same width, so that `serde_json` accepts it.
-fn with_zeros_for_words(line: &str) -> Vec<u8> {
-    let mut json = line.as_bytes().to_vec();
-    let mut rest = line;
-    while let Some((number, after)) = next_number(rest) {
-        if matches!(number, "NaN" | "Infinity" | "-Infinity") {
-            let word = &mut json[line.len() - after.len() - number.len()..][..number.len()];
-            word.fill(b' ');
-            word[0] = b'0';
-        }
-        rest = after;
-    }
-    json
-}
-
-impl<'de> DeserializeSeed<'de> for &mut Builder<'_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for &mut Builder<'_> {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JSON")
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(Value::Boolean(value))
-    }
-
-    fn visit_i64<E>(self, _: i64) -> Result<Value, E> {
-        Ok(self.number())
-    }
-
-    fn visit_u64<E>(self, _: u64) -> Result<Value, E> {
-        Ok(self.number())
-    }
-
-    fn visit_f64<E>(self, _: f64) -> Result<Value, E> {
-        Ok(self.number())
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<Value, E> {
-        Ok(Value::Text(text.to_owned()))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
-        let mut items = Vec::new();
-        while let Some(item) = list.next_element_seed(&mut *self)? {
-            items.push(item);
-        }
-        Ok(Value::List(items))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Value, A::Error> {
-        let mut entries = Vec::new();
-        while let Some(key) = object.next_key::<String>()? {
-            entries.push((key, object.next_value_seed(&mut *self)?));
-        }
-        let mut keys = HashSet::with_capacity(entries.len());
-        if let Some((key, _)) = entries.iter().find(|(key, _)| !keys.insert(key)) {
-            return Err(de::Error::custom(format!("the key {key:?} is there twice")));
-        }
-        Ok(Value::Object(entries))
-    }
+    let mut seen = HashSet::with_capacity(entries.len());
+    keys().find(|key| !seen.insert(*key))
 }
