@@ -90,6 +90,7 @@ def test_a_csv_file_may_begin_like_a_json_array(cli):
         ("cp1250", "Łódź"), ("cp1251", "Москва"), ("iso-8859-15", "€"), ("mac_roman", "Größe"), ("cp932", "東京ソ"), ("gbk", "北京"), ("cp949", "서울"),
     ]],
     ('{"a": 1}\n{"b": "NaN", "a": NaN}\n{"a": -Infinity, "b": "-1"}', "", [1.0, math.nan, -math.inf], ""),
+    ('{"a": 1}\n{"a": 1e400}', "", ["1", "1e400"], ""),
     ("a\n12E999\n", "", ["12E999"], ""),
     (f"a\n{0.1:.18e}\n{0.1 + 0.2}\n5e-324\n.5\n-Infinity\nnan\n", "", [0.1, 0.1 + 0.2, 5e-324, 0.5, -math.inf, math.nan], ""),
     ("a\n1,5\n2,25\n", "", [1.5, 2.25], ""),
@@ -175,6 +176,7 @@ def test_the_first_column(cli, text, flags, values, warning):
     ('{"a": 1}\n{"a": "1"}', "", 2, "--type"),
     ('{"a": 1, "a": 2}', "", 1, "twice"),
     pytest.param("{" + "".join(f'"k{at}": 1, ' for at in range(40)) + '"k\\u0030": 2}', "", 1, '"k0" is there twice', id="many keys"),
+    ('[{"a": 1,\n"b": 2,\n"a": 3}]', "", 3, "twice"),
     ('{"a": 1}\n{"a": 2', "", 2, "ends within"),
     ('{"a": 1} {"a": 2}', "", 1, "invalid JSON"),
     ('{"a": Nan}', "", 1, "Nan"),
@@ -283,6 +285,11 @@ def test_an_append_loses_something_only_with_a_flag(cli, kind, text, flag, value
         assert f"line {line}: " in error and flag.split()[0] in error
         cli.run(*append, *flag.split(), stdin=rows)
     assert cli.server.scan(url).to_pylist() == [{"a": value, "left_out": None}] * 2
+
+
+def test_an_append_suggests_no_flag_for_a_number_out_of_range(cli):
+    create(cli, "scratch://floats", pa.table({"a": [0.5]}))
+    assert "does not fit" in cli.run("put", "-", "scratch://floats", "--mode", "append", stdin='{"a": 1e400}', status=1)[1]
 
 
 def test_a_new_partition_takes_the_types_of_its_table(cli):

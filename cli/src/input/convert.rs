@@ -125,6 +125,8 @@ impl Spelling {
             DataType::Float64 => !number.fits_f64(),
             _ => false,
         };
+        // No flag helps a number that is out of range.
+        let is_rounded = is_rounded && self.respell(text, data_type).is_some();
         let is_code =
             number.is_code() || text.parse::<Ipv4Addr>().is_ok() || (number.has_bare_exponent && !data_type.is_floating());
         let loss =

@@ -93,7 +93,11 @@ impl<'a> Value<'a> {
             next = parser.next_key()?.map(|key| borrowed(text, key));
         }
         match repeated_key(&entries) {
-            Some(key) => Err(Invalid::At(start, format!("the key {key:?} is there twice"))),
+            Some(key) => {
+                // A key with escapes is a copy, so only the place of its object is known.
+                let offset = text.substr_range(key).map_or(start, |range| range.start - 1);
+                Err(Invalid::At(offset, format!("the key {key:?} is there twice")))
+            }
             None => Ok(Self::Object(entries)),
         }
     }
