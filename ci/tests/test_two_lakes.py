@@ -123,8 +123,10 @@ def own_usage(user):
     """The page's lists. Of the finished requests, only the names of their counters are kept."""
     figures = json.loads(user.http("/api/figures")[1])
     requests = json.loads(user.http("/api/requests", "{}", as_page=True)[1])["requests"]
-    of_views = [each["stats"] for each in requests if re.match("SELECT .* FROM (mine|by_role|joined|totals) ", each["text"])]
-    counted = {name for stats in of_views for name, value in stats.items() if value and name != "rows"}
+    of_views = [each for each in requests if re.match("SELECT .* FROM (mine|by_role|joined|totals) ", each["text"])]
+    # A statement that is refused before it opens a view hides nothing. Its record has its CPU time only if its thread was charged first.
+    stats = [each["stats"] | ({} if each["outcome"] == "ok" else {"cpu_us": 0}) for each in of_views]
+    counted = {name for each in stats for name, value in each.items() if value and name != "rows"}
     lists = [figures[key] for key in ("table_usage", "hottest", "tables", "sources", "warm")]
     return counted, lists, user.rows("SELECT url, chunks, store_bytes FROM system.usage")
 
