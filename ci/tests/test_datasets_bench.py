@@ -27,12 +27,12 @@ def measure(s3, directory, parts):
 @pytest.mark.slow
 @pytest.mark.seconds(30)
 def test_healthy_servers(s3, tmp_path):
-    storage, put, small, memory = measure(s3, tmp_path, "storage,put,small,memory")
+    storage, put, small, memory, codes = measure(s3, tmp_path, "storage,put,small,memory,codes")
     assert 0.49 < storage["10000 rows, 2+1"]["shards / 3 copies"] <= 0.52
     [theirs] = [side for name, side in put.items() if "pyarrow" in name]
     assert 0.8 < put["store"]["Parquet MB"] / theirs["Parquet MB"] < 1.25
     assert memory["store"]["Parquet MB"] >= 2 and memory["scratch"]["Parquet MB"] >= 2
-    assert len(small) == 6
+    assert len(small) == 6 and codes
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@
 //! [`Part`] returns one table of results (`section.rs`).
 
 mod cluster;
+mod codes;
 mod failures;
 mod memory;
 mod rows;
@@ -30,7 +31,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 #[derive(Args, Clone, Debug)]
 pub struct Options {
     /// The measurements to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "storage,put,degraded,repair,small,memory")]
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "storage,put,degraded,repair,small,memory,codes")]
     pub parts: Vec<Part>,
     /// The `flightcache` or `flightcache-server` program [default: flightcache-server beside this program].
     #[arg(long, value_name = "PATH")]
@@ -57,7 +58,7 @@ pub struct Options {
     /// The redundancy schemes to measure, such as 4+2 for four data shards and two parity shards.
     #[arg(long, value_delimiter = ',', default_value = "2+1,4+2")]
     pub redundancy: Vec<Redundancy>,
-    /// Number of times that the measurements `put`, `degraded` and `small` are repeated; medians are shown.
+    /// Number of times that the measurements `put`, `degraded`, `small` and `codes` are repeated; medians are shown.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pub rounds: u16,
     /// Write the results to this file, as JSON.
@@ -80,6 +81,8 @@ pub enum Part {
     Small,
     /// Growth of the server's memory while a large dataset is written.
     Memory,
+    /// Speed of Reed-Solomon crates at the block sizes that the server's erasure coding uses.
+    Codes,
 }
 
 /// Appends a random prefix to an S3 URL, so that a run overwrites and deletes only its own objects.
@@ -125,6 +128,7 @@ pub async fn run(options: Options) -> Result<()> {
             Part::Repair => Box::pin(failures::repair(&options, rows()?)).await?,
             Part::Small => Box::pin(small::measure(&options)).await?,
             Part::Memory => Box::pin(memory::measure(&options)).await?,
+            Part::Codes => codes::measure(&options)?,
         };
         println!("\n{section}");
         sections.push(section);
