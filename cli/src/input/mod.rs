@@ -6,8 +6,10 @@
 //! ```
 //!
 //! CSV and JSON are read twice: the first pass infers the types from all values, and the second converts the values. Each pass
-//! holds at most two batches for each core in memory. A lossy conversion is an error that names the line, and an uncertain guess causes a
-//! warning. Everything except [`download`] uses blocking I/O.
+//! holds only a few batches for each core in memory.
+//!
+//! A lossy conversion is an error that names the line, and an uncertain guess causes a warning. Everything except [`download`]
+//! uses blocking I/O.
 
 mod args;
 mod convert;

@@ -1,9 +1,11 @@
 //! Pipelines the three stages of a write: buffering rows, encoding them, and sending the bytes. The stages work on
 //! consecutive row groups at once.
 //!
-//! The stages run in the put's task, and the first error drops them all. The queues between them are short, so a slow destination
-//! slows the input. A row group is encoded from the moment that it is complete, because one long column of the group before it would
-//! otherwise leave the other cores idle.
+//! The stages run in the put's task, and the first error drops them all. The queues between the stages are short, so a slow
+//! destination slows the input.
+//!
+//! The encoding of a row group starts as soon as its rows are buffered, and overlaps with that of the previous group. Otherwise
+//! the other cores would be idle while one core encodes the largest column.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

@@ -48,10 +48,11 @@ pub(super) fn read(file: &File, args: &InputArgs, progress: &Progress) -> Result
     Ok((schema, Box::new(rounds.flatten())))
 }
 
-/// What is known of the columns, and the number of their keys at all nesting levels.
+/// The state of type inference for the columns of JSON input.
 #[derive(Clone, Default, PartialEq)]
 struct Columns {
     members: Members,
+    /// Number of distinct keys at all nesting levels, which the limit on columns applies to.
     keys: usize,
 }
 
